@@ -25,6 +25,9 @@ use tokio::runtime::{Builder, Runtime};
 /// the memory bounded.
 const INPUTS_PER_NODE: u64 = 10_000;
 
+/// The longest string value. With the default of 512 MiB, a few SETRANGE would take most of the time.
+const VALUE_LEN_MAX: usize = 64 * 1024;
+
 /// A key in a slot of the peer.
 pub const KEY_OF_PEER: &[u8] = b"foo";
 
@@ -69,7 +72,7 @@ impl World {
     }
 
     fn new() -> Self {
-        let node = Node::new(Settings::default());
+        let node = Node::new(Settings { bulk_len_max: VALUE_LEN_MAX, ..Settings::default() });
         let MemberInfo { identity: peer, addrs, .. } = member(7);
         node.cluster.routing.put_peer(Peer { identity: peer, addrs, is_dead: false });
         node.cluster.routing.set_clustered(true);
