@@ -7,7 +7,7 @@ use std::{
 
 use hashbrown::HashMap;
 use rondache_cluster::{
-    coordinator::{Coordinator, placement::Placement},
+    coordinator::{Coordinator, placement::Placement, progress::Progress},
     member::{Health, Member, View},
 };
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
@@ -32,6 +32,7 @@ pub(super) struct Snapshots {
     made: Option<Instant>,
     /// The digest of the table, version of the view and number of the placement that the last snapshot shows.
     shows: (u64, u64, u64),
+    slots: Slots,
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
@@ -42,6 +43,20 @@ pub(super) struct Snapshots {
 struct Begun {
     at: Instant,
     slots: u32,
+}
+
+/// The result of a walk over all slots.
+#[derive(Debug, Default)]
+struct Slots {
+    ranges: Vec<SlotRange>,
+    /// In the order of the view's members.
+    shares: Vec<Share>,
+    epoch_max: u64,
+    /// Slots whose owner or replicas are not the planned ones.
+    left: u32,
+    progress: Progress,
+    /// Nothing is missing or under way. Then the next walk would find the same, until the table or the members change.
+    are_settled: bool,
 }
 
 /// Slots of one member.
@@ -70,8 +85,12 @@ impl Snapshots {
         if shows == self.shows && age < INTERVAL_MAX {
             return;
         }
+        let is_known = shows == self.shows && self.slots.are_settled;
         (self.shows, self.made) = (shows, Some(Instant::now()));
-        let status = self.make(node, view, coordinator, (replication, reports), cluster_id);
+        if !is_known {
+            self.slots = Slots::walk(view, coordinator);
+        }
+        let status = self.make(node, view, (replication, reports), cluster_id);
         // Limits that apply to the whole cluster are shared by the owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         node.cluster.status.publish(status);
@@ -81,7 +100,6 @@ impl Snapshots {
         &mut self,
         node: &Arc<Node>,
         view: &View,
-        coordinator: &Coordinator,
         (replication, reports): (&Replication, &Reports),
         cluster_id: String,
     ) -> ClusterStatus {
@@ -92,17 +110,13 @@ impl Snapshots {
             // The node is still looking for its cluster.
             return ClusterStatus { is_warm: false, is_settled: false, ..alone };
         }
-        let progress = coordinator.progress();
-        let places: HashMap<Identity, u16> =
-            view.members.values().map(|member| member.info.identity).zip(0..).collect();
-        let mut shares = vec![Share::default(); places.len()];
-        let ranges = ranges(coordinator, &places, &mut shares);
-        let slots_left = slots_left(coordinator, view);
-        let rebalancing = self.rebalancing(node, slots_left, progress.copying, progress.owned + progress.copied);
+        let progress = self.slots.progress;
+        let rebalancing = self.rebalancing(node, progress.copying, progress.owned + progress.copied);
+        let places = places(view);
         self.met_ms.retain(|identity, _| places.contains_key(identity));
         let mut members: Vec<MemberStatus> = Vec::new();
         let taken = view.places_taken();
-        for (member, share) in view.members.values().zip(&shares) {
+        for (member, share) in view.members.values().zip(&self.slots.shares) {
             self.met_ms.entry(member.info.identity).or_insert(now_ms);
             let is_replaced = taken.contains(&member.info.addrs.bus);
             let mut shown = MemberStatus {
@@ -126,23 +140,19 @@ impl Snapshots {
             members.push(shown);
         }
         let takeovers = progress.failovers;
-        // With a quorum, a claim does not stay provisional for long: either another node still has to agree, or one of
-        // two claims has to yield.
-        let has_majority = view.has_quorum();
-        let is_contested = progress.provisional > 0 && has_majority;
         ClusterStatus {
             cluster_id,
             myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
             is_clustered: node.cluster.routing.is_clustered(),
-            has_majority,
+            has_majority: view.has_quorum(),
             is_warm: progress.is_warm,
-            is_settled: progress.is_warm && slots_left == 0 && progress.orphans == 0 && !is_contested,
+            is_settled: self.slots.are_settled,
             live_members: view.live().count() as u32,
-            epoch: (0..SLOTS).map(|slot| coordinator.table().epoch(slot)).max().unwrap_or(0),
+            epoch: self.slots.epoch_max,
             view_version: view.version,
             plan_version: progress.placement,
             members,
-            ranges,
+            ranges: self.slots.ranges.clone(),
             rebalancing,
             takeovers: Takeovers { firm: takeovers.firm, provisional: takeovers.provisional, cold: takeovers.cold },
             headroom_bytes: reports.headroom_bytes(view),
@@ -152,7 +162,8 @@ impl Snapshots {
     }
 
     /// The amount that is left to move, and the speed so far.
-    fn rebalancing(&mut self, node: &Node, slots_left: u32, copying: usize, held: usize) -> Rebalancing {
+    fn rebalancing(&mut self, node: &Node, copying: usize, held: usize) -> Rebalancing {
+        let slots_left = self.slots.left;
         if slots_left == 0 {
             if let Some(begun) = self.rebalancing.take() {
                 let took_ms = begun.at.elapsed().as_millis() as u64;
@@ -190,6 +201,32 @@ impl Snapshots {
         };
         others.map(link).collect()
     }
+}
+
+impl Slots {
+    fn walk(view: &View, coordinator: &Coordinator) -> Self {
+        let places = places(view);
+        let mut shares = vec![Share::default(); places.len()];
+        let ranges = ranges(coordinator, &places, &mut shares);
+        let left = slots_left(coordinator, view);
+        let progress = coordinator.progress();
+        // With a quorum, a claim does not stay provisional for long: either another node still has to agree, or one of
+        // two claims has to yield.
+        let is_contested = progress.provisional > 0 && view.has_quorum();
+        Self {
+            ranges,
+            shares,
+            epoch_max: (0..SLOTS).map(|slot| coordinator.table().epoch(slot)).max().unwrap_or(0),
+            left,
+            are_settled: progress.is_warm && left == 0 && progress.orphans == 0 && !is_contested,
+            progress,
+        }
+    }
+}
+
+/// The members' places in the status.
+fn places(view: &View) -> HashMap<Identity, u16> {
+    view.members.values().map(|member| member.info.identity).zip(0..).collect()
 }
 
 /// Which members own and replicate each range of slots. Also counts the slots of each member.
