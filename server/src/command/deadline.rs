@@ -3,6 +3,11 @@
 use rondache_store::{jitter::Jitter, key::Key, observer::EventClass};
 
 use super::{ctx::Ctx, expire_args::Expiry};
+
+/// The largest jitter for a value that replaces a due one. Such keys were spread when they were first stored, so more
+/// would only cost loads.
+const RENEWAL_JITTER_PERCENT: u8 = 10;
+
 impl Ctx<'_, '_> {
     /// The deadline of a relative TTL on `key` (Unix time in ms), shortened by the jitter that the settings ask for.
     /// Every command with a relative TTL must call this exactly once, and record the resulting deadline as its effect,
@@ -10,10 +15,13 @@ impl Ctx<'_, '_> {
     #[inline]
     pub fn jittered_deadline(&mut self, key: &[u8], ttl_ms: u64) -> u64 {
         let settings = self.settings;
-        let jitter = Jitter {
-            percent: settings.shield.of(key).map_or(settings.ttl_jitter_percent, |rule| rule.options.jitter_percent),
-            ttl_ms_min: settings.ttl_jitter_min_ms,
+        let percent = match settings.shield.of(key).map(|rule| rule.options.jitter_percent) {
+            Some(percent) if percent > RENEWAL_JITTER_PERCENT && self.ks.is_being_renewed(&self.ks.key(key)) => {
+                RENEWAL_JITTER_PERCENT
+            }
+            of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
         };
+        let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
         let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
         self.ks.counts.ttls_jittered += u64::from(left_ms < ttl_ms);
         self.now_ms().saturating_add(left_ms)

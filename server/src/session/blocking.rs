@@ -378,6 +378,7 @@ pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
         for (db, bytes) in executor.ks.take_ready() {
             serve_key(executor, db, &bytes);
         }
+        executor.ks.offer_free_lease();
     }
     executor.ks.forwarded = forwarded;
 }

@@ -180,6 +180,8 @@ pub struct Keyspace<'s> {
     pub needs_owner: bool,
     /// See [`Keyspace::take_invalidating`].
     is_invalidating: bool,
+    /// The rule with a limit on loads under which a lease has ended last.
+    offering: Option<&'s crate::shield::rules::Rule>,
     /// Whether commands stop waiting for their shards when a script holds shards for too long. If it is set, call
     /// [`Keyspace::take_given_up`] after each attempt to lock shards.
     pub gives_up: bool,
@@ -219,6 +221,7 @@ impl<'s> Keyspace<'s> {
             reader: ReadingClient::default(),
             needs_owner: false,
             is_invalidating: false,
+            offering: None,
             gives_up: false,
             has_given_up: false,
         }

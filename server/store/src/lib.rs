@@ -61,6 +61,7 @@ pub struct Store {
     is_overdue: AtomicBool,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
+    wide_shards: shield::loads::WideShards,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
@@ -78,6 +79,7 @@ impl Store {
             records_effects: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             has_tokens: AtomicBool::new(false),
+            wide_shards: shield::loads::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
         }

@@ -1,6 +1,7 @@
 //! Protected keys, with clients that only know GET and SET.
 
 use std::{
+    collections::{HashMap, HashSet},
     sync::{
         Barrier,
         atomic::{AtomicUsize, Ordering},
@@ -146,4 +147,179 @@ fn rules_are_read_from_the_command_line() {
     let node = TestNode::start_with(&["--shield-rules", "page: WAIT 1s user: LEASE 0"]);
     let rules: Vec<Vec<String>> = call(&mut node.connect(), "SHIELD LIST");
     assert_eq!(rules.iter().map(|rule| rule[0].as_str()).collect::<Vec<_>>(), ["page:", "user:"]);
+}
+
+/// A counter of the rule.
+fn counter(client: &mut Connection, name: &str) -> usize {
+    call::<HashMap<String, usize>>(client, "SHIELD STATS page:")[name]
+}
+
+/// Sends commands without waiting between them, and returns their replies.
+fn call_all(client: &mut Connection, lines: &[&str]) -> Vec<Value> {
+    let mut pipeline = redis::pipe();
+    for line in lines {
+        pipeline.add_command(redis::Cmd::new()).arg(line.split(' ').collect::<Vec<_>>());
+    }
+    pipeline.query(client).unwrap()
+}
+
+/// Calls MGET or MSET for `count` keys, a thousand at a time.
+fn for_keys(client: &mut Connection, command: &str, count: usize, arguments: impl Fn(usize) -> String) {
+    for first in (0..count).step_by(1000) {
+        let arguments: Vec<String> = (first..first + 1000).map(&arguments).collect();
+        call::<Value>(client, &format!("{command} {}", arguments.join(" ")));
+    }
+}
+
+#[test]
+fn hits_are_counted_without_pipelines() {
+    let (_node, mut client) = shielded("");
+    call::<()>(&mut client, "SET page:1 v");
+    (0..4000).for_each(|_| call::<()>(&mut client, "GET page:1"));
+    let hits = counter(&mut client, "hits");
+    assert!((1000..8000).contains(&hits), "{hits}");
+}
+
+#[test]
+fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
+    let (node, mut client) = shielded("LOADS 1 LEASE 60s");
+    assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+    let mut others = [(); 4].map(|()| patient(&node));
+    for (already, (other, key)) in others.iter_mut().zip([2, 2, 3, 4]).enumerate() {
+        send_waiting(&node, other, &format!("GET page:{key}"), already);
+    }
+    let [mut loads, mut follows, leaves, mut last] = others;
+    drop(leaves);
+    wait_until_blocked(&mut client, 3);
+    call::<()>(&mut client, "SET page:1 v");
+    assert_eq!(receive(&mut loads).unwrap(), Value::Nil);
+    call::<()>(&mut loads, "SET page:2 v");
+    assert_eq!(receive_as::<String>(&mut follows), "v");
+    assert_eq!(counter(&mut client, "loads"), 3);
+    assert_eq!(receive(&mut last).unwrap(), Value::Nil);
+}
+
+/// Loads fifty keys with the given commands, in which K stands for the key. Returns their TTLs in s.
+fn ttls_after(client: &mut Connection, lines: &[&str]) -> HashSet<i64> {
+    let load = |number| {
+        let key = format!("page:{number}");
+        lines.iter().for_each(|line| call::<()>(client, &line.replace('K', &key)));
+        call(client, &format!("TTL {key}"))
+    };
+    (0..50).map(load).collect()
+}
+
+#[test]
+fn values_that_are_added_after_a_miss_do_not_expire_together() {
+    let (_node, mut client) = shielded("LEASE 60s");
+    assert!(ttls_after(&mut client, &["GET K", "SET K v NX EX 100000"]).len() > 40);
+    call::<()>(&mut client, "SET page:lock 1 NX EX 100000");
+    assert!(call::<i64>(&mut client, "TTL page:lock") > 99_900);
+}
+
+#[test]
+fn large_jitter_spreads_keys_only_once() {
+    let (_node, mut client) = shielded("JITTER 100 LEASE 60s");
+    let first = ttls_after(&mut client, &["GET K", "SET K v EX 100000000"]);
+    assert!(first.iter().any(|ttl| *ttl < 50_000_000), "{first:?}");
+    let renewed = ttls_after(&mut client, &["EXPIRE K 9", "GET K", "SET K v EX 100000000"]);
+    assert!(renewed.iter().all(|ttl| *ttl > 89_000_000), "{renewed:?}");
+}
+
+#[test]
+fn value_that_is_added_after_two_changes_is_in_doubt() {
+    let (_node, mut client) = shielded("");
+    call_all(&mut client, &["GET page:1", "SET page:1 new", "DEL page:1", "SET page:1 old NX EX 1000"]);
+    assert!(call::<i64>(&mut client, "TTL page:1") <= 2);
+}
+
+/// Else two loads with different bytes, such as a time, would keep a hot key in doubt for ever.
+#[test]
+fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
+    let (_node, mut client) = shielded("LEASE 60s DOUBT 20s");
+    call_all(&mut client, &["GET page:1", "GET page:1", "SET page:1 a EX 1000", "SET page:1 b EX 1000"]);
+    let replies = call_all(&mut client, &["EXPIRE page:1 9", "GET page:1", "GET page:1"]);
+    assert_eq!(replies[1..], [Value::Nil, Value::BulkString(b"b".to_vec())]);
+}
+
+#[test]
+fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
+    for tag in ["", "{one}"] {
+        let (_node, mut client) = shielded("LEASE 60s");
+        for_keys(&mut client, "MGET", 100_000, |number| format!("page:{tag}{number}"));
+        assert_eq!(counter(&mut client, "loading"), 100_000);
+        for_keys(&mut client, "MSET", 100_000, |number| format!("page:{tag}{number} v"));
+        assert_eq!([counter(&mut client, "loading"), counter(&mut client, "values_in_doubt")], [0, 0]);
+    }
+}
+
+#[test]
+fn loaders_that_never_return_hold_others_up_for_their_wait_only() {
+    let (node, mut client) = shielded("LOADS 2 LEASE 60s WAIT 50ms");
+    for number in 0..5 {
+        assert_eq!(call::<Value>(&mut patient(&node), &format!("GET page:{number}")), Value::Nil);
+    }
+    assert_eq!(counter(&mut client, "loading"), 2);
+    call::<()>(&mut client, "SHIELD SET page: LOADS 2 LEASE 50ms");
+    assert_eq!([counter(&mut client, "loading"), counter(&mut client, "leases_without_value")], [0, 2]);
+}
+
+#[test]
+fn waiting_client_gets_the_value_although_its_rule_changes() {
+    for change in ["SHIELD DEL page:", "SHIELD SET page: LEASE 0", "SHIELD SET page:1 LOADS 1", "SHIELD SET p"] {
+        let (node, mut client) = shielded("LEASE 60s");
+        assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+        let mut waiting = patient(&node);
+        send_waiting(&node, &mut waiting, "GET page:1", 0);
+        call::<()>(&mut client, change);
+        call::<()>(&mut client, "SET page:1 v");
+        assert_eq!(receive_as::<String>(&mut waiting), "v", "{change}");
+    }
+}
+
+#[test]
+fn changed_rule_applies_to_keys_that_exist() {
+    let (_node, mut client) = shielded("");
+    call_all(&mut client, &["SET page:1 v EX 100", "SET page:own:1 v EX 100"]);
+    call::<()>(&mut client, "SHIELD SET page:own:");
+    call::<()>(&mut client, "SHIELD SET page: EARLY 100s");
+    let found: Vec<Option<String>> = call(&mut client, "MGET page:1 page:own:1");
+    assert_eq!(found, [None, Some("v".to_owned())]);
+}
+
+/// What frameworks send after a nil. The programs in `cluster-tests/tests/clients/remember/` run the real ones, but for
+/// Spring.
+const AFTER_NIL: [(&str, &[&str]); 5] = [
+    ("Laravel", &["SETEX page:1 1000 new"]),
+    ("Django", &["SET page:1 new NX EX 1000", "GET page:1"]),
+    ("Rails and Keyv", &["SET page:1 new PX 1000000"]),
+    ("Spring with sync", &["GET page:1", "SET page:1 new PX 1000000"]),
+    ("a pipeline", &["MULTI", "MSET page:1 new", "EXPIRE page:1 1000", "EXEC"]),
+];
+
+#[test]
+fn commands_of_each_framework_renew_a_due_key() {
+    for (framework, lines) in AFTER_NIL {
+        let (node, mut client) = shielded("LEASE 60s");
+        ["GET page:1", "SET page:1 old", "EXPIRE page:1 9"].iter().for_each(|line| call::<()>(&mut client, line));
+        assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+        assert_eq!(call::<String>(&mut patient(&node), "GET page:1"), "old");
+        for line in lines {
+            assert_ne!(call::<Value>(&mut client, line), Value::BulkString(b"old".to_vec()), "{framework}: {line}");
+        }
+        assert_eq!(call::<String>(&mut client, "GET page:1"), "new", "{framework}");
+        assert!(call::<i64>(&mut client, "TTL page:1") > 800, "{framework}");
+    }
+}
+
+/// Rails and Keyv keep a deadline inside the value. If it has passed, they delete the key and load it without a nil.
+#[test]
+fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
+    let (node, mut client) = shielded("LEASE 60s");
+    call_all(&mut client, &["SET page:1 old EX 1000", "GET page:1", "DEL page:1"]);
+    assert_eq!(call::<Value>(&mut patient(&node), "GET page:1"), Value::Nil);
+    let mut waiting = patient(&node);
+    send_waiting(&node, &mut waiting, "GET page:1", 0);
+    call::<()>(&mut client, "SET page:1 new PX 1000000");
+    assert_eq!(receive_as::<String>(&mut waiting), "new");
 }

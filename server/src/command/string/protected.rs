@@ -53,6 +53,7 @@ pub(super) fn get_now(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) {
 
 /// Decides what a client gets. `None`: what is there.
 fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, may_wait: bool) -> Option<Verdict> {
+    ctx.settings.shield.protecting(key.bytes)?;
     if ctx.waiting.is_atomic() {
         if !ctx.ks.exists(key) {
             ctx.ks.note_plain_nil(key);

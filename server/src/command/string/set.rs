@@ -47,7 +47,7 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let adds = matches!(options.condition, Condition::Absent | Condition::Equals(_));
     match expiry {
         Some(expiry) => {
-            let deadline_ms = match adds {
+            let deadline_ms = match adds && !ctx.ks.may_be_loading(&key) {
                 // These are locks and their renewals. Their holder relies on the whole TTL, so it gets no jitter.
                 true => ctx.exact_deadline_ms(expiry),
                 false => ctx.deadline_ms(key.bytes, expiry),

@@ -80,7 +80,8 @@ impl<'s> Keyspace<'s> {
             return false;
         }
         let Some(entry) = found else { return true };
-        if self.hits.get().is_multiple_of(HITS_SAMPLED) {
+        // The count begins anew with each batch, which may have only one read.
+        if self.hits.get().wrapping_add(self.random.get()).is_multiple_of(HITS_SAMPLED) {
             self.count_sampled_hit(key);
         }
         entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms + self.near_end_ms)
@@ -107,7 +108,10 @@ impl<'s> Keyspace<'s> {
     }
 
     fn loads_mut(&mut self, key: &Key<'_>) -> &mut Loads {
-        self.shard_mut(key.shard()).loads.get_or_insert_default()
+        let store = self.store;
+        let loads = self.shard_mut(key.shard()).loads.get_or_insert_default();
+        loads.widen_if_full(&store.wide_shards);
+        loads
     }
 
     /// Whether a key is near its end, so that one client should load it again.
@@ -207,6 +211,19 @@ impl<'s> Keyspace<'s> {
             && self.loads_mut(key).get(db, key).is_some_and(|load| load.is_leased(rule.options.lease_ms, now))
     }
 
+    /// As [`Keyspace::is_being_replaced`], if the present value has lived for its whole TTL.
+    #[must_use]
+    pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
+        self.is_being_replaced(key) && self.peek(key).is_some_and(|entry| !entry.marks().contains(Marks::IN_DOUBT))
+    }
+
+    /// Whether a client may be loading a protected key. Then SET NX stores its value, and is no lock.
+    #[must_use]
+    pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
+        let (Some(rule), now, db) = (self.rule_of(key), self.moment(), self.circumstances.db) else { return false };
+        self.loads_mut(key).get(db, key).is_some_and(|load| load.may_be_loading(rule.options.lease_ms, now))
+    }
+
     /// Decides how to store a value of a protected key, just before that happens. `None`: the key has no rule.
     /// `value` is compared with the present one; `None` counts as another.
     pub fn fill_protected(
@@ -225,13 +242,14 @@ impl<'s> Keyspace<'s> {
         self.is_invalidating |= old_deadline_ms.is_some();
         let is_expected = self.loads_mut(key).get(db, key).is_some_and(|load| load.is_expected(options.lease_ms, now));
         let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
+        let is_lock = writer == Writer::Adding && !self.may_be_loading(key);
         let loads = self.loads_mut(key);
         let gap_ms = loads.gap_ms(options, now);
         let fill = loads.get_or_add(db, key, options, now).map(|load| load.fill(is_same, options, now));
         if let Some(leased) = fill.and_then(|fill| fill.lease) {
             self.end_load(rule, leased, LoadEnd::Loaded);
         }
-        if writer == Writer::Script || writer == Writer::Adding && !is_expected {
+        if writer == Writer::Script || is_lock {
             return Some(Protected { ttl, marks: Marks::NEVER_DUE });
         }
         let deadline_ms = if ttl == Ttl::Keep { old_deadline_ms.flatten() } else { ttl.deadline_ms() };
@@ -304,13 +322,21 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Ends a lease. If clients wait because of the limit on loads, the first of them is served after the command.
-    fn end_load(&mut self, rule: &Rule, leased: Moment, end: LoadEnd) {
+    fn end_load(&mut self, rule: &'s Rule, leased: Moment, end: LoadEnd) {
         let (options, now) = (&rule.options, self.moment());
         rule.tally.end_load(leased, end, options.lease_ms, now);
         if options.loads_max > 0 {
-            let share = self.store.share_of(options.loads_max);
-            self.ready.extend(rule.tally.next_queued(share, options.lease_ms, now));
+            self.offering = Some(rule);
+            self.offer_free_lease();
         }
+    }
+
+    /// Makes the key ready that has waited longest for a lease, if one has become free. Call it again after serving that
+    /// key: its clients may be gone or may have their value, and then the lease is still free.
+    pub fn offer_free_lease(&mut self) {
+        let Some(Rule { options, tally, .. }) = self.offering else { return };
+        let next = tally.next_queued(self.store.share_of(options.loads_max), options.lease_ms, self.moment());
+        self.ready.extend(next);
     }
 
     /// The token of the lease that [`Keyspace::fetch`] has just given.

@@ -90,6 +90,8 @@ bitflags! {
         const SPENT = 1 << 5;
         /// The origin has no value. `holder` is the moment until which this holds.
         const ABSENT = 1 << 6;
+        /// A second look was another load: the clients share their connection. There are no second looks any more.
+        const SHARED = 1 << 7;
     }
 }
 
@@ -165,7 +167,19 @@ impl Load {
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
     pub fn is_expected(&self, lease_ms: u32, now: Moment) -> bool {
-        !self.marks.contains(Marks::SPENT) && self.nil.is_within(lease_ms, now)
+        !self.marks.contains(Marks::SPENT) && self.may_be_loading(lease_ms, now)
+    }
+
+    /// Whether a client has got nil so recently that its SET may still come.
+    #[must_use]
+    pub fn may_be_loading(&self, lease_ms: u32, now: Moment) -> bool {
+        self.nil.is_within(lease_ms, now)
+    }
+
+    /// Whether the origin is known to have no value.
+    #[must_use]
+    pub fn is_absent(&self, now: Moment) -> bool {
+        self.marks.contains(Marks::ABSENT) && Moment(self.holder).is_after(now)
     }
 
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
@@ -178,7 +192,7 @@ impl Load {
         now: Moment,
         may_load: impl FnOnce() -> bool,
     ) -> Verdict {
-        if reader.has_token && self.marks.contains(Marks::ABSENT) && Moment(self.holder).is_after(now) {
+        if reader.has_token && self.is_absent(now) {
             return Verdict::Absent(self.holder.wrapping_sub(now.0));
         }
         if self.is_leased(options.lease_ms, now) {
@@ -210,14 +224,19 @@ impl Load {
 
     /// Some libraries look twice before they load (Spring). So the holder of a lease gets nil once more.
     fn is_second_look(&self, reader: Reader) -> bool {
-        reader.id != 0 && reader.id == self.holder && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN)
+        reader.id != 0
+            && reader.id == self.holder
+            && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN | Marks::SHARED)
     }
 
     fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: Moment) {
         // As long as a key is read without ever being filled, nobody waits for it.
         let is_fruitless = self.marks.contains(Marks::LEASED) && self.leased.is_within(lease_ms.saturating_mul(2), now);
-        self.marks = (self.marks & Marks::SPENT) | Marks::LEASED;
-        self.marks.set(Marks::FRUITLESS, is_fruitless);
+        self.marks = (self.marks & (Marks::SPENT | Marks::SHARED)) | Marks::LEASED;
+        if is_fruitless {
+            // The holder may have needed its second look after all.
+            self.marks = (self.marks - Marks::SHARED) | Marks::FRUITLESS;
+        }
         self.marks.set(Marks::TOKEN, reader.has_token);
         self.leased = now;
         self.holder = reader.id;
@@ -266,6 +285,9 @@ impl Load {
             // One load, two SETs: one of them may be a change, and nothing says which.
             doubt_ms = doubt_ms.max(self.nil.left_ms(lease_ms, now));
         }
+        if self.marks.contains(Marks::SPENT | Marks::ASKED_TWICE) && self.may_be_loading(lease_ms, now) {
+            self.marks |= Marks::SHARED;
+        }
         if !is_expected && !is_same {
             self.note_change(now);
         }
@@ -311,10 +333,7 @@ impl Load {
     /// Whether the state still matters. Loads that it knows of end within `kept_ms`.
     #[must_use]
     pub fn is_recent(&self, kept_ms: u32, now: Moment) -> bool {
-        self.nil.is_within(kept_ms, now)
-            || self.leased.is_within(kept_ms, now)
-            || self.changed.is_within(SKEW_MS, now)
-            || self.marks.contains(Marks::ABSENT) && Moment(self.holder).is_after(now)
+        self.nil.is_within(kept_ms, now) || self.leased.is_within(kept_ms, now) || self.changed.is_within(SKEW_MS, now)
     }
 }
 

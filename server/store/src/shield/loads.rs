@@ -1,6 +1,9 @@
 //! The keys of a shard that are being loaded, or were changed a moment ago.
 
-use std::hash::{BuildHasher, Hasher};
+use std::{
+    hash::{BuildHasher, Hasher},
+    sync::Arc,
+};
 
 use hashbrown::{HashMap, hash_map::Entry};
 use siphasher::sip::SipHasher13;
@@ -13,6 +16,14 @@ use crate::key::Key;
 
 /// The largest number of keys. 1 million for the whole store, with 32 to 40 MB.
 const KEYS_MAX: usize = 1024;
+
+/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 4 MB.
+const WIDE_KEYS_MAX: usize = 7 << 14;
+const WIDE_SHARDS_MAX: usize = 16;
+
+/// Counts the shards that may remember more keys than the others. Each of them holds a clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WideShards(Arc<()>);
 
 /// With fewer keys, only the sweep removes those whose time is over.
 const CLEAN_LEN_MIN: usize = 64;
@@ -56,7 +67,7 @@ fn name_of(db: usize, key: &Key<'_>) -> u64 {
 
 /// The shield's memory of a shard's keys.
 ///
-/// Bound: `KEYS_MAX` keys.
+/// Bound: `KEYS_MAX` keys, or `WIDE_KEYS_MAX`.
 #[derive(Debug, Default)]
 pub struct Loads {
     by_key: HashMap<u64, Load, Hashed>,
@@ -69,16 +80,29 @@ pub struct Loads {
     /// Since when states are missing, because there were too many, or because another node owned the keys before.
     /// Loads may be under way that nothing is known of.
     gap: Option<Moment>,
+    wide: Option<WideShards>,
 }
 
 impl Loads {
+    fn keys_max(&self) -> usize {
+        if self.wide.is_some() { WIDE_KEYS_MAX } else { KEYS_MAX }
+    }
+
+    /// Makes room for more keys, unless too many shards have done so.
+    pub(crate) fn widen_if_full(&mut self, shards: &WideShards) {
+        if self.wide.is_none() && self.by_key.len() >= KEYS_MAX {
+            // The store's own reference is counted, too.
+            self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= WIDE_SHARDS_MAX + 1);
+        }
+    }
+
     /// The state of a key, for a change. Creates it if there is none. `None`: there is no room.
     pub fn get_or_add(&mut self, db: usize, key: &Key<'_>, options: &Options, now: Moment) -> Option<&mut Load> {
         self.kept_ms = self.kept_ms.max(options.lease_ms.saturating_mul(2)).max(SKEW_MS);
         if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
             self.clean(now);
         }
-        let is_full = self.by_key.len() >= KEYS_MAX;
+        let is_full = self.by_key.len() >= self.keys_max();
         match self.by_key.entry(name_of(db, key)) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
@@ -119,8 +143,13 @@ impl Loads {
     /// Removes the states whose time is over. Returns whether nothing is left.
     pub fn clean(&mut self, now: Moment) -> bool {
         let kept_ms = self.kept_ms;
-        self.by_key.retain(|_, load| load.is_recent(kept_ms, now));
-        self.clean_at = (2 * self.by_key.len()).min(KEYS_MAX);
+        // Keys without a value in the origin are remembered for up to an hour. They must not crowd loads out.
+        let has_room = self.by_key.len() < self.keys_max();
+        self.by_key.retain(|_, load| load.is_recent(kept_ms, now) || has_room && load.is_absent(now));
+        if self.by_key.len() < KEYS_MAX {
+            self.wide = None;
+        }
+        self.clean_at = (2 * self.by_key.len()).min(self.keys_max());
         self.cleaned = now;
         self.gap = self.gap.filter(|gap| gap.is_within(LEASE_MS_MAX, now));
         self.by_key.shrink_to(self.clean_at);
@@ -169,6 +198,32 @@ mod tests {
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
         assert!(!loads.clean(Moment::at(7000)) && loads.by_key.len() == 1);
         assert!(loads.clean(Moment::at(70_000)));
+    }
+
+    /// As many keys as fit, which are known to be absent for an hour.
+    fn full_of_absent_keys() -> Loads {
+        let mut loads = Loads::default();
+        for index in 0..KEYS_MAX {
+            let load = loads.get_or_add(0, &key(&index.to_string()), &OPTIONS, Moment::at(1000)).unwrap();
+            load.note_absent(Moment::at(3_600_000));
+        }
+        loads
+    }
+
+    #[test]
+    fn absent_keys_make_room_for_loads() {
+        assert!(full_of_absent_keys().get_or_add(0, &key("new"), &OPTIONS, Moment::at(10_000)).is_some());
+    }
+
+    #[test]
+    fn only_a_few_shards_are_wide_at_a_time() {
+        let shards = WideShards::default();
+        let mut all: Vec<Loads> = (0..=WIDE_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
+        all.iter_mut().for_each(|loads| loads.widen_if_full(&shards));
+        assert_eq!(all.iter().position(|loads| loads.keys_max() == KEYS_MAX), Some(WIDE_SHARDS_MAX));
+        all[0].clean(Moment::at(4_000_000));
+        all[WIDE_SHARDS_MAX].widen_if_full(&shards);
+        assert_eq!(all[WIDE_SHARDS_MAX].keys_max(), WIDE_KEYS_MAX);
     }
 
     #[test]
