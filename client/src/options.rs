@@ -140,6 +140,7 @@ impl From<Condition> for SetOptions {
 
 /// A condition for changing a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ExpireIf {
     /// NX: only if there is no TTL yet.
     NoTtl,
@@ -243,6 +244,7 @@ impl ToArg for Side {
 
 /// Which new scores ZADD accepts for members that exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ScoreUpdate {
     /// GT: only scores that are greater than the present one.
     Greater,
@@ -402,6 +404,7 @@ impl ZRange {
 
 /// How to combine the scores of a member that is in several sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Aggregate {
     /// The sum of the scores.
     #[default]

@@ -30,11 +30,20 @@ pub struct Token(pub Bytes);
 
 /// A key that a process wants to load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Fetched {
     /// Its present value.
     pub value: Option<Bytes>,
     /// Present if this process is the one that loads it.
     pub token: Option<Token>,
+}
+
+impl Fetched {
+    /// Creates the result of [`Backend::fetch`].
+    #[must_use]
+    pub fn new(value: Option<Bytes>, token: Option<Token>) -> Self {
+        Self { value, token }
+    }
 }
 
 /// A store of bytes with TTLs. [`Client`] implements it, and so does the near cache.
@@ -88,7 +97,7 @@ impl Backend for Client {
     async fn fetch(&self, key: &Bytes, lease: Duration) -> Result<Fetched, BackendError> {
         let cmd = Cmd::new("FETCH").arg(&key[..]).arg("WAIT").arg(0).arg("RENEW").arg("LEASE").arg(px(lease));
         let (value, token, _): (Option<Bytes>, Option<Bytes>, i64) = self.query(cmd).await?;
-        Ok(Fetched { value, token: token.map(Token) })
+        Ok(Fetched::new(value, token.map(Token)))
     }
 
     async fn fill(&self, key: &Bytes, token: &Token, value: Vec<u8>, ttl: Duration) -> Result<bool, BackendError> {

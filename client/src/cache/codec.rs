@@ -10,11 +10,19 @@ const VALUE_LEN_MAX: usize = 64 << 20;
 /// Why a value could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{codec}: {reason}")]
+#[non_exhaustive]
 pub struct CodecError {
     /// The name of the codec.
     pub codec: &'static str,
     /// The reason, as text.
     pub reason: String,
+}
+
+impl CodecError {
+    /// Creates an error of the codec with this name.
+    pub fn new(codec: &'static str, reason: impl std::fmt::Display) -> Self {
+        Self { codec, reason: reason.to_string() }
+    }
 }
 
 /// An encoding of values of type `T`.
@@ -73,14 +81,14 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
         // Uses the human-readable form of types, because serde can decode no other form inside `flatten` and
         // `untagged`.
         let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable();
-        value.serialize(&mut serializer).map_err(|reason| error("MessagePack", reason))?;
+        value.serialize(&mut serializer).map_err(|reason| CodecError::new("MessagePack", reason))?;
         checked("MessagePack", bytes)
     }
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
         deserializer.set_max_depth(DEPTH_MAX);
-        T::deserialize(&mut deserializer).map_err(|reason| error("MessagePack", reason))
+        T::deserialize(&mut deserializer).map_err(|reason| CodecError::new("MessagePack", reason))
     }
 }
 
@@ -96,7 +104,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
         let (value, read) =
             bincode::serde::decode_from_slice(bytes, bincode_config()).map_err(|error| bincode_error(&error))?;
         // bincode decodes a shorter type from the bytes of a longer one without an error.
-        if read == bytes.len() { Ok(value) } else { Err(error("bincode", "bytes are left over")) }
+        if read == bytes.len() { Ok(value) } else { Err(CodecError::new("bincode", "bytes are left over")) }
     }
 }
 
@@ -104,12 +112,12 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
     const ID: u8 = 2;
 
     fn encode(value: &T) -> Result<Vec<u8>, CodecError> {
-        let bytes = serde_json::to_vec(value).map_err(|reason| error("JSON", reason))?;
+        let bytes = serde_json::to_vec(value).map_err(|reason| CodecError::new("JSON", reason))?;
         checked("JSON", bytes)
     }
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
-        serde_json::from_slice(bytes).map_err(|reason| error("JSON", reason))
+        serde_json::from_slice(bytes).map_err(|reason| CodecError::new("JSON", reason))
     }
 }
 
@@ -145,7 +153,7 @@ impl Codec<String> for Raw {
     }
 
     fn decode(bytes: &[u8]) -> Result<String, CodecError> {
-        String::from_utf8(bytes.to_vec()).map_err(|reason| error("raw", reason))
+        String::from_utf8(bytes.to_vec()).map_err(|reason| CodecError::new("raw", reason))
     }
 }
 
@@ -154,18 +162,14 @@ fn bincode_config() -> impl bincode::config::Config {
 }
 
 fn bincode_error(reason: &dyn std::fmt::Display) -> CodecError {
-    error("bincode", reason)
-}
-
-fn error(codec: &'static str, reason: impl std::fmt::Display) -> CodecError {
-    CodecError { codec, reason: reason.to_string() }
+    CodecError::new("bincode", reason)
 }
 
 fn checked(codec: &'static str, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
     if bytes.len() <= VALUE_LEN_MAX {
         return Ok(bytes);
     }
-    Err(error(codec, format_args!("{} bytes are more than the limit of {VALUE_LEN_MAX}", bytes.len())))
+    Err(CodecError::new(codec, format_args!("{} bytes are more than the limit of {VALUE_LEN_MAX}", bytes.len())))
 }
 
 #[cfg(test)]
