@@ -69,6 +69,12 @@ impl Network {
         self.addrs[machine]
     }
 
+    /// The address at which the machines reach this process.
+    #[must_use]
+    pub fn own_addr(&self) -> IpAddr {
+        host(1)
+    }
+
     /// An address of this network that no machine has.
     #[must_use]
     pub fn nobodys_addr(&self) -> IpAddr {

@@ -16,7 +16,7 @@ const NODE_REDIS: &str = include_str!("node_redis.js");
 const IOREDIS_SCRIPTS: &str = include_str!("ioredis_scripts.js");
 
 /// Node.js with a package from the folder in `TEST_NODE_MODULES`.
-fn node_js_with(package: &str) -> Option<Command> {
+pub(crate) fn node_js_with(package: &str) -> Option<Command> {
     let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).filter(|modules| modules.join(package).is_dir());
     let Some(modules) = modules else {
         return programs::skip(&format!("the package {package} for Node.js")).map(Command::new);

@@ -14,5 +14,6 @@ mod redis_benchmark;
 mod redis_cli;
 mod redis_py;
 mod redis_rs;
+mod secured;
 mod shared;
 mod tracking;

@@ -1,0 +1,196 @@
+//! An attacker on the path between two nodes reads nothing and gets nothing through.
+//!
+//! Each node runs in a network namespace and advertises the attacker's address. So all its connections and datagrams
+//! pass the attacker, which records, repeats, cuts and changes them.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use rondache_cluster_tests::{
+    netns::Network,
+    ports::{self, BUS_OFFSET},
+    process::{NodeProcess, binary, wait_agreed},
+    wire::{Conn, PATIENCE},
+};
+use rondache_protocol::bus::hello::Refusal;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UdpSocket},
+    time::timeout,
+};
+
+/// A part of the secret, of the nodes' names, of the key and of the value.
+const MARK: &str = "confidential";
+/// The length of a client's write. The attacker recognises writes by their length.
+const WRITE_LEN: usize = 100 * MARK.len();
+
+/// An attack on the bytes of one read.
+#[derive(Clone, Copy, Debug)]
+enum Attack {
+    FlipBit,
+    Repeat,
+    /// Sends the first half and ends the connection.
+    Cut,
+    /// Sends them back to their sender.
+    Reflect,
+    /// Sends the bytes of the previous attack instead, which belong to another connection.
+    Replace,
+}
+
+#[derive(Default)]
+struct Attacker {
+    next: Option<Attack>,
+    last_victim: Vec<u8>,
+    /// Attacked connections that a node has closed.
+    closed: usize,
+    /// Everything that has passed.
+    recorded: Vec<u8>,
+    /// The target of each closed connection, and all that its dialer has sent.
+    connections: Vec<(SocketAddr, Vec<u8>)>,
+    genuine_datagrams: u64,
+}
+
+type Shared = Arc<Mutex<Attacker>>;
+
+impl Attacker {
+    /// Records bytes, and changes them if an attack is due.
+    fn handle(&mut self, bytes: &mut Vec<u8>) -> Option<Attack> {
+        self.recorded.extend_from_slice(bytes);
+        let attack = self.next.take_if(|_| bytes.len() >= WRITE_LEN)?;
+        let earlier = std::mem::replace(&mut self.last_victim, bytes.clone());
+        match attack {
+            Attack::FlipBit => bytes[WRITE_LEN - 1] ^= 1,
+            Attack::Repeat => bytes.extend_from_within(..),
+            Attack::Cut => bytes.truncate(WRITE_LEN / 2),
+            Attack::Reflect => {}
+            Attack::Replace => *bytes = earlier,
+        }
+        Some(attack)
+    }
+}
+
+async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAddr) -> io::Result<()> {
+    let mut ends = [dialer, TcpStream::connect(target).await?];
+    let (mut dialled, mut attacks) = (Vec::new(), 0);
+    loop {
+        let mut read = [0, 1].map(|_| Vec::with_capacity(64 * 1024));
+        let ([dialer, accepter], [of_dialer, of_accepter]) = (&mut ends, &mut read);
+        let from = tokio::select! { _ = dialer.read_buf(of_dialer) => 0, _ = accepter.read_buf(of_accepter) => 1 };
+        dialled.extend_from_slice(&read[0]);
+        let attack = attacker.lock().handle(&mut read[from]);
+        attacks += usize::from(attack.is_some());
+        let to = &mut ends[if matches!(attack, Some(Attack::Reflect)) { from } else { 1 - from }];
+        let has_ended = read[from].is_empty() || to.write_all(&read[from]).await.is_err();
+        if has_ended || matches!(attack, Some(Attack::Cut)) && to.shutdown().await.is_err() {
+            break;
+        }
+    }
+    let mut attacker = attacker.lock();
+    attacker.closed += attacks;
+    attacker.connections.push((target, dialled));
+    Ok(())
+}
+
+/// Delivers each datagram changed, cut, as it is, and once more.
+async fn carry_datagrams(attacker: Shared, socket: UdpSocket, target: SocketAddr) -> io::Result<()> {
+    let mut buf = [0; 2048];
+    loop {
+        let len = socket.recv(&mut buf).await?;
+        let (genuine, mut changed) = (&buf[..len], buf[..len].to_vec());
+        changed[fastrand::usize(..len)] ^= 1;
+        attacker.lock().recorded.extend_from_slice(genuine);
+        attacker.lock().genuine_datagrams += 1;
+        for datagram in [&changed, &genuine[..fastrand::usize(..len)], genuine, genuine] {
+            socket.send_to(datagram, target).await?;
+        }
+    }
+}
+
+/// Receives everything for a node's bus port at the same port of the attacker's address.
+async fn intercept(attacker: Shared, own: IpAddr, target: SocketAddr) -> io::Result<()> {
+    let listener = TcpListener::bind((own, target.port())).await?;
+    tokio::spawn(carry_datagrams(attacker.clone(), UdpSocket::bind((own, target.port())).await?, target));
+    tokio::spawn(async move {
+        while let Ok((dialer, _)) = listener.accept().await {
+            tokio::spawn(carry_connection(attacker.clone(), dialer, target));
+        }
+    });
+    Ok(())
+}
+
+async fn start(network: &Network, attacker: &Shared) -> Vec<NodeProcess> {
+    let (own, mut nodes) = (network.own_addr(), Vec::<NodeProcess>::new());
+    for machine in 0..2 {
+        let addr = SocketAddr::new(network.addr(machine), ports::free());
+        intercept(attacker.clone(), own, (addr.ip(), addr.port() + BUS_OFFSET).into()).await.expect("a free port");
+        let join = nodes.first().map(|first| format!("--join {own}:{}", first.port())).unwrap_or_default();
+        let line = format!(
+            "--cluster-secret {MARK}{MARK} --node-name {MARK}{machine} --advertise {own} --protected-mode no \
+             --write-acks 1 --request-deadline 15s {join}"
+        );
+        let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        nodes.push(NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments));
+    }
+    wait_agreed(&mut nodes);
+    nodes
+}
+
+/// Sends the beginning of a recorded connection again. Returns all that the node sends.
+async fn replay(target: SocketAddr, recorded: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(target).await.expect("the node listens");
+    stream.write_all(&recorded[..recorded.len().min(WRITE_LEN)]).await.expect("the socket has room");
+    let mut received = Vec::new();
+    // The end may be a reset.
+    let _ = timeout(PATIENCE, stream.read_to_end(&mut received)).await.expect("the node closes the connection");
+    received
+}
+
+/// The datagrams that all nodes have `received` or `refused`.
+fn datagrams(nodes: &[NodeProcess], what: &str) -> u64 {
+    let name = format!("rondache_gossip_datagrams_total{{what=\"{what}\"}}");
+    let of_node = |node: &NodeProcess| -> Option<u64> {
+        node.admin("/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&name)?.trim().parse().ok())
+    };
+    nodes.iter().map(|node| of_node(node).expect("the counter exists")).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
+    let network = match Network::new(2) {
+        Ok(network) => network,
+        Err(error) => return eprintln!("SKIPPED: no machines with networks of their own: {error}"),
+    };
+    let attacker = Shared::default();
+    let mut nodes = start(&network, &attacker).await;
+    let (key, piece) = (MARK.as_bytes(), MARK.repeat(WRITE_LEN / MARK.len()));
+    let mut writes = 0;
+    for attack in [Attack::FlipBit, Attack::Repeat, Attack::Cut, Attack::Reflect, Attack::Replace] {
+        // At the key's owner the attack hits the effect, at the other node the remote request.
+        for node in &mut nodes {
+            attacker.lock().next = Some(attack);
+            let mut client = Conn::open(node.addr()).await.expect("it listens");
+            client.call(&[b"APPEND", key, piece.as_bytes()]).await.expect("a new link carries the write");
+            writes += 1;
+            node.wait_until(&format!("closed its link after {attack:?}"), |_| attacker.lock().closed == writes);
+        }
+    }
+    let mut connections = attacker.lock().connections.clone();
+    connections.retain(|(_, recorded)| !recorded.is_empty());
+    assert!(connections.len() >= writes);
+    for (target, recorded) in connections {
+        assert!(replay(target, &recorded).await.ends_with(&Refusal::WrongSecret.to_frame()));
+    }
+    for node in &nodes {
+        let value = Conn::open(node.addr()).await.expect("it listens").call(&[b"GET", key]).await.expect("it serves");
+        assert!(value.as_bytes() == Some(piece.repeat(writes).as_bytes()), "each write ran once, unchanged");
+    }
+    let accepted = datagrams(&nodes, "received");
+    assert!(datagrams(&nodes, "refused") > 0);
+    let attacker = attacker.lock();
+    assert!((1..=attacker.genuine_datagrams).contains(&accepted), "{accepted} of {}", attacker.genuine_datagrams);
+    assert!(!attacker.recorded.windows(MARK.len()).any(|bytes| bytes == key));
+}

@@ -1,0 +1,18 @@
+"""redis-py with TLS and a user. Arguments: a node's TLS port, and the file with its certificate."""
+
+import sys
+import unittest
+
+import redis
+
+raises = unittest.TestCase().assertRaises
+options = dict(host="127.0.0.1", port=int(sys.argv[1]), ssl=True, ssl_ca_certs=sys.argv[2], username="shop")
+
+for kind in (redis.Redis, redis.RedisCluster):
+    client = kind(password="hush", **options)
+    for number in range(20):
+        client.set(f"shop:{number}", number)
+        assert int(client.get(f"shop:{number}")) == number
+    raises(redis.exceptions.NoPermissionError, client.get, "other")
+
+raises(redis.AuthenticationError, redis.Redis(password="wrong", retry=None, **options).ping)
