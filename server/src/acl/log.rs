@@ -28,11 +28,13 @@ pub enum Reason {
     Channel,
     /// A database.
     Database,
+    /// A certificate that names no user.
+    Certificate,
 }
 
 impl Reason {
     /// All reasons.
-    pub const ALL: [Self; 5] = [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database];
+    pub const ALL: [Self; 6] = [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database, Self::Certificate];
 
     /// The name in ACL LOG.
     #[must_use]
@@ -43,6 +45,7 @@ impl Reason {
             Self::Key => "key",
             Self::Channel => "channel",
             Self::Database => "database",
+            Self::Certificate => "tls-cert",
         }
     }
 
@@ -55,6 +58,7 @@ impl Reason {
             Self::Key => "acl_access_denied_key",
             Self::Channel => "acl_access_denied_channel",
             Self::Database => "acl_access_denied_db",
+            Self::Certificate => "acl_access_denied_tls_cert",
         }
     }
 }

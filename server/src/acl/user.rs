@@ -67,6 +67,12 @@ impl User {
         self.id
     }
 
+    /// Whether clients can log in as this user.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
     /// Whether clients can log in without knowing a password.
     #[must_use]
     pub fn is_open(&self) -> bool {

@@ -5,6 +5,8 @@ use std::{
     io::{self, Read, Write},
     net::{TcpStream, ToSocketAddrs},
     os::unix::net::UnixStream,
+    path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,8 +14,16 @@ use rondache_protocol::resp::{
     decoder::{DecodeError, ReplyDecoder},
     value::Value,
 };
+use tokio_rustls::rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    crypto::ring,
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName,
+        pem::{self, PemObject},
+    },
+};
 
-use super::Target;
+use super::{Target, TargetTls};
 use crate::cluster::status::ClusterStatus;
 
 /// The timeout for connecting and for each reply.
@@ -56,7 +66,7 @@ impl ClientError {
     }
 }
 
-/// TCP, or a Unix socket.
+/// TCP, TLS, or a Unix socket.
 trait Stream: Read + Write + fmt::Debug + Send {}
 impl<S: Read + Write + fmt::Debug + Send> Stream for S {}
 
@@ -76,11 +86,17 @@ impl Client {
     /// The node cannot be reached, or refuses the password.
     pub fn connect(target: &Target) -> Result<Self, ClientError> {
         let unreachable = |source| ClientError::Unreachable { node: target.node.clone(), source };
-        let stream = dial(&target.node).map_err(unreachable)?;
+        let mut stream = dial(&target.node).map_err(unreachable)?;
+        if let Some(tls) = &target.tls {
+            stream = Box::new(StreamOwned::new(begin_tls(&target.node, tls).map_err(unreachable)?, stream));
+        }
         let mut client =
             Self { node: target.node.clone(), stream, decoder: ReplyDecoder::default(), unread: Vec::new() };
         if let Some(password) = &target.password {
-            client.ask(&["AUTH", password])?;
+            match &target.user {
+                Some(user) => client.ask(&["AUTH", user, password])?,
+                None => client.ask(&["AUTH", password])?,
+            };
         }
         Ok(client)
     }
@@ -128,6 +144,28 @@ impl Client {
     fn not_a_node(&self, problem: impl std::fmt::Display) -> ClientError {
         ClientError::NotANode { node: self.node.clone(), problem: problem.to_string() }
     }
+}
+
+fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnection> {
+    let unreadable = |path: &Path, error: pem::Error| io::Error::other(format!("{}: {error}", path.display()));
+    let certificates = |path: &Path| -> io::Result<Vec<CertificateDer<'static>>> {
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, error))
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates(&tls.authorities)?);
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(io::Error::other)?.with_root_certificates(roots);
+    let config = match &tls.identity {
+        None => builder.with_no_client_auth(),
+        Some((chain, key)) => {
+            let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+            builder.with_client_auth_cert(certificates(chain)?, key).map_err(io::Error::other)?
+        }
+    };
+    let host = node.rsplit_once(':').map_or(node, |(host, _)| host).trim_matches(['[', ']']);
+    let name = ServerName::try_from(tls.name.as_deref().unwrap_or(host).to_owned()).map_err(io::Error::other)?;
+    ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)
 }
 
 fn dial(node: &str) -> io::Result<Box<dyn Stream>> {

@@ -8,7 +8,7 @@ pub mod render;
 pub mod secret;
 pub mod status;
 
-use std::ffi::OsString;
+use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
@@ -37,6 +37,21 @@ pub struct Target {
     pub node: String,
     /// Its password, if it has one.
     pub password: Option<String>,
+    /// The user that the password belongs to. `None`: the default user.
+    pub user: Option<String>,
+    /// `None`: the port has no TLS.
+    pub tls: Option<TargetTls>,
+}
+
+/// How a tool connects with TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TargetTls {
+    /// The file with the authorities that may have signed the node's certificate.
+    pub authorities: PathBuf,
+    /// The files with the tool's own certificate and key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// The name in the node's certificate. `None`: the host of its address.
+    pub name: Option<String>,
 }
 
 /// Parses a command line, which starts with the program's name, and the environment.
@@ -69,7 +84,18 @@ pub fn parse(
 
 fn target(matches: &ArgMatches) -> Target {
     let text = |name| matches.get_one::<String>(name).cloned();
-    Target { node: text("node").unwrap_or_default(), password: text("password").filter(|word| !word.is_empty()) }
+    let path = |name| text(name).map(PathBuf::from);
+    let tls = path("cacert").map(|authorities| TargetTls {
+        authorities,
+        identity: path("cert").zip(path("key")),
+        name: text("sni"),
+    });
+    Target {
+        node: text("node").unwrap_or_default(),
+        password: text("password").filter(|word| !word.is_empty()),
+        user: text("user"),
+        tls,
+    }
 }
 
 fn grammar() -> Command {
@@ -106,19 +132,26 @@ fn grammar() -> Command {
     serve_cli::command().subcommands([demo, status, leave, weight, secret])
 }
 
-fn target_args() -> [Arg; 2] {
+fn target_args() -> [Arg; 8] {
+    let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").requires("tls");
     [
         Arg::new("node")
             .long("node")
             .value_name("HOST:PORT")
             .default_value("127.0.0.1:6379")
-            .help("The node to ask, by its main port without TLS, or by the path of its Unix socket"),
+            .help("The node to ask, by its main port, or by the path of its Unix socket"),
         Arg::new("password")
             .long("password")
             .env("RONDACHE_REQUIREPASS")
             .hide_env_values(true)
             .value_name("PASSWORD")
             .help("The node's password"),
+        Arg::new("user").long("user").value_name("NAME").requires("password").help("The user of the password"),
+        Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Connect with TLS"),
+        file("cacert").help("The authority that has signed the node's certificate"),
+        file("cert").requires("key").help("A certificate, for a node that asks for one"),
+        file("key").requires("cert").help("The private key of that certificate"),
+        Arg::new("sni").long("sni").value_name("NAME").requires("tls").help("The name in the node's certificate"),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! The settings of TLS: its ports, its files, and which clients need a certificate.
 
-use std::net::SocketAddr;
+use std::{fmt, net::SocketAddr};
 
 use super::settings::Settings;
 
@@ -14,6 +14,28 @@ pub enum ClientCertificates {
     Required,
     /// A client may connect without one. An invalid one closes the connection.
     Optional,
+}
+
+/// The field of a client's certificate that names its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserField {
+    /// None: a certificate does not replace the password.
+    Off,
+    /// The subject's CN.
+    CommonName,
+    /// The alternative names that are URIs, as SPIFFE has them.
+    Uri,
+}
+
+/// The password of a private key.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct KeyPassword(pub String);
+
+impl fmt::Debug for KeyPassword {
+    /// Never prints the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeyPassword")
+    }
 }
 
 /// The versions of TLS that clients may use. There is always one.
@@ -42,6 +64,8 @@ pub struct TlsSettings {
     pub cert_file: String,
     /// `tls-key-file`
     pub key_file: String,
+    /// `tls-key-file-pass`
+    pub key_password: KeyPassword,
     /// `tls-ca-cert-file`
     pub ca_cert_file: String,
     /// `tls-ca-cert-dir`
@@ -50,6 +74,18 @@ pub struct TlsSettings {
     pub client_certificates: ClientCertificates,
     /// `tls-protocols`
     pub versions: TlsVersions,
+    /// `tls-auth-clients-user`
+    pub user_field: UserField,
+    /// `tls-ciphers`; empty: all.
+    pub ciphers_1_2: String,
+    /// `tls-ciphersuites`; empty: all.
+    pub ciphers_1_3: String,
+    /// `tls-prefer-server-ciphers`
+    pub prefers_own_ciphers: bool,
+    /// `tls-session-caching`
+    pub resumes_sessions: bool,
+    /// `tls-session-cache-timeout`
+    pub session_timeout_s: u32,
 }
 
 impl Default for TlsSettings {
@@ -62,10 +98,17 @@ impl Default for TlsSettings {
             is_for_admin: false,
             cert_file: String::new(),
             key_file: String::new(),
+            key_password: KeyPassword::default(),
             ca_cert_file: String::new(),
             ca_cert_dir: String::new(),
             client_certificates: ClientCertificates::default(),
             versions: TlsVersions { has_1_2: true, has_1_3: true },
+            user_field: UserField::Off,
+            ciphers_1_2: String::new(),
+            ciphers_1_3: String::new(),
+            prefers_own_ciphers: false,
+            resumes_sessions: true,
+            session_timeout_s: 300,
         }
     }
 }

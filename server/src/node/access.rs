@@ -12,6 +12,7 @@ use crate::{
     },
     command::{CommandError, args::Args},
     session::{
+        Session,
         client::{Client, LastCommand},
         describe::describe,
     },
@@ -58,13 +59,28 @@ impl Node {
                 object: audit.object(&object),
             });
         }
-        self.log_access(client, running, Event { reason, context, object, user: user.name().to_string() });
+        self.log_access(client, Some(running), Event { reason, context, object, user: user.name().to_string() });
     }
 
     /// Records a login.
     pub(crate) fn note_login(&self, client: &Client, user: &User) {
         if self.records.audit.is_on() {
             self.records.audit.add(&audit::Event::Login { user: user.name(), client: client.addr.to_string() });
+        }
+    }
+
+    /// Logs a client in as the first user that its certificate names. If there is none, the client stays one that has
+    /// not logged in.
+    pub(crate) fn log_in_certified(&self, session: &mut Session, names: &[String]) {
+        let users = self.settings.load().users.clone();
+        if let Some(user) = names.iter().filter_map(|name| users.get(name)).find(|user| user.is_on()) {
+            session.log_in(user, &users);
+            self.note_login(&session.client, user);
+        } else if let Some(name) = names.first() {
+            let (client, user) = (&session.client, name[..name.floor_char_boundary(NAME_LEN_MAX)].to_owned());
+            self.records.audit.add(&audit::Event::LoginFailed { user: &user, client: client.addr.to_string() });
+            let event = Event { reason: Reason::Certificate, context: Context::TopLevel, object: String::new(), user };
+            self.log_access(client, None, event);
         }
     }
 
@@ -81,17 +97,17 @@ impl Node {
         let running = LastCommand::of(lookup(args.get(0)).unwrap_or_default(), args);
         self.log_access(
             client,
-            running,
+            Some(running),
             Event { reason: Reason::Auth, context: Context::TopLevel, object, user: name },
         );
         self.records.failed_logins.lock().note(client.addr.ip(), clock::boot_ms())
     }
 
-    fn log_access(&self, client: &Client, running: LastCommand, event: Event) {
+    fn log_access(&self, client: &Client, running: Option<LastCommand>, event: Event) {
         let now_ms = clock::unix_ms();
         let shown = || {
             let mut text = String::new();
-            describe(&mut text, client, now_ms, Some(running));
+            describe(&mut text, client, now_ms, running);
             text
         };
         self.records.log.push(event, shown, now_ms, self.settings.load().acl_log_len_max);

@@ -9,10 +9,14 @@ use std::{
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio_rustls::rustls::version::{TLS12, TLS13};
+use tokio_rustls::rustls::{
+    CipherSuite, HandshakeKind,
+    version::{TLS12, TLS13},
+};
 
 use super::{
     certificates::{Certificates, TlsWire},
+    lines::{call, refusal},
     support::TestNode,
 };
 
@@ -227,7 +231,6 @@ fn without_a_plain_port_only_tls_is_served() {
     let mut reply = String::new();
     wire.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!(reply, "*2\r\n$4\r\nport\r\n$1\r\n0\r\n+OK\r\n");
-    // The tools have no TLS, but can use the socket.
     let status = Command::new(env!("CARGO_BIN_EXE_rondache")).args(["status", "--node", socket]).output().unwrap();
     assert!(status.status.success(), "{status:?}");
 }
@@ -281,6 +284,119 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     let mut reply = String::new();
     reader.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!((reply.as_str(), loader.ask("PING").as_str()), ("$-1\r\n", "+PONG"));
+}
+
+#[test]
+fn certificate_logs_in_the_user_that_it_names() {
+    let secured = Secured::start(&[]);
+    let mut admin = secured.node.connect();
+    for user in ["app on", "spiffe://shop/job on", "former off"] {
+        call::<()>(&mut admin, &format!("ACL SETUSER {user} +ping"));
+    }
+    call::<()>(&mut admin, "CONFIG SET requirepass hush");
+    for (field, name, reply) in [
+        ("off", "app", "-NOAUTH"),
+        ("CN", "app", "-NOPERM User app "),
+        ("CN", "former", "-NOAUTH"),
+        ("CN", "job", "-NOAUTH"),
+        ("URI", "job", "-NOPERM User spiffe://shop/job "),
+        ("URI", "app", "-NOAUTH"),
+    ] {
+        call::<()>(&mut admin, &format!("CONFIG SET tls-auth-clients-user {field}"));
+        secured.certificates.certify(name);
+        let config = secured.certificates.client(&[&TLS13], Some(name));
+        for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
+            let mut wire = TlsWire::new(secured.tls_port(), config.clone());
+            assert!(wire.ask("GET k").starts_with(reply), "{field} {name}");
+            assert_eq!(wire.connection().handshake_kind(), Some(kind));
+        }
+    }
+    assert!(call::<String>(&mut admin, "INFO stats").contains("acl_access_denied_tls_cert:6\r\n"));
+}
+
+#[test]
+fn password_that_is_set_during_a_handshake_applies_to_its_client() {
+    let secured = open();
+    let (mut admin, mut waiting) = (secured.node.connect(), secured.connect());
+    let mut hello = Vec::new();
+    waiting.connection().write_tls(&mut hello).unwrap();
+    waiting.socket().write_all(&hello).unwrap();
+    waiting.socket().peek(&mut [0]).expect("the node's first message");
+    call::<()>(&mut admin, "CONFIG SET requirepass hush");
+    assert!(waiting.ask("GET k").starts_with("-NOAUTH"));
+}
+
+#[test]
+fn settings_choose_the_cipher_suite() {
+    let secured = open();
+    let mut admin = secured.node.connect();
+    let aes_128 = CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
+    let chacha = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+    for (setting, version, suite) in [
+        ("tls-ciphersuites TLS_CHACHA20_POLY1305_SHA256", &TLS13, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256),
+        ("tls-ciphers DEFAULT:!MEDIUM:-AES256", &TLS12, aes_128),
+        ("tls-ciphers !AES:HIGH", &TLS12, chacha),
+        ("tls-ciphers ECDHE+CHACHA20:ECDHE-ECDSA-AES128-GCM-SHA256", &TLS12, aes_128),
+        ("tls-prefer-server-ciphers yes", &TLS12, chacha),
+        ("tls-ciphers ALL:+AES256", &TLS12, aes_128),
+    ] {
+        call::<()>(&mut admin, &format!("CONFIG SET {setting}"));
+        let mut wire = TlsWire::new(secured.tls_port(), secured.certificates.client(&[version], None));
+        assert_eq!(wire.ask("PING"), "+PONG");
+        assert_eq!(wire.connection().negotiated_cipher_suite().unwrap().suite(), suite, "{setting}");
+    }
+    assert!(refusal(&mut admin, "CONFIG SET tls-ciphers AES128-SHA256").contains("no supported cipher suite"));
+}
+
+#[test]
+fn sessions_are_resumed_only_if_the_settings_allow_it() {
+    let secured = open();
+    for (setting, second) in [("yes", HandshakeKind::Resumed), ("no", HandshakeKind::Full)] {
+        call::<()>(&mut secured.node.connect(), &format!("CONFIG SET tls-session-caching {setting}"));
+        for version in [&TLS12, &TLS13] {
+            let config = secured.certificates.client(&[version], None);
+            for kind in [HandshakeKind::Full, second] {
+                let mut wire = TlsWire::new(secured.tls_port(), config.clone());
+                assert_eq!((wire.ask("PING").as_str(), wire.connection().handshake_kind()), ("+PONG", Some(kind)));
+            }
+        }
+    }
+}
+
+#[test]
+fn encrypted_key_needs_its_password() {
+    let secured = open();
+    let (_, key) =
+        pkcs8::SecretDocument::from_pem(&fs::read_to_string(secured.certificates.path("node.key")).unwrap()).unwrap();
+    let scheme = pkcs8::pkcs5::pbes2::Parameters::generate_pbkdf2_sha256_aes256cbc(2048, &[1; 8], [2; 16]).unwrap();
+    let key: pkcs8::PrivateKeyInfoRef<'_> = key.decode_msg().unwrap();
+    let encrypted = key.encrypt_with_params(scheme, "hush").unwrap();
+    let path = secured.certificates.path("encrypted.key");
+    fs::write(&path, encrypted.to_pem("ENCRYPTED PRIVATE KEY", pkcs8::LineEnding::LF).unwrap()).unwrap();
+    let mut admin = secured.node.connect();
+    let set = |password| format!("CONFIG SET tls-key-file {path} tls-key-file-pass {password}");
+    assert!(refusal(&mut admin, &set("wrong")).contains("tls-key-file-pass does not open"));
+    call::<()>(&mut admin, &set("hush"));
+    assert_eq!(secured.connect().ask("CONFIG GET tls-key-file-pass"), "*0");
+    assert!(!secured.node.log().contains("hush"));
+}
+
+#[test]
+fn tools_verify_the_node_and_log_in() {
+    let secured = Secured::start(&["--user", "default off", "--user", "operator on >hush +@all"]);
+    let (own, foreign) = (&secured.certificates, Certificates::new());
+    let run = |tool: &str, authority: &Certificates, name: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
+        command.args([tool, "--node", &format!("127.0.0.1:{}", secured.tls_port()), "--tls", "--sni", name]);
+        command.args(["--cacert", &authority.path("ca.crt"), "--user", "operator", "--password", "hush"]);
+        let output = command.args(["--cert", &own.path("node.crt"), "--key", &own.path("node.key")]).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+    };
+    assert!(run("status", &foreign, "localhost").unwrap_err().contains("invalid peer certificate"));
+    assert!(run("status", own, "other").unwrap_err().contains("invalid peer certificate"));
+    for tool in ["status", "weight"] {
+        assert_eq!(run(tool, own, "localhost"), Ok(()), "{tool}");
+    }
 }
 
 #[test]

@@ -92,4 +92,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     // The cluster's secret encrypts all connections between nodes, whatever these say.
     switch("tls-cluster", "no"),
     switch("tls-replication", "no"),
+    text("tls-client-cert-file", ""),
+    text("tls-client-key-file", ""),
+    text("tls-client-key-file-pass", "").hidden(),
+    // No supported cipher suite uses such parameters.
+    text("tls-dh-params-file", ""),
+    // Clients keep their sessions themselves.
+    count("tls-session-cache-size", "20480"),
+    // The files are checked every second.
+    count("tls-auto-reload-interval", "0"),
+    integer("max-new-tls-connections-per-cycle", 1, 1000, "1"),
 ];

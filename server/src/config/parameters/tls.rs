@@ -1,9 +1,10 @@
 //! Parameters of TLS, under the names that Redis has for them.
 
 use super::{Form, Parameter, cluster_texts::read_listen, texts::show_listen};
-use crate::config::tls::{ClientCertificates, TlsVersions};
+use crate::config::tls::{ClientCertificates, TlsVersions, UserField};
 
 const PATH: Form = Form::Text("a path");
+const CIPHERS: Form = Form::Text("a list in OpenSSL's notation");
 const ADDRESSES: Form = Form::Text("ADDRESS:PORT, several separated by commas");
 
 pub(super) const PARAMETERS: &[Parameter] = &[
@@ -73,8 +74,19 @@ pub(super) const PARAMETERS: &[Parameter] = &[
             s.tls.key_file = path.to_owned();
             Ok(())
         },
-        "The private key of the certificate, in PEM format and not encrypted.",
+        "The private key of the certificate, in PEM format.",
     ),
+    Parameter::text(
+        "tls-key-file-pass",
+        Form::Text("a password"),
+        |s| s.tls.key_password.0.clone(),
+        |s, text| {
+            s.tls.key_password.0 = text.to_owned();
+            Ok(())
+        },
+        "The password of an encrypted key (PKCS #8 with AES, as OpenSSL 3 writes it).",
+    )
+    .hidden(),
     Parameter::text(
         "tls-ca-cert-file",
         PATH,
@@ -106,8 +118,21 @@ pub(super) const PARAMETERS: &[Parameter] = &[
                 _ => ClientCertificates::Required,
             };
         },
-        "Whether clients need a certificate that one of the authorities has signed. `optional`: they may have one. A \
-         certificate does not replace the password.",
+        "Whether clients need a certificate that one of the authorities has signed. `optional`: they may have one.",
+    ),
+    Parameter::number(
+        "tls-auth-clients-user",
+        Form::Choice(&["off", "CN", "URI"]),
+        |s| s.tls.user_field as i64,
+        |s, index| {
+            s.tls.user_field = match index {
+                1 => UserField::CommonName,
+                2 => UserField::Uri,
+                _ => UserField::Off,
+            };
+        },
+        "The field of a client's certificate that names its user. If that user exists and is on, the client is logged \
+         in without a password.",
     ),
     Parameter::text(
         "tls-protocols",
@@ -115,6 +140,47 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| show_versions(s.tls.versions),
         |s, text| read_versions(text).map(|versions| s.tls.versions = versions),
         "The versions of TLS that clients may use. Older ones are not secure, and not supported.",
+    ),
+    Parameter::text(
+        "tls-ciphers",
+        CIPHERS,
+        |s| s.tls.ciphers_1_2.clone(),
+        |s, text| {
+            s.tls.ciphers_1_2 = text.to_owned();
+            Ok(())
+        },
+        "The cipher suites of TLS 1.2. Only those with ECDHE, and AES-GCM or ChaCha20, are supported. Empty: all.",
+    ),
+    Parameter::text(
+        "tls-ciphersuites",
+        CIPHERS,
+        |s| s.tls.ciphers_1_3.clone(),
+        |s, text| {
+            s.tls.ciphers_1_3 = text.to_owned();
+            Ok(())
+        },
+        "The cipher suites of TLS 1.3. Empty: all.",
+    ),
+    Parameter::number(
+        "tls-prefer-server-ciphers",
+        Form::Switch,
+        |s| i64::from(s.tls.prefers_own_ciphers),
+        |s, on| s.tls.prefers_own_ciphers = on != 0,
+        "Whether the node's order of cipher suites decides, and not the client's.",
+    ),
+    Parameter::number(
+        "tls-session-caching",
+        Form::Switch,
+        |s| i64::from(s.tls.resumes_sessions),
+        |s, on| s.tls.resumes_sessions = on != 0,
+        "Whether clients get tickets, by which their next handshake needs no certificates.",
+    ),
+    Parameter::number(
+        "tls-session-cache-timeout",
+        Form::from_i32(0),
+        |s| i64::from(s.tls.session_timeout_s),
+        |s, seconds| s.tls.session_timeout_s = seconds as u32,
+        "A ticket is valid for this many seconds at most.",
     ),
 ];
 

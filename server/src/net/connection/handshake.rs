@@ -5,7 +5,7 @@ use std::{io, sync::atomic::Ordering, time::Duration};
 use tokio::time::timeout;
 
 use super::Connection;
-use crate::net::{listener, transport::Transport, worker::with_worker};
+use crate::net::{listener, tls::certificates::names_in, transport::Transport, worker::with_worker};
 
 /// The longest duration of a handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -31,8 +31,17 @@ impl Connection {
             self.node.incidents.failed_handshake(client.addr, &error);
             return false;
         }
+        // The users may have changed during the handshake, for example because the node has joined its cluster.
+        let refusal = listener::refusal(&self.node, client.addr.ip());
+        self.session.log_out(&self.node.settings.load().users);
         // Only now can the client read the reason.
-        let Some(refusal) = listener::refusal(&self.node, client.addr.ip()) else { return true };
+        let Some(refusal) = refusal else {
+            if let Some(certificate) = stream.peer_certificate() {
+                let names = names_in(&certificate, self.node.settings.load().tls.user_field);
+                self.node.log_in_certified(&mut self.session, &names);
+            }
+            return true;
+        };
         self.node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
         self.unsent.extend(refusal.as_bytes());
         self.write_unsent().await;

@@ -22,6 +22,7 @@ use rustix::net::{RecvFlags, recv};
 use tokio::{io::Interest, net::TcpStream, sync::Semaphore};
 use tokio_rustls::rustls::{
     Error, ServerConfig,
+    pki_types::CertificateDer,
     server::{ServerConnectionData, UnbufferedServerConnection},
     unbuffered::{ConnectionState, EncodeError, UnbufferedStatus, WriteTraffic},
 };
@@ -79,16 +80,12 @@ impl fmt::Debug for TlsStream {
 impl TlsStream {
     /// A connection that begins with a handshake.
     pub(crate) fn new(socket: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let state = State {
-            connection: UnbufferedServerConnection::new(config).map_err(io::Error::other)?,
-            received: Vec::new(),
-            decrypted: Vec::new(),
-            unsent: Vec::new(),
-            unsent_plain: 0,
-            has_ended: false,
-            is_broken: false,
-        };
-        Ok(Self { socket, state: Mutex::new(state) })
+        Ok(Self { socket, state: Mutex::new(State::new(config)?) })
+    }
+
+    /// The client's certificate, which the handshake has verified.
+    pub(crate) fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
+        self.state.lock().connection.peer_certificates()?.first().cloned()
     }
 
     pub(crate) fn socket(&self) -> &TcpStream {
@@ -176,7 +173,27 @@ impl TlsStream {
     }
 }
 
+/// Passes bytes to a new connection without a socket, one piece for each read, until they cause an error. Returns the
+/// decrypted bytes. For fuzzing.
+pub fn decrypt_pieces<'a>(config: Arc<ServerConfig>, mut pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let Ok(mut state) = State::new(config) else { return Vec::new() };
+    let _ = pieces.try_for_each(|mut piece| state.decrypt(|buf| io::Read::read(&mut piece, buf), 0, &mut |_| {}));
+    state.decrypted
+}
+
 impl State {
+    fn new(config: Arc<ServerConfig>) -> io::Result<Self> {
+        Ok(Self {
+            connection: UnbufferedServerConnection::new(config).map_err(io::Error::other)?,
+            received: Vec::new(),
+            decrypted: Vec::new(),
+            unsent: Vec::new(),
+            unsent_plain: 0,
+            has_ended: false,
+            is_broken: false,
+        })
+    }
+
     fn read(
         &mut self,
         socket: &TcpStream,
@@ -210,19 +227,37 @@ impl State {
         &mut self,
         socket: &TcpStream,
         mut receive: impl FnMut(&mut [u8]) -> io::Result<usize>,
+        room: usize,
+        put: &mut impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        let receive = |buf: &mut [u8]| {
+            let len = receive(buf)?;
+            if len < buf.len() {
+                note_drained(socket, Interest::READABLE);
+            }
+            Ok(len)
+        };
+        let result = self.decrypt(receive, room, put);
+        // Replies to messages of the handshake, or the reason why the connection ends. If the socket is full, they are
+        // sent later.
+        let _ = self.flush(socket);
+        result
+    }
+
+    /// The part of [`State::receive`] that needs no socket.
+    fn decrypt(
+        &mut self,
+        receive: impl FnOnce(&mut [u8]) -> io::Result<usize>,
         mut room: usize,
         put: &mut impl FnMut(&[u8]),
     ) -> io::Result<()> {
         if self.has_ended {
             return Ok(());
         }
-        let result = BUFFER.with_borrow_mut(|buffer| {
+        BUFFER.with_borrow_mut(|buffer| {
             let begun = self.received.len().min(buffer.len());
             buffer[..begun].copy_from_slice(&self.received[..begun]);
             let len = receive(&mut buffer[begun..])?;
-            if len < buffer.len() - begun {
-                note_drained(socket, Interest::READABLE);
-            }
             if len == 0 {
                 // Many clients close the connection without the message for that. In RESP nothing can be cut off
                 // unnoticed.
@@ -247,11 +282,7 @@ impl State {
                 self.received = Vec::new();
             }
             Ok(())
-        });
-        // Replies to messages of the handshake, or the reason why the connection ends. If the socket is full, they are
-        // sent later.
-        let _ = self.flush(socket);
-        result
+        })
     }
 
     /// Lets rustls process received records. Returns the length of those that are done.
