@@ -110,3 +110,18 @@ pub fn pieces(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
         Some(piece)
     })
 }
+
+/// A message after an attacker's changes. Each pair of bytes flips bits at one position, or appends a byte if the
+/// position is beyond the end. A single last byte is the length to which the message is cut.
+pub fn changed(message: &[u8], changes: &[u8]) -> Vec<u8> {
+    let mut message = message.to_vec();
+    for change in changes.chunks(2) {
+        let at = usize::from(change[0]);
+        match (change.get(1), message.get_mut(at)) {
+            (Some(bits), Some(byte)) => *byte ^= bits,
+            (Some(byte), None) => message.push(*byte),
+            (None, _) => message.truncate(at),
+        }
+    }
+    message
+}

@@ -1,0 +1,27 @@
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use rondache_server::acl::{rules, user::User};
+
+/// A byte from 128 on stands for one of these words, which random changes would rarely find.
+const WORDS: &str = "on off nopass resetpass reset clearselectors allkeys resetkeys allchannels resetchannels alldbs \
+                     resetdbs db= %R~ %W~ %RW~ @all @read @admin @connection get set select config config|get client|";
+
+fuzz_target!(|input: &[u8]| {
+    let Some((first, input)) = input.split_first() else { return };
+    let mut text = Vec::new();
+    for &byte in input {
+        match byte.checked_sub(128).and_then(|index| WORDS.split(' ').nth(index.into())) {
+            Some(word) => text.extend_from_slice(word.as_bytes()),
+            None => text.push(byte),
+        }
+    }
+    let all_channels = first % 2 == 1;
+    let mut user = User::new("app", all_channels);
+    let rules: Vec<&[u8]> = text.split(|byte| *byte == u8::MAX).collect();
+    if rules::change(&mut user, &rules, all_channels).is_ok() {
+        // Other nodes and the ACL file get the user in this way.
+        let described = rules::describe(&user);
+        assert_eq!(rules::read("app", &described, false), Ok(user), "{described}");
+    }
+});
