@@ -1,16 +1,31 @@
 //! Which nodes may join a cluster, and which clients may connect.
 
 use std::{
+    fs,
     io::Read,
     net::{SocketAddr, TcpStream},
+    os::unix::fs::PermissionsExt,
     process::Command,
 };
 
 use rondache_cluster_tests::{
+    load::{self, Load},
     netns::Network,
-    process::{ClusterProcess, NodeProcess, binary},
+    process::{ClusterProcess, NodeProcess, binary, wait_agreed},
     wire::{Conn, WireError},
 };
+
+const OLD: &str = "the-secret-before-the-change";
+const NEW: &str = "the-secret-after-the-change";
+
+/// Runs commands, separated by `|`, on a new connection.
+async fn run(node: &NodeProcess, commands: &str) -> Result<(), WireError> {
+    let mut client = Conn::open(node.addr()).await?;
+    for command in commands.split('|') {
+        client.call(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
 
 fn start(words: &[&str]) -> NodeProcess {
     NodeProcess::start(&owned(words))
@@ -100,4 +115,99 @@ fn secrets_and_seeds_do_not_open_the_client_port_to_other_machines() {
     let mut told = String::new();
     TcpStream::connect(addr).and_then(|mut client| client.read_to_string(&mut told)).expect("it says why");
     assert!(told.starts_with("-DENIED ") && told.contains("--requirepass"), "{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secret_changes_while_clients_work() {
+    let mut nodes = ClusterProcess::start(2, &["--cluster-secret", OLD]).nodes;
+    let refused = run(&nodes[0], &format!("CONFIG SET cluster-secret {NEW}")).await.expect_err("a step is missing");
+    assert!(refused.to_string().contains("cluster-second-secret"), "{refused}");
+    let clients = Load::start(&[nodes[0].addr(), nodes[1].addr()], 4);
+    for (first, second) in [(OLD, NEW), (NEW, OLD), (NEW, "")] {
+        for node in &nodes {
+            let change = format!("CONFIG SET cluster-secret {first} cluster-second-secret {second}");
+            run(node, &change).await.expect("the next step");
+            clients.work(500).await;
+        }
+    }
+    let seen = clients.finish().await;
+    assert!(seen.errors.is_empty() && seen.wrong.is_empty(), "{seen}");
+    assert_eq!(load::differences(nodes[0].addr(), &seen).await.expect("it serves"), [""; 0]);
+    wait_agreed(&mut nodes);
+    let mut stranger = start(&["--cluster-secret", OLD, "--join", &nodes[0].addr().to_string()]);
+    stranger.wait_until("was refused", |node| node.log_tail().contains("its cluster-secret"));
+    assert!(!nodes[0].log_tail().contains("the-secret"));
+}
+
+#[tokio::test]
+async fn member_is_locked_out_when_its_secret_leaves_the_file() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, format!("{NEW}\n{OLD}\n")).expect("a file");
+    let first = start(&["--cluster-secret-file", file.path().to_str().expect("text")]);
+    let second = start(&["--cluster-secret", OLD, "--cluster-second-secret", NEW, "--join", &first.addr().to_string()]);
+    let mut nodes = [first, second];
+    wait_agreed(&mut nodes);
+    fs::write(&file, NEW).expect("a file");
+    nodes[0].wait_until("has read the file", |node| node.log_tail().contains("its secrets are in force"));
+    run(&nodes[1], "ACL SETUSER intruder on nopass").await.expect("it serves its own clients");
+    let is_alone =
+        |node: &NodeProcess| node.admin("/cluster").is_ok_and(|(_, body)| body.contains(r#""live_members":1"#));
+    nodes[0].wait_until("is alone", is_alone);
+    assert!(is_wrong_login(&nodes[0], "intruder x").await);
+}
+
+async fn is_wrong_login(node: &NodeProcess, login: &str) -> bool {
+    run(node, &format!("AUTH {login}")).await.is_err_and(|error| error.to_string().starts_with("WRONGPASS"))
+}
+
+fn wait_saved(node: &mut NodeProcess, text: &str) {
+    let path = node.saved_cluster().with_extension("users");
+    node.wait_until("has saved its users", |_| fs::read_to_string(&path).is_ok_and(|saved| saved.contains(text)));
+    assert_eq!(fs::metadata(path).expect("it was read").permissions().mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn users_outlast_a_restart_unless_their_configuration_is_edited() {
+    let arguments = |password| owned(&["--requirepass", password, "--user", "former on >p"]);
+    let mut node = NodeProcess::start(&arguments("first"));
+    node.wait_ready();
+    node.wait_until("has written its file", |node| node.saved_cluster().is_file());
+    run(&node, "AUTH first|ACL DELUSER former|ACL SETUSER app on >p|CONFIG SET requirepass live")
+        .await
+        .expect("it serves");
+    for (configured, valid) in [("first", "live"), ("edited", "edited"), ("edited", "edited")] {
+        node.terminate();
+        node.wait();
+        node.start_again(&arguments(configured));
+        node.wait_ready();
+        run(&node, &format!("AUTH {valid}|AUTH app p")).await.expect("the latest passwords");
+        assert!(is_wrong_login(&node, "first").await && is_wrong_login(&node, "former p").await);
+    }
+    node.kill();
+    fs::write(node.saved_cluster().with_extension("users"), "garbage").expect("the node's directory is there");
+    node.start_again(&[]);
+    assert!(!node.wait().success());
+    node.start_again(&owned(&["--new-cluster"]));
+    node.wait_ready();
+    assert!(is_wrong_login(&node, "app p").await);
+}
+
+#[tokio::test]
+async fn latest_users_win_although_a_node_with_older_ones_starts_first() {
+    let arguments = owned(&["--cluster-secret", OLD]);
+    let mut nodes = ClusterProcess::start(2, &["--cluster-secret", OLD]).nodes;
+    run(&nodes[0], "CONFIG SET requirepass hush|ACL SETUSER former on >p").await.expect("it serves");
+    nodes.iter_mut().for_each(|node| wait_saved(node, "user former"));
+    nodes[0].kill();
+    run(&nodes[1], "AUTH hush|ACL DELUSER former|ACL SETUSER app on >p").await.expect("it serves");
+    wait_saved(&mut nodes[1], "user app");
+    nodes[1].kill();
+    nodes[0].start_again(&arguments);
+    nodes[0].wait_until("has started the cluster again", |node| node.cluster_id().is_some());
+    nodes[1].start_again(&arguments);
+    wait_saved(&mut nodes[0], "user app");
+    for node in &nodes {
+        run(node, "AUTH hush|AUTH app p").await.expect("the latest users");
+        assert!(is_wrong_login(node, "former p").await);
+    }
 }

@@ -8,7 +8,7 @@ pub const SECRET_LEN_MIN: usize = 22;
 
 /// The key that both sides of a handshake must know. Without a secret the key depends on the cluster's name only, and merely
 /// keeps clusters of different names apart.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey {
     bytes: [u8; blake3::KEY_LEN],
     is_secret: bool,
@@ -35,6 +35,12 @@ impl ClusterKey {
     #[must_use]
     pub fn is_secret(&self) -> bool {
         self.is_secret
+    }
+
+    /// A key that cannot be computed without both this key and `other`.
+    #[must_use]
+    pub fn combine(&self, other: &[u8; blake3::KEY_LEN]) -> [u8; blake3::KEY_LEN] {
+        blake3::derive_key("rondache v1 combined key", [self.bytes, *other].as_flattened())
     }
 
     pub(crate) fn bytes(&self) -> &[u8; blake3::KEY_LEN] {

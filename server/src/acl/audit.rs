@@ -113,6 +113,11 @@ pub enum Event<'a> {
         /// Its new value, unless that is a secret.
         value: &'a str,
     },
+    /// The cluster's secrets were read again.
+    SecretsChanged {
+        /// `cluster-secret-file`
+        file: &'a str,
+    },
     /// A node has joined the cluster.
     MemberJoined {
         /// Its name.

@@ -82,8 +82,13 @@ fn read_line<'a>(
 /// The directory cannot be written.
 pub fn save(path: &str, users: &Users) -> io::Result<()> {
     let text: String = users.iter().map(|user| format!("user {} {}\n", user.name(), rules::describe(user))).collect();
+    replace(path, &text)
+}
+
+/// Replaces a file atomically by one that only its owner can read.
+pub(crate) fn replace(path: &str, text: &str) -> io::Result<()> {
     let fresh = format!("{path}.{}", std::process::id());
-    let written = write_new(&fresh, &text).and_then(|()| fs::rename(&fresh, path));
+    let written = write_new(&fresh, text).and_then(|()| fs::rename(&fresh, path));
     if written.is_err() {
         // The first error is the more useful one.
         let _ = fs::remove_file(&fresh);

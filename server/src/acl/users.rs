@@ -142,6 +142,10 @@ impl Users {
     /// The name or a rule is wrong, or there would be too many.
     pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
         let name = valid_name(name)?;
+        // Each rule is compared with the earlier ones, so a huge list would take minutes before it is refused.
+        if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > RULES_LEN_MAX {
+            return Err(UsersError::TooMany);
+        }
         let mut user = self.get(name).map_or_else(|| User::new(name, all_channels), |user| User::clone(user));
         rules::change(&mut user, rules, all_channels)?;
         self.put(user)

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use rondache_protocol::bus::identity::ClusterId;
 use tokio::sync::Notify;
 
-use super::settings::{Change, ENTRIES_MAX, Replaced, SettingsMessage, SharedSettings, put_into_force};
+use super::settings::{Change, ENTRIES_MAX, Remembered, Replaced, SettingsMessage, SharedSettings, put_into_force};
 use crate::{
     acl::rules,
     config::{parameters::Parameter, settings::SettingsCell},
@@ -19,6 +20,7 @@ pub struct ControlRequests {
     /// that both always agree. Lock order: this lock, then that of the settings.
     shared: Mutex<Shared>,
     changed: Notify,
+    users_changed: Notify,
 }
 
 #[derive(Debug)]
@@ -26,6 +28,7 @@ struct Shared {
     settings: SharedSettings,
     /// Changes made on this node that the other members have not received yet. Bound: one per name.
     unsent: Vec<Change>,
+    is_founder: bool,
 }
 
 impl Shared {
@@ -42,8 +45,9 @@ impl ControlRequests {
     pub(super) fn new(settings: SharedSettings) -> Self {
         Self {
             is_leaving: AtomicBool::new(false),
-            shared: Mutex::new(Shared { settings, unsent: Vec::new() }),
+            shared: Mutex::new(Shared { settings, unsent: Vec::new(), is_founder: false }),
             changed: Notify::new(),
+            users_changed: Notify::new(),
         }
     }
 
@@ -79,6 +83,7 @@ impl ControlRequests {
         let rules = cell.load().users.get(name).map(|user| rules::describe(user));
         let change = shared.settings.set_user(name, rules, now_ms);
         shared.send(change);
+        self.users_changed.notify_one();
         self.changed.notify_one();
     }
 
@@ -119,12 +124,46 @@ impl ControlRequests {
         self.shared.lock().settings.found();
     }
 
+    /// Notes the users that the node had before its start.
+    pub(crate) fn remember(&self, remembered: Remembered) {
+        self.shared.lock().settings.remember(remembered);
+    }
+
+    /// Notes that the node has joined or started a cluster.
+    pub(super) fn enter(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
+        let mut shared = self.shared.lock();
+        shared.is_founder = is_founder;
+        put_into_force(cell, &shared.settings.enter(cluster, is_founder));
+        self.users_changed.notify_one();
+    }
+
+    /// Whether this node has started its cluster, for the first time or again.
+    pub(super) fn is_founder(&self) -> bool {
+        self.shared.lock().is_founder
+    }
+
+    /// The cluster's users with their versions. Empty until the node knows them.
+    pub(super) fn agreed_users(&self) -> Vec<Change> {
+        self.shared.lock().settings.users()
+    }
+
+    /// Waits until they may have changed. Only one task may wait.
+    pub(super) async fn users_changed(&self) {
+        self.users_changed.notified().await;
+    }
+
     /// Merges the settings and users of another member, applies the new values, and logs them. Returns whether anything
     /// has changed; the caller then has to call `Node::apply_settings`, and `Node::enforce_users`.
     pub fn merge(&self, message: SettingsMessage, cell: &SettingsCell) -> bool {
         let (has_changed, replaced) = {
             let mut shared = self.shared.lock();
-            let won = shared.settings.merge(message);
+            let mut won = shared.settings.merge(message);
+            for missed in shared.settings.merge_remembered() {
+                shared.send(missed.clone());
+                won.push(missed);
+                self.changed.notify_one();
+            }
+            self.users_changed.notify_one();
             (!won.is_empty(), put_into_force(cell, &won))
         };
         for Replaced { name, own, value, is_clash } in &replaced {

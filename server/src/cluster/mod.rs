@@ -14,6 +14,7 @@
 //! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
 //! | [`runtime`] | connects these parts on a running node |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
+//! | `saved_users` | the file by which users outlast a restart of all nodes |
 //! | [`settings`] | settings that all nodes share |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
@@ -30,6 +31,7 @@ pub mod replication;
 pub mod routing;
 pub mod runtime;
 pub mod saved;
+pub(crate) mod saved_users;
 pub mod settings;
 #[cfg(test)]
 mod simulation;

@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use rondache_protocol::bus::identity::NodeId;
+use rondache_protocol::bus::identity::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -91,10 +91,23 @@ pub struct Replaced {
     pub is_clash: bool,
 }
 
+/// The users of the cluster that a node was in before its start.
+#[derive(Clone)]
+pub(crate) struct Remembered {
+    pub(super) cluster: ClusterId,
+    pub(super) users: Vec<Change>,
+    /// Users that have changed in the node's configuration since, with their rules. `None`: it was removed.
+    pub(super) edits: BTreeMap<String, Option<String>>,
+    /// When the node started (Unix time in ms).
+    pub(super) now_ms: u64,
+}
+
 /// The cluster's settings as a node knows them.
 pub struct SharedSettings {
     node: NodeId,
     entries: BTreeMap<String, (String, Version)>,
+    /// Kept aside until the node knows the present users, because these may be out of date.
+    remembered: Option<Remembered>,
 }
 
 impl fmt::Debug for SharedSettings {
@@ -126,7 +139,45 @@ impl SharedSettings {
         let version = Version { counter: 0, node };
         let own = shared_parameters().map(|parameter| (parameter.name.to_owned(), parameter.get(settings)));
         let users = settings.users.iter().map(|user| (entry_of(user.name()), rules::describe(user)));
-        Self { node, entries: own.chain(users).map(|(name, value)| (name, (value, version))).collect() }
+        Self {
+            node,
+            entries: own.chain(users).map(|(name, value)| (name, (value, version))).collect(),
+            remembered: None,
+        }
+    }
+
+    /// Notes that the node was in a cluster before. Its own values count only if it has to start that cluster again.
+    pub(super) fn remember(&mut self, remembered: Remembered) {
+        self.entries.values_mut().for_each(|(_, version)| version.counter = 0);
+        self.remembered = Some(remembered);
+    }
+
+    /// Notes that the node has joined or started a cluster. Returns the changes that have to be applied.
+    pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool) -> Vec<Change> {
+        self.remembered.take_if(|remembered| remembered.cluster != cluster);
+        let mut changes = Vec::new();
+        if is_founder {
+            if let Some(Remembered { users, edits, now_ms, .. }) = self.remembered.take() {
+                changes = self.merge(SettingsMessage { changes: users });
+                changes.extend(edits.into_iter().map(|(name, rules)| self.set_user(&name, rules, now_ms)));
+            }
+            self.found();
+        }
+        changes
+    }
+
+    /// Merges the remembered users, once the present ones are known. Returns the changes that the cluster has missed.
+    pub(super) fn merge_remembered(&mut self) -> Vec<Change> {
+        let knows_users = self.knows_users();
+        let remembered = self.remembered.take_if(|_| knows_users);
+        remembered.map(|remembered| self.merge(SettingsMessage { changes: remembered.users })).unwrap_or_default()
+    }
+
+    /// The users among [`message`](Self::message). Empty until the node knows them all.
+    pub(super) fn users(&self) -> Vec<Change> {
+        let mut changes = if self.knows_users() { self.message().changes } else { Vec::new() };
+        changes.retain(|change| change.name.starts_with(USER));
+        changes
     }
 
     /// Makes this node's values those of a new cluster.
@@ -263,6 +314,15 @@ pub fn put_into_force(cell: &SettingsCell, changes: &[Change]) -> Vec<Replaced> 
     });
     let Ok(()) = changed;
     replaced
+}
+
+/// Applies the changes of users to the settings of a node that does not run yet.
+pub(super) fn put_users(settings: &mut Settings, changes: &[Change]) {
+    for change in changes {
+        if let Some(user) = change.name.strip_prefix(USER) {
+            put_user(settings, user, &change.value);
+        }
+    }
 }
 
 /// Applies the change of a user.

@@ -69,6 +69,8 @@ pub struct ClusterSettings {
     pub secret_file: SecretFile,
     /// `cluster-secret`; empty: none.
     pub secret: String,
+    /// `cluster-second-secret`; empty: none.
+    pub second_secret: String,
     /// `replicas`: replicas of each slot, not counting its owner.
     pub replicas: usize,
     /// `write-acks`: the number of replicas that must have a write before the client gets its reply.
@@ -117,6 +119,7 @@ impl Default for ClusterSettings {
             name: "rondache".to_owned(),
             secret_file: SecretFile::default(),
             secret: String::new(),
+            second_secret: String::new(),
             replicas: 1,
             write_acks: 0,
             partition_policy: PartitionPolicy::Available,
@@ -138,6 +141,23 @@ impl ClusterSettings {
     #[must_use]
     pub fn retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * LOSS_NOTICED_MS }
+    }
+}
+
+impl ClusterSettings {
+    /// Checks that a running node can go from the secrets of `before` to these without losing its cluster.
+    ///
+    /// # Errors
+    /// What to do instead.
+    pub fn check_secrets_after(&self, before: &Self) -> Result<(), &'static str> {
+        let is_swap = self.secret == before.second_secret && self.second_secret == before.secret;
+        if self.secret.is_empty() != before.secret.is_empty() {
+            Err("a running node can neither get its first secret nor lose its last one")
+        } else if self.secret != before.secret && !is_swap {
+            Err("first make the new secret the cluster-second-secret of all nodes, then swap the two in one step")
+        } else {
+            Ok(())
+        }
     }
 }
 

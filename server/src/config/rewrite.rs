@@ -95,7 +95,7 @@ fn is_in_secret_file(parameter: &Parameter, settings: &Settings) -> bool {
             let file = &settings.password_file;
             !file.path().is_empty() && settings.users.has_password(file.secret())
         }
-        "cluster-secret" => settings.cluster.secret_file.holds(&settings.cluster.secret),
+        "cluster-secret" | "cluster-second-secret" => settings.cluster.secret_file.holds(&parameter.get(settings)),
         _ => false,
     }
 }

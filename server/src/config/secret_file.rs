@@ -1,11 +1,13 @@
 //! Secrets that are read from files, so that neither the command line nor the configuration file has to contain them.
 
-use std::fmt;
+use std::{fmt, path::PathBuf};
 
 /// A secret and the file that it was read from. By default neither.
 #[derive(Clone, Default)]
 pub struct SecretFile {
     path: String,
+    /// Stays right when the process changes to `dir`.
+    absolute_path: PathBuf,
     secret: String,
 }
 
@@ -21,10 +23,19 @@ impl SecretFile {
     /// # Errors
     /// The file cannot be read, or is empty.
     pub fn read(path: &str) -> Result<Self, String> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let absolute_path = std::path::absolute(path).map_err(|error| error.to_string())?;
+        Self { path: path.to_owned(), absolute_path, secret: String::new() }.read_again()
+    }
+
+    /// The present content of the same file.
+    ///
+    /// # Errors
+    /// As [`SecretFile::read`].
+    pub fn read_again(&self) -> Result<Self, String> {
+        let text = std::fs::read_to_string(&self.absolute_path).map_err(|error| error.to_string())?;
         match text.trim_end_matches(['\r', '\n']) {
             "" => Err("the file is empty".to_owned()),
-            secret => Ok(Self { path: path.to_owned(), secret: secret.to_owned() }),
+            secret => Ok(Self { secret: secret.to_owned(), ..self.clone() }),
         }
     }
 
@@ -40,10 +51,10 @@ impl SecretFile {
         &self.secret
     }
 
-    /// Whether `secret` is the one that was read from the file.
+    /// Whether `secret` is a line of the file.
     #[must_use]
     pub fn holds(&self, secret: &str) -> bool {
-        !self.path.is_empty() && self.secret == secret
+        self.secret.lines().any(|line| line == secret)
     }
 }
 

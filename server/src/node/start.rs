@@ -21,10 +21,11 @@ use super::{
     Node, advertise, evicting, files, housekeeping, local::LocalNode, logging, sampler, sockets::Sockets, topology_push,
 };
 use crate::{
-    acl::file as acl_file,
+    acl::{audit::Event, file as acl_file},
     cluster::{
         runtime::{self, SavedAt},
         saved::{self, SavedCluster, SavedError},
+        saved_users::UsersFile,
         thread::seeds::{Seed, SeedError},
     },
     config::{parameters, ports::ClientPorts, settings::Settings},
@@ -101,7 +102,7 @@ pub enum StartError {
         /// The cause.
         source: SavedError,
     },
-    /// The users in the ACL file cannot be used.
+    /// The users in the ACL file, or the saved ones, cannot be used.
     #[error("{0}")]
     Users(String),
     /// The system refuses a thread or a runtime.
@@ -109,8 +110,11 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-/// How long the end of a node waits for the last lines of the audit log.
-const AUDIT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the end of a node waits for the last lines of the audit log, and for the file with its users.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The time between two checks of `cluster-secret-file`.
+const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node that serves clients. It continues when this value is dropped: see [`RunningNode::shutdown`].
 pub struct RunningNode {
@@ -137,6 +141,8 @@ impl Node {
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         let saved = find_saved(&settings)?;
+        let users = saved.as_ref().map(|saved| UsersFile::open(saved, &mut settings));
+        let users = users.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (sockets, bus) = Sockets::bind(&mut settings)?;
@@ -145,6 +151,9 @@ impl Node {
         log_differences_from_redis(&settings);
         let node = Self::new(settings);
         node.tls.set(tls);
+        if let Some(remembered) = users.as_ref().and_then(UsersFile::remembered) {
+            node.cluster.control.remember(remembered);
+        }
         let memory = node.memory.clone();
         let _visit = memory.visit();
         node.apply_settings();
@@ -157,7 +166,7 @@ impl Node {
         })?);
         node.store.prepare_slots();
         node.memory.note_empty();
-        threads.push(start_control(&node, sockets, workers.clone()).map_err(StartError::Thread)?);
+        threads.push(start_control(&node, sockets, workers.clone(), users).map_err(StartError::Thread)?);
         log_addresses(&settings);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
         Ok(RunningNode { node, plain, tls, admin_addrs: settings.admin_addrs(), workers, threads })
@@ -276,17 +285,26 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
 }
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
-fn start_control(node: &Arc<Node>, sockets: Sockets, workers: Workers) -> io::Result<thread::JoinHandle<()>> {
+fn start_control(
+    node: &Arc<Node>,
+    sockets: Sockets,
+    workers: Workers,
+    users: Option<UsersFile>,
+) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
     memory.spawn("control", move || {
-        runtime.block_on(control(node, sockets, workers));
+        runtime.block_on(control(node, sockets, workers, users));
         // Does not wait for a disk that hangs.
         runtime.shutdown_background();
     })
 }
 
-async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers) {
-    let audit = tokio::spawn(node.records.audit.clone().run(node.shutdown.clone()));
+async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers, users: Option<UsersFile>) {
+    let mut writers = JoinSet::new();
+    writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
+    if let Some(users) = users {
+        writers.spawn(users.keep(node.clone()));
+    }
     let mut tasks = JoinSet::new();
     for port in sockets.clients {
         let (node, workers) = (node.clone(), workers.clone());
@@ -309,6 +327,7 @@ async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers) {
     tasks.spawn(net_housekeeping::run(node.clone()));
     tasks.spawn(apply_settings(node.clone()));
     tasks.spawn(current::watch(node.clone()));
+    tasks.spawn(watch_secret_file(node.clone()));
     tasks.spawn(sampler::run(node.clone()));
     tasks.spawn(topology_push::run(node.clone()));
     tasks.spawn(housekeeping::run(node.clone()));
@@ -321,13 +340,36 @@ async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers) {
         // If it stays, the next start replaces it.
         let _ = std::fs::remove_file(unix_socket);
     }
-    let _ = tokio::time::timeout(AUDIT_WAIT_MAX, audit).await;
+    let _ = tokio::time::timeout(DISK_WAIT_MAX, writers.join_all()).await;
 }
 
 async fn apply_settings(node: Arc<Node>) {
     loop {
         node.settings_changed.notified().await;
         node.apply_settings();
+    }
+}
+
+/// Applies changes of `cluster-secret-file`. If the file cannot be used, the secrets stay as they are.
+async fn watch_secret_file(node: Arc<Node>) {
+    let mut seen = node.settings.load().cluster.secret_file.clone();
+    while !seen.path().is_empty() {
+        tokio::time::sleep(SECRET_CHECK_INTERVAL).await;
+        // A file that is missing or empty is probably being replaced.
+        let Some(file) = seen.read_again().ok().filter(|file| file.secret() != seen.secret()) else { continue };
+        seen = file.clone();
+        let changed = node.settings.update(|settings| {
+            let before = settings.cluster.clone();
+            settings.cluster.take_secrets(file)?;
+            settings.cluster.check_secrets_after(&before).map_err(str::to_owned)
+        });
+        match changed {
+            Ok(()) => {
+                tracing::info!("cluster-secret-file has changed: its secrets are in force");
+                node.records.audit.add(&Event::SecretsChanged { file: seen.path() });
+            }
+            Err(error) => tracing::warn!("the changed cluster-secret-file cannot be used: {error}"),
+        }
     }
 }
 

@@ -304,3 +304,13 @@ fn audit_log_lists_what_concerns_security() {
     assert_eq!(shown.collect::<Vec<_>>(), expected);
     assert!(!text.contains("secret") && !text.contains("hush") && !text.contains("\"b\""), "{text}");
 }
+
+#[test]
+fn config_set_changes_neither_the_audit_log_nor_the_list_of_users() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = TestNode::start_with(&["--aclfile", file.path().to_str().unwrap()]);
+    let mut admin = patient(&node);
+    for setting in ["audit-log stdout", "user intruder"] {
+        assert!(refusal(&mut admin, &format!("CONFIG SET {setting}")).contains("immutable"), "{setting}");
+    }
+}

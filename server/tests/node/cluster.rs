@@ -156,7 +156,7 @@ fn tool_reports_an_unreachable_node() {
 fn a_secret_is_not_shown_in_the_slow_log() {
     let node = TestNode::start_with(&["--slowlog-log-slower-than", "0"]);
     let mut connection = node.connect();
-    assert!(words("CONFIG SET cluster-secret hush").query::<()>(&mut connection).is_err(), "it is fixed at the start");
+    assert!(words("CONFIG SET cluster-secret hush").query::<()>(&mut connection).is_err(), "it is too short");
     let log: redis::Value = words("SLOWLOG GET").query(&mut connection).unwrap();
     assert!(!format!("{log:?}").contains("hush"), "{log:?}");
 }

@@ -3,15 +3,16 @@
 use snow::{HandshakeState, TransportState};
 
 use super::{
-    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, Peer, Refusal, check_clusters, framed, kind, noise,
-    records,
+    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, PSK_PLACE, Peer, Refusal, check_clusters, framed,
+    kind, noise, records,
 };
-use crate::bus::{codec, frame::Frame, record::Records};
+use crate::bus::{codec, frame::Frame, record::Records, secret::ClusterKey};
 
 /// The accepting side, while it waits for the dialer's hello.
 #[derive(Debug)]
 pub struct Accepter {
     local: Local,
+    second_key: Option<ClusterKey>,
     noise: HandshakeState,
 }
 
@@ -37,7 +38,13 @@ impl Accepter {
         let mut ephemeral = [0; HELLO_LEN_MAX];
         let len = noise.write_message(&[], &mut ephemeral)?;
         greeting.extend_from_slice(&ephemeral[..len]);
-        Ok((Self { local, noise }, framed(kind::GREETING, &greeting)))
+        Ok((Self { local, second_key: None, noise }, framed(kind::GREETING, &greeting)))
+    }
+
+    /// Accepts a dialer with this key, too. There are two keys while the cluster's secret is changed.
+    #[must_use]
+    pub fn or_with(self, second_key: Option<ClusterKey>) -> Self {
+        Self { second_key, ..self }
     }
 
     /// Handles the dialer's hello.
@@ -51,7 +58,13 @@ impl Accepter {
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
         let mut said = [0; HELLO_LEN_MAX];
-        let read = self.noise.read_message(frame.payload, &mut said);
+        let mut read = self.noise.read_message(frame.payload, &mut said);
+        if let (Err(_), Some(key)) = (&read, self.second_key) {
+            // The greeting does not depend on the key, and a failed read leaves the state as it was.
+            self.noise.set_psk(PSK_PLACE.into(), key.bytes())?;
+            read = self.noise.read_message(frame.payload, &mut said);
+            self.local.key = key;
+        }
         let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret))?;
         let HelloBody { version, purpose, cluster, from } =
             codec::decode(&said[..len]).map_err(|_| HelloError::Refusing(Refusal::NotRondache))?;
@@ -65,6 +78,12 @@ impl Accepted {
     #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// The key that the dialer knows.
+    #[must_use]
+    pub fn key(&self) -> &ClusterKey {
+        &self.local.key
     }
 
     /// Checks that both nodes are in the same cluster, if the connection's purpose requires it.

@@ -15,6 +15,9 @@
 //! node then encrypts with its first key, decrypts with every key that it knows, and sends the keys that it knows to
 //! the other members.
 //!
+//! **The secret** of the cluster is combined with that key. So a former member, which still has the key, is locked out
+//! when the secret is changed.
+//!
 //! **Repeats.** For each sender the receiver keeps the highest number that has arrived and which of the `WINDOW`
 //! numbers up to it have arrived, as IPsec and DTLS do. A later run of a node starts with higher numbers than all
 //! earlier runs had, so that datagrams of earlier runs are rejected from then on.
@@ -25,7 +28,10 @@ use chacha20poly1305::{
     XChaCha20Poly1305, XNonce,
     aead::{Aead, KeyInit},
 };
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::bus::{
+    identity::{Identity, NodeId},
+    secret::ClusterKey,
+};
 use serde::{Deserialize, Serialize};
 
 /// The longest datagram. It fits through any network without fragmentation.
@@ -78,8 +84,8 @@ impl DatagramKey {
         Self(bytes)
     }
 
-    fn cipher(&self) -> XChaCha20Poly1305 {
-        XChaCha20Poly1305::new(&self.0.into())
+    fn ciphers(&self, secrets: &[ClusterKey]) -> Vec<XChaCha20Poly1305> {
+        secrets.iter().map(|secret| XChaCha20Poly1305::new(&secret.combine(&self.0).into())).collect()
     }
 }
 
@@ -99,8 +105,9 @@ pub enum SealError {
 
 /// Seals and opens the datagrams of one member.
 pub struct Sealer {
-    /// The first key encrypts; all of them decrypt.
-    keys: Vec<(DatagramKey, XChaCha20Poly1305)>,
+    /// Each key has one cipher for each secret. The very first cipher encrypts; all of them decrypt.
+    keys: Vec<(DatagramKey, Vec<XChaCha20Poly1305>)>,
+    secrets: Vec<ClusterKey>,
     me: NodeId,
     /// The next number.
     number: u64,
@@ -114,15 +121,23 @@ impl fmt::Debug for Sealer {
 }
 
 impl Sealer {
-    /// A sealer for the datagrams of member `me`.
+    /// A sealer for the datagrams of member `me`, in a cluster without a secret.
     #[must_use]
     pub fn new(key: &DatagramKey, me: Identity) -> Self {
+        let secrets = vec![ClusterKey::new("", "")];
         Self {
-            keys: vec![(*key, key.cipher())],
+            keys: vec![(*key, key.ciphers(&secrets))],
+            secrets,
             me: me.id,
             number: me.generation.saturating_mul(NUMBERS_PER_MS),
             received: HashMap::new(),
         }
+    }
+
+    /// Replaces the cluster's secrets. The first one encrypts; all of them decrypt.
+    pub fn set_secrets(&mut self, secrets: Vec<ClusterKey>) {
+        self.keys.iter_mut().for_each(|(key, ciphers)| *ciphers = key.ciphers(&secrets));
+        self.secrets = secrets;
     }
 
     /// The keys that this node knows, its own first.
@@ -138,7 +153,7 @@ impl Sealer {
         if self.keys.len() >= KEYS_MAX {
             self.keys.remove(1);
         }
-        self.keys.push((*key, key.cipher()));
+        self.keys.push((*key, key.ciphers(&self.secrets)));
         true
     }
 
@@ -150,7 +165,7 @@ impl Sealer {
         let mut nonce = [0; NONCE_LEN];
         nonce[..16].copy_from_slice(&self.me.0.to_be_bytes());
         nonce[16..].copy_from_slice(&number.to_be_bytes());
-        let (_, cipher) = self.keys.first()?;
+        let cipher = self.keys.first()?.1.first()?;
         let sealed = cipher.encrypt(&XNonce::from(nonce), payload).ok()?;
         Some([&MAGIC[..], &nonce, &sealed].concat())
     }
@@ -173,7 +188,8 @@ impl Sealer {
             return Err(SealError::Repeated);
         }
         let nonce = XNonce::from(*nonce);
-        let opened = self.keys.iter().find_map(|(_, cipher)| cipher.decrypt(&nonce, sealed).ok());
+        let opened =
+            self.keys.iter().flat_map(|(_, ciphers)| ciphers).find_map(|cipher| cipher.decrypt(&nonce, sealed).ok());
         let payload = opened.ok_or(SealError::Forged)?;
         if self.received.len() >= SENDERS_MAX && !self.received.contains_key(&from) {
             return Err(SealError::Repeated);

@@ -5,6 +5,7 @@ use rondache_protocol::bus::{
     record::Records,
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     credentials::Credentials,
@@ -24,15 +25,15 @@ pub async fn accept(
 ) -> Result<(BusStream, Peer), DialError> {
     prepare(&stream);
     let shaken = timeout(HELLO_DEADLINE, shake(&mut stream, credentials, gate));
-    let (peer, records) = shaken.await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records), peer))
+    let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
+    Ok((BusStream::new(stream, records).until(revocation), peer))
 }
 
 async fn shake(
     stream: &mut TcpStream,
     credentials: &Credentials,
     gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
-) -> Result<(Peer, Option<Records>), DialError> {
+) -> Result<(Peer, Option<Records>, CancellationToken), DialError> {
     let proven = prove(stream, credentials).await;
     if let Err(DialError::Hello(HelloError::Refusing(refusal))) = &proven {
         refuse(stream, refusal).await;
@@ -43,15 +44,18 @@ async fn shake(
         let _ = stream.shutdown().await;
         return Err(HelloError::Refusing(refusal).into());
     }
+    let revocation = credentials.revocation_of(accepted.key()).map_err(HelloError::Refusing)?;
     let (peer, answer, records) = accepted.admit()?;
     stream.write_all(&answer).await?;
-    Ok((peer, records))
+    Ok((peer, records, revocation))
 }
 
 /// Lets the peer prove that it knows the secret.
 async fn prove(stream: &mut TcpStream, credentials: &Credentials) -> Result<Accepted, DialError> {
     credentials.admits(stream.peer_addr()?.ip()).map_err(HelloError::Refusing)?;
-    let (accepter, greeting) = Accepter::start(credentials.local())?;
+    let local = credentials.local();
+    let second_key = credentials.key_besides(&local.key);
+    let (accepter, greeting) = Accepter::start(local)?;
     stream.write_all(&greeting).await?;
-    take_frame(stream, |frame| accepter.on_frame(frame)).await
+    take_frame(stream, |frame| accepter.or_with(second_key).on_frame(frame)).await
 }

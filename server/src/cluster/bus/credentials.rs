@@ -1,4 +1,7 @@
 //! This node's identity and secret for handshakes.
+//!
+//! While the cluster's secret is changed, a node has two. It dials with the first one, and accepts both. A connection
+//! ends when the node no longer has the secret of its handshake.
 
 use std::{
     fmt,
@@ -11,6 +14,8 @@ use rondache_protocol::bus::{
     identity::{ClusterId, Identity},
     secret::ClusterKey,
 };
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 /// Whether the node at an address may be a member together with this one, by the current settings.
 pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
@@ -18,10 +23,34 @@ pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 /// This node's credentials for every handshake. Shared by all threads that open connections.
 pub struct Credentials {
     identity: Identity,
-    key: ClusterKey,
+    keys: watch::Sender<Keys>,
     admits: Admits,
     /// Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
+}
+
+/// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
+#[derive(Debug)]
+pub struct Keys(Vec<(ClusterKey, CancellationToken)>);
+
+impl Keys {
+    /// One key or two.
+    #[must_use]
+    pub fn all(&self) -> Vec<ClusterKey> {
+        self.0.iter().map(|(key, _)| key.clone()).collect()
+    }
+
+    fn token_of(&self, key: &ClusterKey) -> Option<&CancellationToken> {
+        self.0.iter().find(|(known, _)| known == key).map(|(_, token)| token)
+    }
+
+    /// Returns whether the keys have changed.
+    fn replace(&mut self, keys: &[ClusterKey]) -> bool {
+        let has_changed = self.all() != keys;
+        self.0.iter().filter(|(key, _)| !keys.contains(key)).for_each(|(_, token)| token.cancel());
+        self.0 = keys.iter().map(|key| (key.clone(), self.token_of(key).cloned().unwrap_or_default())).collect();
+        has_changed
+    }
 }
 
 /// Values that the node which started the cluster chose, and that every member must know.
@@ -44,7 +73,35 @@ impl Credentials {
     #[must_use]
     pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
-        Self { identity, key, admits, facts: OnceLock::new() }
+        let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
+        Self { identity, keys, admits, facts: OnceLock::new() }
+    }
+
+    /// Replaces the secrets. An empty second one counts as none.
+    pub fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
+        let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
+        let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
+        self.keys.send_if_modified(|keys| keys.replace(&new));
+    }
+
+    /// The keys, now and after each change.
+    #[must_use]
+    pub fn keys(&self) -> watch::Receiver<Keys> {
+        self.keys.subscribe()
+    }
+
+    /// A token for a connection with this key. It is cancelled when the key is removed.
+    ///
+    /// # Errors
+    /// The key was removed during the handshake.
+    pub(super) fn revocation_of(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
+        // A child has a lock of its own, so the connections of different threads share none.
+        self.keys.borrow().token_of(key).map(CancellationToken::child_token).ok_or(Refusal::WrongSecret)
+    }
+
+    /// The node's other key, if it has two.
+    pub(super) fn key_besides(&self, key: &ClusterKey) -> Option<ClusterKey> {
+        self.keys.borrow().all().into_iter().find(|other| other != key)
     }
 
     /// The node and its generation.
@@ -80,7 +137,7 @@ impl Credentials {
             identity: self.identity,
             cluster: self.facts().map(|facts| facts.id),
             versions: VERSIONS,
-            key: self.key.clone(),
+            key: self.keys.borrow().0[0].0.clone(),
         }
     }
 }

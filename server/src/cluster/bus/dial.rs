@@ -129,10 +129,12 @@ pub(super) async fn shake_hands(
     purpose: Purpose,
     expected: Option<Identity>,
 ) -> Result<(BusStream, Peer), DialError> {
-    let dialer = Dialer::new(credentials.local(), purpose, expected);
+    let local = credentials.local();
+    let revocation = credentials.revocation_of(&local.key).map_err(HelloError::Refusing)?;
+    let dialer = Dialer::new(local, purpose, expected);
     let (peer, records) =
         timeout(HELLO_DEADLINE, shake(&mut stream, dialer)).await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records), peer))
+    Ok((BusStream::new(stream, records).until(revocation), peer))
 }
 
 /// The dialing side of the handshake with a node that passes the connection on to the member `to`. The bytes after it

@@ -16,6 +16,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::TcpStream,
 };
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Encrypted bytes that are read at once.
 const READ_LEN: usize = 2 * RECORD_LEN_MAX;
@@ -43,6 +44,8 @@ pub struct DetachedStream {
 #[derive(Debug)]
 struct Cipher {
     records: Records,
+    /// Completes when the secret of the handshake is no longer valid.
+    revoked: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Received records that the reader had no room for, and an incomplete one. At most [`READ_LEN`].
     received: Vec<u8>,
     /// The decrypted rest of a record that is longer than the reader's whole buffer.
@@ -56,9 +59,18 @@ impl BusStream {
     /// A connection whose further bytes are encrypted by `records`, if given.
     #[must_use]
     pub fn new(tcp: TcpStream, records: Option<Records>) -> Self {
-        let cipher =
-            |records| Box::new(Cipher { records, received: Vec::new(), opened: Vec::new(), unsent: Vec::new() });
+        let cipher = |records| {
+            Box::new(Cipher { records, revoked: None, received: Vec::new(), opened: Vec::new(), unsent: Vec::new() })
+        };
         Self { tcp, cipher: records.map(cipher) }
+    }
+
+    /// Lets all reads of an encrypted connection fail from the moment that `revocation` is cancelled.
+    pub(super) fn until(mut self, revocation: CancellationToken) -> Self {
+        if let Some(cipher) = &mut self.cipher {
+            cipher.revoked = Some(Box::pin(revocation.cancelled_owned()));
+        }
+        self
     }
 
     /// The socket, for its options and addresses.
@@ -146,6 +158,9 @@ impl AsyncWrite for BusStream {
 
 impl Cipher {
     fn poll_read(&mut self, cx: &mut Context<'_>, tcp: &mut TcpStream, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Err(io::Error::other("the connection's secret is no longer valid")));
+        }
         let room = buf.remaining();
         self.hand_out_opened(buf);
         if record::first(&self.received).is_some() {

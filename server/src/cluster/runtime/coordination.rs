@@ -128,16 +128,11 @@ impl Coordination {
             // Until now no slot was served, so the store should be empty.
             tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
         }
+        self.node.cluster.control.enter(joined.facts.id, joined.role != JoinedAs::Member, &self.node.settings);
         match joined.role {
             JoinedAs::Member => {}
-            JoinedAs::Founder => {
-                self.node.cluster.control.found();
-                self.drive(|coordinator, io| coordinator.found(io));
-            }
-            JoinedAs::FounderAgain => {
-                self.node.cluster.control.found();
-                self.drive(|coordinator, io| coordinator.found_again(io));
-            }
+            JoinedAs::Founder => self.drive(|coordinator, io| coordinator.found(io)),
+            JoinedAs::FounderAgain => self.drive(|coordinator, io| coordinator.found_again(io)),
         }
         self.view_changed();
         self.plane.publish_routes();

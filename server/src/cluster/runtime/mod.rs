@@ -32,7 +32,10 @@ use rondache_protocol::bus::hello::VERSIONS;
 
 use self::coordination::Coordination;
 use super::{
-    bus::{credentials::Admits, listener::OnRefusal},
+    bus::{
+        credentials::{Admits, Credentials},
+        listener::OnRefusal,
+    },
     forward::dial::BusDial,
     own_addrs,
     replication::{Replication, mover::Mover},
@@ -68,6 +71,18 @@ fn member_info(node: &Node) -> MemberInfo {
 fn admits(node: &Arc<Node>) -> Admits {
     let node = node.clone();
     Arc::new(move |addr| node.settings.load().admits_node(addr))
+}
+
+/// Keeps the secrets of the credentials the same as those of the settings.
+fn follow_secrets(node: &Node, credentials: &Arc<Credentials>) {
+    // The credentials hold the node.
+    let credentials = Arc::downgrade(credentials);
+    node.settings.on_change(move |settings| {
+        let cluster = &settings.cluster;
+        if let Some(credentials) = credentials.upgrade() {
+            credentials.set_secrets(&cluster.name, &cluster.secret, &cluster.second_secret);
+        }
+    });
 }
 
 /// Adds refused connections to the audit log.
@@ -116,6 +131,7 @@ pub(crate) fn start(
         memory: node.memory.clone(),
         shutdown: node.shutdown.clone(),
     })?;
+    follow_secrets(node, &started.net.credentials);
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(SavedAt { path, before }) = file {

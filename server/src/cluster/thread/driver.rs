@@ -122,6 +122,9 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self) {
+        let mut keys = self.credentials.keys();
+        // The secrets may have changed since the sealer was made.
+        keys.mark_changed();
         if self.sealer.is_none() {
             let search =
                 join(self.seeds.clone(), self.saved.clone(), self.credentials.clone(), self.membership.me().clone());
@@ -156,6 +159,7 @@ impl Driver {
                 }
                 Some(absent) = self.ends.absent.recv() => self.membership.on_absent(self.now_ms(), absent),
                 Some(command) = self.ends.commands.recv() => self.on_command(command),
+                Ok(()) = keys.changed() => self.adopt_secrets(),
                 Some(_) = self.probes.join_next() => {}
                 Some(Ok(Some(welcome))) = self.lookouts.join_next() => {
                     self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
@@ -183,11 +187,18 @@ impl Driver {
         }
         tracing::info!(cluster = %facts.id, members = members.len().max(1), "this node is in a cluster");
         self.sealer = Some(Sealer::new(&datagram_key, self.credentials.identity()));
+        self.adopt_secrets();
         self.learn_keys(&other_keys);
         self.membership.on_welcome(self.now_ms(), members);
         // The view is published first, because the threads that wait for the node to join read it next.
         self.publish();
         self.ends.joined.send_replace(Some(Joined { facts, role }));
+    }
+
+    fn adopt_secrets(&mut self) {
+        if let Some(sealer) = &mut self.sealer {
+            sealer.set_secrets(self.credentials.keys().borrow().all());
+        }
     }
 
     fn on_tick(&mut self) {

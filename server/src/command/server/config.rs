@@ -70,8 +70,9 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let changes = named(args)?;
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
-        let before = settings.users.clone();
+        let (before, cluster) = (settings.users.clone(), settings.cluster.clone());
         apply(settings, &changes)?;
+        settings.cluster.check_secrets_after(&cluster).map_err(|refusal| refused("cluster-secret", refusal))?;
         // Only a password can be the reason.
         ctx.node.check_trust(settings).map_err(|refusal| refused("requirepass", &refusal.to_string()))?;
         Ok::<_, CommandError>(before)
@@ -136,6 +137,10 @@ fn named<'a>(args: &Args<'a>) -> Result<Vec<Change<'a>>, CommandError> {
 
 fn apply(settings: &mut Settings, changes: &[Change<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
+        // The comparison below would let clients test guesses of a hidden value.
+        if parameter.is_fixed && parameter.is_hidden {
+            return Err(refused(name, "can't set immutable config"));
+        }
         let before = parameter.is_fixed.then(|| parameter.get(settings));
         parameter.set(settings, value).map_err(|refusal| refused(name, &refusal))?;
         // Setting a fixed parameter to its present value is allowed, so that a saved CONFIG GET * can be restored.

@@ -2,12 +2,26 @@
 
 use super::{Form, Parameter, cluster_texts as texts};
 use crate::config::{
-    cluster::{PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
+    cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
 };
 
 /// The largest number of replicas. A larger value is surely a mistake.
 const REPLICAS_MAX: i64 = 16;
+
+impl ClusterSettings {
+    /// Takes both secrets from the lines of a file.
+    pub(crate) fn take_secrets(&mut self, file: SecretFile) -> Result<(), String> {
+        let mut lines = file.secret().lines().filter(|line| !line.is_empty());
+        self.secret = texts::read_secret(lines.next().unwrap_or_default())?;
+        self.second_secret = texts::read_secret(lines.next().unwrap_or_default())?;
+        if lines.next().is_some() {
+            return Err("the file has more than two lines".to_owned());
+        }
+        self.secret_file = file;
+        Ok(())
+    }
+}
 
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
@@ -99,13 +113,12 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| s.cluster.secret_file.path().to_owned(),
         |s, path| {
             if path != s.cluster.secret_file.path() {
-                let file = SecretFile::read(path)?;
-                s.cluster.secret = texts::read_secret(file.secret())?;
-                s.cluster.secret_file = file;
+                s.cluster.take_secrets(SecretFile::read(path)?)?;
             }
             Ok(())
         },
-        "A file that contains `cluster-secret`. It is read at the start. `cluster-secret` outranks it.",
+        "A file that contains `cluster-secret`, and perhaps `cluster-second-secret` in a second line. The node \
+         notices within a second if it changes. At the start those two settings outrank it.",
     )
     .fixed(),
     Parameter::text(
@@ -117,8 +130,21 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          `rondache secret` makes one. Empty: only nodes on the same machine are accepted, and if there is a password, \
          none.",
     )
-    .hidden()
-    .fixed(),
+    .hidden(),
+    Parameter::text(
+        "cluster-second-secret",
+        Form::Text("a text of 22 characters or more that only the nodes know"),
+        |s| s.cluster.second_secret.clone(),
+        |s, text| {
+            if s.cluster.secret.is_empty() && !text.is_empty() {
+                return Err("there is no cluster-secret".to_owned());
+            }
+            texts::read_secret(text).map(|secret| s.cluster.second_secret = secret)
+        },
+        "A secret that this node accepts, too, but does not use itself. It serves to \
+         [change the secret](security.md#changing-the-cluster-secret) of a running cluster.",
+    )
+    .hidden(),
     Parameter::text(
         "weight",
         Form::Text("a decimal number from 0 to 100"),
