@@ -5,14 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{command::Merge, resp::value::Value};
 use tokio::time::timeout_at;
 
 use crate::{
     Cmd,
     attempts::{Attempts, Repeatable},
     client::Inner,
-    command::{Merge, Routing},
+    command::Routing,
     config::WhenBusy,
     conn::{Conn, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, ServerError},
@@ -205,7 +205,7 @@ impl Inner {
         Ok(match split.merge {
             Merge::Positions => Value::Array(merged.places),
             Merge::Sum => Value::Integer(merged.sum),
-            Merge::AllOk => Value::Simple(bytes::Bytes::from_static(b"OK")),
+            _ => Value::Simple(bytes::Bytes::from_static(b"OK")),
         })
     }
 }

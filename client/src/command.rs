@@ -8,7 +8,7 @@ use rondache_protocol::command::{self, CommandSpec, Flags};
 
 pub(crate) use arg::bytes_of;
 pub use arg::{ToArg, ToArgs};
-pub(crate) use routing::{Merge, Routing};
+pub(crate) use routing::Routing;
 pub use typed::TypedCmd;
 
 /// A command with its arguments.

@@ -1,7 +1,7 @@
 //! Finds out from its keys which node a command must be sent to.
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, for_each_key},
+    command::{CommandSpec, ConnectionEffect, Merge, Spread, for_each_key},
     slot::slot_of,
 };
 
@@ -17,17 +17,6 @@ pub(crate) enum Routing {
     Any,
     /// Several owners. The command has keys in different slots and can be split.
     Split,
-}
-
-/// How to combine the replies of a split command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Merge {
-    /// Put each element at the index of its key.
-    Positions,
-    /// Add the integers.
-    Sum,
-    /// Return OK if all replies are OK.
-    AllOk,
 }
 
 /// A command that was split by slots.
@@ -119,38 +108,23 @@ impl Cmd {
         if self.parent_spec().is_none_or(|spec| spec.single_key) {
             return Ok(());
         }
-        let is = |word: &str| self.name().eq_ignore_ascii_case(word.as_bytes());
-        let refuse = |why| Err(RequestError::ChangesConnection(String::from_utf8_lossy(self.name()).into_owned(), why));
-        let flags = self.spec().map_or(Flags::empty(), |spec| spec.flags);
-        if is("multi") || is("exec") || is("discard") || is("watch") || is("unwatch") {
-            return refuse("use Client::transaction");
-        }
-        let subscribes =
-            ["subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "monitor"];
-        if flags.contains(Flags::PUBSUB) && subscribes.into_iter().any(is) || is("monitor") {
-            return refuse("use Client::subscribe and its kin");
-        }
-        if is("hello") || is("auth") || is("select") || is("reset") || is("quit") {
-            return refuse("set it when the client is built");
-        }
-        let sub_is = |word: &str| self.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-        if is("client") && (sub_is("reply") || sub_is("tracking") || sub_is("caching")) {
-            return refuse("the client does that itself");
-        }
-        Ok(())
+        let advice = match self.spec().map_or(ConnectionEffect::None, |spec| spec.connection) {
+            ConnectionEffect::None | ConnectionEffect::Probes => return Ok(()),
+            ConnectionEffect::Queues
+            | ConnectionEffect::Executes
+            | ConnectionEffect::Watches
+            | ConnectionEffect::Unwatches => "use Client::transaction",
+            ConnectionEffect::Subscribes | ConnectionEffect::Monitors => "use Client::subscribe and its kin",
+            ConnectionEffect::LogsIn | ConnectionEffect::Selects | ConnectionEffect::Resets => {
+                "set it when the client is built"
+            }
+            ConnectionEffect::Configures => "the client does that itself",
+        };
+        Err(RequestError::ChangesConnection(String::from_utf8_lossy(self.name()).into_owned(), advice))
     }
 }
 
-/// Returns how to combine the replies of a split command, or `None` if the command cannot be split. The command table
-/// contains this as tips for cluster clients.
+/// Returns how to combine the replies of a split command, or `None` if the command cannot be split.
 fn merge_of(spec: &CommandSpec) -> Option<Merge> {
-    let has = |tip: &str| spec.tips.contains(&tip);
-    if !has("request_policy:multi_shard") {
-        return None;
-    }
-    Some(match () {
-        () if has("response_policy:agg_sum") => Merge::Sum,
-        () if has("response_policy:all_succeeded") => Merge::AllOk,
-        () => Merge::Positions,
-    })
+    if let Spread::Split(merge) = spec.spread { Some(merge) } else { None }
 }

@@ -3,7 +3,7 @@
 use bitflags::bitflags;
 
 bitflags! {
-    /// Properties of a command. All but the last five are Redis's, under Redis's names.
+    /// Properties of a command. Those before `SHIELDED` are Redis's, under Redis's names.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
     pub struct Flags: u32 {
         /// May change data.
@@ -46,6 +46,8 @@ bitflags! {
         const NO_MANDATORY_KEYS = 1 << 18;
         /// Not allowed while data is loaded in the background.
         const NO_ASYNC_LOADING = 1 << 19;
+        /// A read to which the shield can give a lease.
+        const SHIELDED = 1 << 23;
         /// Executing it a second time leaves the same data, and its second reply does not mislead the client, as that
         /// of SETNX, SADD or ZREM would. Options may change this: see
         /// [`CommandSpec::is_idempotent_call`](super::CommandSpec::is_idempotent_call).

@@ -9,6 +9,7 @@ mod keys;
 mod lookup;
 mod scope;
 mod spec;
+mod spread;
 mod table;
 
 pub use flags::{AclCategories, Flags, Group};
@@ -16,6 +17,7 @@ pub use keys::{BeginSearch, FindKeys, KeyAccess, KeyAt, KeyFinder, KeySpec, Keys
 pub use lookup::lookup;
 pub use scope::{ChannelArgs, DatabaseArgs};
 pub use spec::{CommandSpec, Deprecation, LegacyKeys, Timeout};
+pub use spread::{ConnectionEffect, Merge, Spread};
 pub use table::COUNT;
 
 use table::COMMANDS;

@@ -3,6 +3,7 @@
 use super::flags::{AclCategories, Flags, Group};
 use super::keys::{BeginSearch, FindKeys, KeyFinder, KeySpec, ReadOptions};
 use super::scope::{ChannelArgs, DatabaseArgs};
+use super::spread::{ConnectionEffect, Merge, Spread};
 
 /// Everything that is known about a command without executing it.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +31,10 @@ pub struct CommandSpec {
     pub channels: ChannelArgs,
     /// Which databases it uses.
     pub databases: DatabaseArgs,
+    /// Where it runs in a cluster.
+    pub spread: Spread,
+    /// Its effect on the connection.
+    pub connection: ConnectionEffect,
     /// Its group.
     pub group: Group,
     /// Its ACL categories.
@@ -114,6 +119,8 @@ impl CommandSpec {
             timeout: Timeout::None,
             channels: ChannelArgs::None,
             databases: DatabaseArgs::Selected,
+            spread: Spread::OneSlot,
+            connection: ConnectionEffect::None,
             group,
             acl: AclCategories::SLOW,
             since,
@@ -200,6 +207,18 @@ impl CommandSpec {
         self
     }
 
+    /// Sets where it runs in a cluster.
+    pub(crate) const fn spread(mut self, spread: Spread) -> Self {
+        self.spread = spread;
+        self
+    }
+
+    /// Sets its effect on the connection.
+    pub(crate) const fn connection(mut self, connection: ConnectionEffect) -> Self {
+        self.connection = connection;
+        self
+    }
+
     /// Sets summary and complexity.
     pub(crate) const fn docs(mut self, summary: &'static str, complexity: &'static str) -> Self {
         self.summary = summary;
@@ -243,6 +262,24 @@ impl CommandSpec {
     pub fn subcommand(&self, name: &[u8]) -> Option<(usize, &'static Self)> {
         let named = |(_, sub): &(usize, &Self)| sub.name.as_bytes().eq_ignore_ascii_case(name);
         self.subcommands.iter().enumerate().find(named)
+    }
+
+    /// Whether the command empties all slots.
+    #[must_use]
+    pub const fn is_flush(&self) -> bool {
+        matches!(self.spread, Spread::AllNodes(Merge::Flushed))
+    }
+
+    /// Whether the command waits until replicas have the connection's writes.
+    #[must_use]
+    pub const fn waits_for_replicas(&self) -> bool {
+        matches!(self.spread, Spread::AllNodes(Merge::Replicas))
+    }
+
+    /// Whether the command takes keys with their values up to its end, and the last value of the call is missing.
+    #[must_use]
+    pub const fn lacks_last_value(&self, argc: usize) -> bool {
+        matches!(self.legacy_keys, LegacyKeys { first: 1, last: -1, step: 2 }) && argc.is_multiple_of(2)
     }
 
     /// Whether the command names keys in its arguments.

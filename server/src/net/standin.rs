@@ -100,7 +100,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
         ReplyWriter::new(out, version).error(node.scripts.busy.refusal_of_shard().to_string());
         return Answer::Given;
     }
-    if command.is_none_or(|spec| spec.group != Group::Scripting && spec.name != "shutdown") {
+    if command.is_none_or(|spec| spec.group != Group::Scripting && !spec.flags.contains(Flags::ADMIN)) {
         // The command needs the connection's state, which only the connection's own task can change.
         return Answer::None;
     }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rondache_protocol::{
     bus::identity::NodeId,
-    command::{CommandSpec, Flags},
+    command::{CommandSpec, ConnectionEffect, Flags},
 };
 use rondache_store::{
     Store,
@@ -166,7 +166,7 @@ impl Node {
     /// Sends a command to MONITOR, before it runs.
     #[cold]
     pub(crate) fn observe_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
-        if spec.name == "reset" {
+        if spec.connection == ConnectionEffect::Resets {
             // For RESET, MONITOR's line would be written after the reply, where the client expects the next reply.
             self.hub.monitors.remove(&session.client);
         }

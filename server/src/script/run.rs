@@ -654,7 +654,7 @@ impl Run<'_, '_, '_> {
         hashed: HashedKeys<'_>,
         reply: &mut Vec<u8>,
     ) -> CommandResult {
-        let is_time = command.spec.name == "time";
+        let is_time = command.index == const { rondache_protocol::command::index_of("time") };
         if is_time && let Some(time) = &self.time {
             reply.extend_from_slice(time);
             return Ok(());

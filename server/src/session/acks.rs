@@ -21,11 +21,6 @@ const NO_MAJORITY: CommandError = CommandError::coded(
      partition-policy is 'majority'; nothing was executed",
 );
 
-/// Whether a command empties all slots.
-pub(super) fn is_flush(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "flushall" | "flushdb")
-}
-
 fn too_few(in_sync: usize, wanted: usize) -> CommandError {
     CommandError::Other(
         format!(
@@ -49,7 +44,7 @@ impl Executor<'_, '_> {
         }
         let awaited = &self.node.cluster.awaited;
         let wanted = self.settings.cluster.write_acks;
-        if is_flush(spec) {
+        if spec.is_flush() {
             return self.check_flush(wanted);
         }
         let mut fewest = wanted;

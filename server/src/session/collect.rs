@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use rondache_protocol::{
     bus::{forward::Manner, replicate::SlotPosition},
-    command::{CommandSpec, Flags},
+    command::{CommandSpec, ConnectionEffect, Flags, Merge},
     resp::writer::RespVersion,
 };
 
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     cluster::{
         forward::{
-            gather::{Combine, Gather},
+            gather::Gather,
             remote_batch::{NO_SLOT, NewRequest, RemoteBatch, Target},
             units::Units,
             wait_for::WaitFor,
@@ -51,10 +51,10 @@ pub(super) fn join(
     remote: &mut RemoteBatch,
 ) -> Joined {
     let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
-    let is_count = matches!(place, Place::Everywhere(Combine::Least));
+    let is_count = matches!(place, Place::Everywhere(Merge::Replicas));
     let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
     let is_blocking = !is_count && spec.is_some_and(|spec| block_args::may_wait(spec, &planned.args));
-    let is_watch = spec.is_some_and(|spec| spec.name == "watch");
+    let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
     // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
     let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
     let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
@@ -103,15 +103,15 @@ pub(super) fn join(
         Place::Split(split) => {
             push_split(executor, &planned.args, split, new_request, remote);
         }
-        Place::Everywhere(Combine::Least) => {
+        Place::Everywhere(Merge::Replicas) => {
             remote.wait = WaitFor::of(&planned.args, new_request, Instant::now());
             push_count(&executor.node.cluster.routing, session, new_request, remote);
         }
-        Place::Everywhere(combine) => {
-            if combine == Combine::Flushed {
+        Place::Everywhere(merge) => {
+            if merge == Merge::Flushed {
                 session.written.get_or_insert_default().note_all();
             }
-            push_everywhere(&executor.node.cluster.routing, &planned.args, combine, new_request, remote);
+            push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, remote);
         }
     }
     if is_last { Joined::Last } else { Joined::Next }
@@ -127,7 +127,7 @@ fn for_reader(
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) -> NewRequest {
-    if !matches!(spec.name, "get" | "mget" | "fetch") || new_request.manner.client != 0 {
+    if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
         return new_request;
     }
     let is_alone = executor.ks.reader.may_wait && new_request.at == 0 && remote.is_empty() && spec.single_key;
@@ -174,7 +174,7 @@ fn push_unit(
     remote.selects = queued.selected_db();
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
-        queued.commands().for_each(|args| write_queued(session, &args.as_args(), requests));
+        queued.specs().for_each(|(spec, args)| write_queued(session, spec, &args, requests));
         write_request([&b"EXEC"[..]].into_iter(), requests);
     });
     match remote.keeps_watch {
@@ -197,7 +197,7 @@ fn push_units(
         Slots::None | Slots::Many => None,
     };
     let mut units = Units::new(new_request, watched);
-    units.fill(queued.specs(), |args, requests| write_queued(session, args, requests));
+    units.fill(queued.specs(), |spec, args, requests| write_queued(session, spec, args, requests));
     units.slots().for_each(|slot| executor.refused.insert(slot));
     units.start_stage(remote);
     (remote.units, remote.selects) = (Some(Box::new(units)), queued.selected_db());
@@ -210,8 +210,8 @@ fn push_units(
 }
 
 /// Encodes a queued command for the node that runs its transaction.
-fn write_queued(session: &Session, args: &Args<'_>, requests: &mut Vec<u8>) {
-    if args.is(0, "wait") && generic::wait::check(args).is_ok() {
+fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
+    if spec.waits_for_replicas() && generic::wait::check(args).is_ok() {
         // The other node does not know what the connection has written.
         let written = describe(session.written.iter().flat_map(|written| written.iter()));
         return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
@@ -282,15 +282,15 @@ fn push_split(
         parts += 1;
     }
     hold_back(executor.refused, &keys);
-    let places = if split.combine == Combine::Places { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
-    remote.gathers.push(Gather { combine: split.combine, parts, places, is_resp3: new_request.manner.is_resp3 });
+    let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
+    remote.gathers.push(Gather { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
 
 /// Adds one part per node that owns slots, and one for this node.
 fn push_everywhere(
     routing: &Routing,
     args: &Args<'_>,
-    combine: Combine,
+    merge: Merge,
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
@@ -300,14 +300,14 @@ fn push_everywhere(
     for target in targets {
         remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| match target {
             // Only this section of other nodes' reports is needed.
-            Target::Node(_) if combine == Combine::Keyspace => {
+            Target::Node(_) if merge == Merge::Keyspace => {
                 write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
             }
             _ => write_request(args.from(0), requests),
         });
         parts += 1;
     }
-    remote.gathers.push(Gather { combine, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
+    remote.gathers.push(Gather { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
 }
 
 /// WAIT: asks each owner of slots that the connection has written to how many replicas have all of these writes.
@@ -334,7 +334,7 @@ pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewR
         });
     }
     remote.gathers.push(Gather {
-        combine: Combine::Least,
+        merge: Merge::Replicas,
         parts,
         places: Vec::new(),
         is_resp3: new_request.manner.is_resp3,

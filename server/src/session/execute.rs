@@ -10,14 +10,13 @@ mod retry;
 mod tracked;
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags},
+    command::{self, CommandSpec, ConnectionEffect, Flags},
     resp::writer::ReplyWriter,
 };
 use rondache_store::keyspace::{ExpiryRole, Keyspace, Written, shielded::ReadingClient};
 
-pub(crate) use self::alone::Tools;
 pub(super) use self::keys::lock_keys;
-pub(crate) use self::keys::named_subcommand;
+pub(crate) use self::{alone::Tools, keys::named_subcommand};
 use self::{
     gate::Gate,
     keys::{expire_keys_of, first_slot_of},
@@ -25,7 +24,6 @@ use self::{
 };
 use super::{
     ReplyMode, Session,
-    acks::is_flush,
     away::Served,
     blocking, foreign,
     long_replies::{LongReplies, StringReplies},
@@ -193,7 +191,7 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> Result<Option<Flow>, CommandError> {
         self.reads_copy = self.reads_copies && reads_only(spec) && may_read_copies(session);
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
-        let is_routed = !session.is_redirecting || spec.flags.contains(Flags::BLOCKING) && spec.name == "wait";
+        let is_routed = !session.is_redirecting || spec.waits_for_replicas();
         let counts_here = session.adds_up_nodes && session.counts_one_node(spec);
         if self.is_clustered && is_routed && session.transaction.is_none() && !counts_here {
             match self.place(spec, planned)? {
@@ -277,7 +275,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
             let invalidates = self.invalidates(out);
             if self.guards_writes || invalidates {
-                match is_flush(spec) {
+                match spec.is_flush() {
                     true => self.withhold_flush(reply_from..out.len()),
                     false => self.withhold(reply_from..out.len(), invalidates),
                 }
@@ -453,10 +451,12 @@ fn may_read_copies(session: &Session) -> bool {
 /// The steps after a command of a connection with special state.
 #[cold]
 fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, out: &mut Vec<u8>) {
+    let configures =
+        |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
     // CLIENT CACHING applies to one command or transaction. A transaction that runs at another node is over here.
     if (session.transaction.is_none() || goes_elsewhere)
         && let Some(tracking) = &mut session.tracking
-        && !planned.args.is(0, "client")
+        && !planned.index.is_some_and(configures)
     {
         tracking.caching = false;
     }

@@ -27,7 +27,7 @@ pub(crate) mod written;
 use std::sync::{Arc, atomic::Ordering};
 
 use rondache_protocol::{
-    command::CommandSpec,
+    command::{CommandSpec, Merge, Spread},
     resp::{request::RequestLimits, writer::RespVersion},
     slot::slot_of,
 };
@@ -189,7 +189,7 @@ impl Session {
     /// the case after CLUSTER NODES, because `redis-cli --cluster` then asks every node and adds the numbers up.
     #[cold]
     pub(crate) fn counts_one_node(&mut self, spec: &CommandSpec) -> bool {
-        self.adds_up_nodes = spec.name == "dbsize";
+        self.adds_up_nodes = spec.spread == Spread::AllNodes(Merge::Sum);
         self.adds_up_nodes
     }
 

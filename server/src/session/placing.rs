@@ -2,14 +2,14 @@
 //! several nodes.
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, Group, KeyAccess, for_each_key},
+    command::{CommandSpec, Flags, Group, KeyAccess, Merge, Spread, for_each_key},
     slot::{SLOTS, slot_of},
 };
 use rondache_store::scan::SlotCursor;
 
 use super::execute::{Executor, Planned, named_subcommand};
 use crate::{
-    cluster::forward::{gather::Combine, slot_set::SlotSet},
+    cluster::forward::slot_set::SlotSet,
     command::{CommandError, args::Args, generic, server::info::keyspace},
 };
 
@@ -36,28 +36,22 @@ pub(crate) enum Place {
     /// In one part per slot.
     Split(Split),
     /// On every node.
-    Everywhere(Combine),
+    Everywhere(Merge),
 }
 
 /// How to divide a command that handles each of its keys independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Split {
-    /// How to combine the parts' replies.
-    pub(crate) combine: Combine,
+    /// How to merge the parts' replies.
+    pub(crate) merge: Merge,
     /// The number of arguments per key.
     pub(crate) step: usize,
 }
 
 /// How to divide a command over slots. `None` if that is not possible.
 pub(crate) fn split_of(spec: &CommandSpec, argc: usize) -> Option<Split> {
-    let (combine, step) = match spec.name {
-        "mget" => (Combine::Places, 1),
-        // If an argument is missing, the handler returns the error.
-        "mset" if argc % 2 == 1 => (Combine::Ok, 2),
-        "del" | "unlink" | "exists" | "touch" => (Combine::Sum, 1),
-        _ => return None,
-    };
-    Some(Split { combine, step })
+    let Spread::Split(merge) = spec.spread else { return None };
+    (!spec.lacks_last_value(argc)).then_some(Split { merge, step: spec.legacy_keys.step as usize })
 }
 
 /// The slots of a command's keys, as far as routing needs them.
@@ -113,10 +107,14 @@ impl Executor<'_, '_> {
             && let Some(first) = &planned.hashed.first
             && spec.group != Group::PubSub
         {
-            let slot = first.slot;
-            return Ok(if self.runs(slot) { Place::Here } else { Place::Owner(slot) });
+            return Ok(self.place_at(first.slot));
         }
         self.place_rarer(spec, planned)
+    }
+
+    #[inline]
+    fn place_at(&self, slot: u16) -> Place {
+        if self.runs(slot) { Place::Here } else { Place::Owner(slot) }
     }
 
     /// Whether this node executes a slot's commands, and no earlier request of the batch waits for the slot's owner.
@@ -128,14 +126,11 @@ impl Executor<'_, '_> {
 
     fn place_rarer(&self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<Place, CommandError> {
         let args = &planned.args;
-        if spec.flags.contains(Flags::WHOLE_KEYSPACE)
-            && let Some(place) = self.place_walk(spec, args)?
-        {
+        if let Some(place) = self.place_walk(spec, args)? {
             return Ok(place);
         }
         let mut runs_here = true;
         match slots_of(spec, args, |slot| runs_here &= self.runs(slot)) {
-            Slots::None if spec.name == "wait" && !self.is_serving => generic::wait::place_wait(self.node, args),
             Slots::None => Ok(Place::Here),
             Slots::One(_) if runs_here => Ok(Place::Here),
             Slots::One(slot) => Ok(Place::Owner(slot)),
@@ -144,7 +139,7 @@ impl Executor<'_, '_> {
                 Some(split) => Ok(Place::Split(split)),
                 None if spec.flags.contains(Flags::RUNS_COMMANDS) => Err(CROSS_SLOT_SCRIPT),
                 // The handler returns the error about the number of arguments before it accesses any key.
-                None if matches!(spec.name, "mset" | "msetnx") && args.len().is_multiple_of(2) => Ok(Place::Here),
+                None if spec.lacks_last_value(args.len()) => Ok(Place::Here),
                 None => Err(CROSS_SLOT),
             },
         }
@@ -152,33 +147,26 @@ impl Executor<'_, '_> {
 
     /// Places commands that use keys which they do not name. `None`: place the command by its keys.
     fn place_walk(&self, spec: &'static CommandSpec, args: &Args<'_>) -> Result<Option<Place>, CommandError> {
-        let combine = match spec.name {
-            "dbsize" => Combine::Sum,
-            "keys" => Combine::Concat,
-            "randomkey" => Combine::First,
-            "info" if keyspace::is_asked_for(args) => Combine::Keyspace,
-            "flushall" | "flushdb" => Combine::Flushed,
-            "scan" => {
-                let slot = SlotCursor::parse(args.get(1)).slot;
-                return Ok(Some(if self.runs(slot) { Place::Here } else { Place::Owner(slot) }));
+        let place = match named_subcommand(spec, args).spread {
+            Spread::AllNodes(_) if self.is_serving => Place::Here,
+            Spread::AllNodes(Merge::Replicas) => generic::wait::place_wait(self.node, args)?,
+            Spread::AllNodes(Merge::Keyspace) if !keyspace::is_asked_for(args) => Place::Here,
+            Spread::AllNodes(merge) => Place::Everywhere(merge),
+            Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot),
+            Spread::Never => {
+                return Err(CommandError::err(format_args!(
+                    "{} is not allowed in a cluster: every node would have to run it at once",
+                    spec.name.to_ascii_uppercase()
+                )));
             }
-            "script" | "function" => match place_of_texts(args) {
-                Some(combine) => combine,
-                None => return Ok(None),
-            },
-            "swapdb" => {
-                return Err(CommandError::err(
-                    "SWAPDB is not allowed in a cluster: every node would have to swap at once",
-                ));
-            }
-            "sort" | "sort_ro" if generic::reads_unnamed_keys(args) => {
+            _ if spec.has_keys() && spec.flags.contains(Flags::WHOLE_KEYSPACE) && generic::reads_unnamed_keys(args) => {
                 return Err(CommandError::err(
                     "SORT with BY or GET patterns is not allowed in a cluster: the keys that they name may be on other nodes",
                 ));
             }
             _ => return Ok(None),
         };
-        Ok(Some(if self.is_serving { Place::Here } else { Place::Everywhere(combine) }))
+        Ok(Some(place))
     }
 
     /// Decides where a transaction runs. `slots` are those of its keys and of the keys that the client watches, which
@@ -200,7 +188,7 @@ impl Executor<'_, '_> {
             return Err(CROSS_SLOT);
         }
         // In a transaction, INFO reports on the node that executes it.
-        let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.name != "info";
+        let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
         if may_walk && self.place_walk(spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a transaction in a cluster: it concerns every node",
@@ -208,16 +196,6 @@ impl Executor<'_, '_> {
             )));
         }
         Ok(())
-    }
-}
-
-/// How the replies are combined of a subcommand of SCRIPT or FUNCTION that concerns every node; `None`: it concerns this one alone.
-fn place_of_texts(args: &Args<'_>) -> Option<Combine> {
-    match args.get(1).to_ascii_lowercase().as_slice() {
-        b"load" => Some(Combine::First),
-        b"flush" | b"delete" | b"restore" => Some(Combine::Ok),
-        b"kill" => Some(Combine::AnyOk),
-        _ => None,
     }
 }
 

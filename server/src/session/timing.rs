@@ -103,8 +103,8 @@ pub(crate) fn tell(
     let us = ns / 1000;
     let is_slow = settings.slowlog_threshold_us >= 0 && us >= settings.slowlog_threshold_us.unsigned_abs();
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
-    // CONFIG is always reported, because it may have changed the thresholds. The new ones apply to it.
-    if is_slow || is_late || spec.name == "config" {
+    // A command for operators may have changed the thresholds. The new ones apply to it.
+    if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         tell_slow(node, session, spec, args, us);
     }
 }

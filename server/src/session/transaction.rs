@@ -1,6 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH: see [Transactions](https://valkey.io/topics/transactions/).
 
-use rondache_protocol::command::{CommandSpec, Flags, lookup};
+use rondache_protocol::command::{CommandSpec, Flags, index_of};
 use rondache_store::{keyspace::Keyspace, waiters::KeyOf};
 
 use super::{
@@ -301,7 +301,7 @@ impl Executor<'_, '_> {
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));
         }
-        if let Some(wait) = commands.iter().find(|queued| queued.command.spec.name == "wait") {
+        if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
             // Before the transaction's shards are locked, because WAIT needs the shards of earlier writes.
             self.ks.release();
             session.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
@@ -342,12 +342,12 @@ impl Executor<'_, '_> {
     /// Checks the permissions for the queued commands again, because users have changed since MULTI.
     #[cold]
     fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
-        let (Some(user), Some(exec)) = (&session.user, lookup(b"exec")) else { return Ok(()) };
+        let Some(user) = &session.user else { return Ok(()) };
         let mut db = session.db;
         for queued in transaction.looked_up() {
             let call = Call::new(queued.command, &queued.args, db);
             if let Err(denial) = user.check(&call) {
-                let exec = LastCommand { index: exec, subcommand: None };
+                let exec = LastCommand { index: const { index_of("exec") }, subcommand: None };
                 self.node.note_denial(&session.client, user, &call, denial, Context::Multi, exec);
                 return Err(CommandError::Other(
                     format!(

@@ -1,6 +1,6 @@
 //! The subcommands of CLIENT.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group};
+use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, Flags as F, Group};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Connection, since)
@@ -11,6 +11,7 @@ pub(super) const CLIENT: &[CommandSpec] = &[
     command("caching", 3, "6.0.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::Configures)
         .docs("Sets whether the keys of the next command are tracked.", "O(1)"),
     command("capa", -3, "8.0.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
@@ -61,6 +62,7 @@ pub(super) const CLIENT: &[CommandSpec] = &[
     command("reply", 3, "3.2.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::Configures)
         .docs("Sets whether the connection gets replies.", "O(1)"),
     command("setinfo", 4, "7.2.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::IDEMPOTENT])
@@ -72,10 +74,14 @@ pub(super) const CLIENT: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Sets the connection's name.", "O(1)"),
-    command("tracking", -3, "6.0.0").flags(&[F::NOSCRIPT, F::LOADING, F::STALE]).acl(&[C::CONNECTION]).docs(
-        "Sets whether the connection gets a message when keys that it has read change.",
-        "O(1), more with many prefixes",
-    ),
+    command("tracking", -3, "6.0.0")
+        .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
+        .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::Configures)
+        .docs(
+            "Sets whether the connection gets a message when keys that it has read change.",
+            "O(1), more with many prefixes",
+        ),
     command("trackinginfo", 2, "6.2.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])

@@ -1,6 +1,6 @@
 //! The connection itself.
 
-use crate::command::{AclCategories as C, CommandSpec, DatabaseArgs, Flags as F, Group};
+use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Connection, since)
@@ -11,6 +11,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("auth", -2, "1.0.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::LogsIn)
         .docs("Logs the connection in as a user.", "O(N) for a user of N passwords"),
     command("client", -2, "2.4.0")
         .docs("Container for the commands about connections.", "By subcommand")
@@ -22,24 +23,29 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("hello", -1, "6.0.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::LogsIn)
         .docs("Sets the protocol version. Can also authenticate and name the connection.", "O(1)"),
     command("ping", -1, "1.0.0")
         .flags(&[F::FAST, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .connection(ConnectionEffect::Probes)
         .docs("Returns PONG or the given text.", "O(1)"),
     command("quit", -1, "1.0.0")
         .flags(&[F::ALLOW_BUSY, F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH])
         .acl(&[C::CONNECTION])
         .deprecated("7.2.0", "closing the connection")
+        .connection(ConnectionEffect::Resets)
         .docs("Closes the connection.", "O(1)"),
     command("reset", 1, "6.2.0")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY])
         .acl(&[C::CONNECTION])
+        .connection(ConnectionEffect::Resets)
         .docs("Resets the state of the connection.", "O(1)"),
     command("select", 2, "1.0.0")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .databases(DatabaseArgs::At(&[1]))
+        .connection(ConnectionEffect::Selects)
         .docs("Selects the connection's database.", "O(1)"),
 ];

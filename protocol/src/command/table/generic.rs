@@ -1,7 +1,8 @@
 //! Keys of any type.
 
 use crate::command::{
-    AclCategories as C, CommandSpec, DatabaseArgs, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, Timeout,
+    AclCategories as C, CommandSpec, DatabaseArgs, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, Merge,
+    Spread, Timeout,
 };
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
@@ -21,6 +22,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .spread(Spread::Split(Merge::Sum))
         .docs("Removes keys and returns how many existed.", "O(N) for N keys, plus their elements"),
     command("dump", 2, "2.6.0")
         .flags(&[F::READONLY, F::IDEMPOTENT])
@@ -33,11 +35,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RO])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .spread(Spread::Split(Merge::Sum))
         .docs("Counts how many of the given keys exist; a key that is given twice counts twice.", "O(N) for N keys"),
     command("keys", 2, "1.0.0")
         .flags(&[F::READONLY, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+        .spread(Spread::AllNodes(Merge::Concat))
         .docs("Lists the keys whose names match a pattern.", "O(N) for a keyspace of N keys"),
     command("move", 3, "1.0.0")
         .flags(&[F::WRITE, F::FAST])
@@ -52,6 +56,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::TOUCHES_ARBITRARY_KEYS, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+        .spread(Spread::AllNodes(Merge::First))
         .docs("Returns a random key.", "O(1)"),
     command("rename", 3, "1.0.0")
         .flags(&[F::WRITE])
@@ -75,6 +80,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::TOUCHES_ARBITRARY_KEYS, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .spread(Spread::Cursor)
         .docs("Iterates over the keys in small steps, with a cursor.", "O(1) per call, O(N) for all of N keys"),
     command("sort", -2, "1.0.0")
         .flags(&[F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
@@ -98,6 +104,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RO])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .spread(Spread::Split(Merge::Sum))
         .docs("Marks keys as used now and returns how many exist.", "O(N) for N keys"),
     command("type", 2, "1.0.0")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
@@ -109,6 +116,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .spread(Spread::Split(Merge::Sum))
         .docs(
             "Removes keys, freeing large values in the background.",
             "O(1) a key, then O(N) in the background for N elements",
@@ -118,6 +126,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .timeout(Timeout::Millis(2))
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .spread(Spread::AllNodes(Merge::Replicas))
         .docs("Waits until a number of replicas have the connection's writes.", "O(1)"),
 ];
 

@@ -1,6 +1,6 @@
 //! Publish/subscribe.
 
-use crate::command::{ChannelArgs, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
+use crate::command::{ChannelArgs, CommandSpec, ConnectionEffect, Flags as F, Group, KeyAccess as A, KeySpec as K};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::PubSub, since)
@@ -11,6 +11,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("psubscribe", -2, "2.0.0")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .channels(ChannelArgs::Patterns)
+        .connection(ConnectionEffect::Subscribes)
         .docs("Subscribes to the channels whose names match patterns.", "O(N) for N patterns"),
     command("publish", 3, "2.0.0")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE, F::FAST, F::MAY_REPLICATE])
@@ -21,6 +22,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .subcommands(PUBSUB),
     command("punsubscribe", -1, "2.0.0")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
+        .connection(ConnectionEffect::Subscribes)
         .docs("Unsubscribes from patterns, or to all of them.", "O(N) for N patterns"),
     command("spublish", 3, "7.0.0")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE, F::FAST, F::MAY_REPLICATE])
@@ -31,17 +33,21 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .keys(&[K::run(1, -1, 1, &[A::NOT_KEY])])
         .channels(ChannelArgs::All)
+        .connection(ConnectionEffect::Subscribes)
         .docs("Subscribes to shard channels.", "O(N) for N shard channels"),
     command("subscribe", -2, "2.0.0")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .channels(ChannelArgs::All)
+        .connection(ConnectionEffect::Subscribes)
         .docs("Subscribes to channels.", "O(N) for N channels"),
     command("sunsubscribe", -1, "7.0.0")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .keys(&[K::run(1, -1, 1, &[A::NOT_KEY])])
+        .connection(ConnectionEffect::Subscribes)
         .docs("Unsubscribes from shard channels, or to all of them.", "O(N) for N shard channels"),
     command("unsubscribe", -1, "2.0.0")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
+        .connection(ConnectionEffect::Subscribes)
         .docs("Unsubscribes from channels, or to all of them.", "O(N) for N channels"),
 ];
 

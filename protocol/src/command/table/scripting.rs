@@ -1,6 +1,6 @@
 //! Scripts and functions.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
+use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Scripting, since)
@@ -51,6 +51,7 @@ const FUNCTION: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::WRITE, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::AllOk))
         .docs("Removes a library with its functions.", "O(1)"),
     command("dump", 2, "7.0.0")
         .flags(&[F::NOSCRIPT])
@@ -60,6 +61,7 @@ const FUNCTION: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::WRITE, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::AllOk))
         .docs("Removes all libraries.", "O(N) for N functions"),
     command("help", 2, "7.0.0")
         .flags(&[F::LOADING, F::STALE])
@@ -69,6 +71,7 @@ const FUNCTION: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::ALLOW_BUSY])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+        .spread(Spread::AllNodes(Merge::AnyOk))
         .docs("Ends a function that runs for too long.", "O(1)"),
     command("list", -2, "7.0.0")
         .flags(&[F::NOSCRIPT])
@@ -79,11 +82,13 @@ const FUNCTION: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::First))
         .docs("Creates a library.", "O(1), plus compiling it"),
     command("restore", -3, "7.0.0")
         .flags(&[F::NOSCRIPT, F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::AllOk))
         .docs("Creates the libraries that FUNCTION DUMP serialized.", "O(N) for N functions"),
     command("stats", 2, "7.0.0")
         .flags(&[F::NOSCRIPT, F::ALLOW_BUSY])
@@ -107,6 +112,7 @@ const SCRIPT: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::AllOk))
         .docs("Forgets all scripts.", "O(N) for N scripts"),
     command("help", 2, "5.0.0")
         .flags(&[F::LOADING, F::STALE])
@@ -116,11 +122,13 @@ const SCRIPT: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::ALLOW_BUSY])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+        .spread(Spread::AllNodes(Merge::AnyOk))
         .docs("Ends a script that runs for too long.", "O(1)"),
     command("load", 3, "2.6.0")
         .flags(&[F::NOSCRIPT, F::STALE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::First))
         .docs("Remembers a script, to be run by its digest.", "O(N) for a script of N bytes"),
     command("show", 3, "8.0.0")
         .flags(&[F::NOSCRIPT])

@@ -1,6 +1,8 @@
 //! The server itself.
 
-use crate::command::{AclCategories as C, CommandSpec, DatabaseArgs, Flags as F, Group};
+use crate::command::{
+    AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group, Merge, Spread,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Server, since)
@@ -24,6 +26,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+        .spread(Spread::AllNodes(Merge::Sum))
         .docs("Counts the keys of the database.", "O(1)"),
     command("debug", -2, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::WHOLE_KEYSPACE, F::PROTECTED])
@@ -33,16 +36,19 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .databases(DatabaseArgs::All)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::Flushed))
         .docs("Removes all keys of all databases.", "O(N) for N keys"),
     command("flushdb", -1, "1.0.0")
         .flags(&[F::WRITE, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .spread(Spread::AllNodes(Merge::Flushed))
         .docs("Removes all keys of the database.", "O(N) for N keys"),
     command("info", -1, "1.0.0")
         .flags(&[F::LOADING, F::STALE, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::DANGEROUS])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .spread(Spread::AllNodes(Merge::Keyspace))
         .docs("Reports on the server, in sections.", "O(1)"),
     command("latency", -2, "2.8.13")
         .docs("Container for the commands about slow events.", "By subcommand")
@@ -55,6 +61,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .subcommands(super::introspection::MEMORY),
     command("monitor", 1, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
+        .connection(ConnectionEffect::Monitors)
         .docs("Sends every command that the server executes to the connection.", "O(1)"),
     command("shutdown", -1, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::NO_MULTI, F::ALLOW_BUSY])
@@ -66,6 +73,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::FAST, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .databases(DatabaseArgs::At(&[1, 2]))
+        .spread(Spread::Never)
         .docs("Swaps two databases.", "O(N) for N clients that watch or wait for their keys"),
     command("time", 1, "2.6.0")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])

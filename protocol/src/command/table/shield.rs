@@ -13,7 +13,7 @@ const fn subcommand(name: &'static str, arity: i16) -> CommandSpec {
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("fetch", -2, Group::String)
-        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
+        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns a string. If a new value is needed, one client gets a token to load it with.", "O(1)"),

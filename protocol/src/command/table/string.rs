@@ -1,6 +1,8 @@
 //! Strings.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K};
+use crate::command::{
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, Merge, Spread,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::String, since)
@@ -24,7 +26,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
         .docs("Subtracts a number from the integer that a string holds; a missing key counts as 0.", "O(1)"),
     command("get", 2, "1.0.0")
-        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
+        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns the string at a key.", "O(1)"),
@@ -70,16 +72,18 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .keys(&[K::run(1, 1, 1, &[A::RO, A::ACCESS])])
         .docs("Finds the longest common subsequence of two strings.", "O(N*M) for strings of N and M bytes"),
     command("mget", -2, "1.0.0")
-        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
+        .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
         .keys(&[K::run(1, -1, 1, &[A::RO, A::ACCESS])])
         .tips(&["request_policy:multi_shard"])
+        .spread(Spread::Split(Merge::Positions))
         .docs("Returns the strings at several keys, in their order.", "O(N) for N keys"),
     command("mset", -3, "1.0.1")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::STRING])
         .keys(&[K::run(1, -1, 2, &[A::OW, A::UPDATE])])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+        .spread(Spread::Split(Merge::AllOk))
         .docs("Stores several strings at once.", "O(N) for N keys"),
     command("msetnx", -3, "1.0.1")
         .flags(&[F::WRITE, F::DENYOOM])

@@ -1,6 +1,7 @@
 //! Commands that are split over several slots or nodes, and how the replies of the parts are combined.
 
 use rondache_protocol::{
+    command::Merge,
     resp::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
@@ -11,33 +12,10 @@ use rondache_protocol::{
 use super::{error::ForwardFailure, remote_batch::RemoteBatch};
 use crate::command::server::info::keyspace;
 
-/// How the replies of the parts are combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Combine {
-    /// Integers are added up (DEL, EXISTS, DBSIZE …).
-    Sum,
-    /// Every part returns OK (MSET).
-    Ok,
-    /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots.
-    Flushed,
-    /// The arrays' elements go to the positions in [`Gather::places`] (MGET).
-    Places,
-    /// The arrays are concatenated (KEYS).
-    Concat,
-    /// The first reply that is not null (RANDOMKEY).
-    First,
-    /// OK if at least one part returns OK (SCRIPT KILL).
-    AnyOk,
-    /// The smallest integer. A part that failed counts as zero (WAIT).
-    Least,
-    /// This node's report, with the key counts of all nodes that replied (INFO).
-    Keyspace,
-}
-
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
 pub(crate) struct Gather {
-    pub(crate) combine: Combine,
+    pub(crate) merge: Merge,
     /// The number of parts.
     pub(crate) parts: usize,
     /// For each element of the parts' arrays in turn, its position in the combined array.
@@ -49,31 +27,31 @@ impl Gather {
     /// Appends the combined reply to `out`. `first` is the index of the first part. The first error among the parts
     /// becomes the error of the whole command.
     pub(crate) fn write(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
-        if self.combine == Combine::Least {
+        if self.merge == Merge::Replicas {
             return ReplyWriter::new(out, RespVersion::V2).integer(self.least(remote, first));
         }
         let parts = first..first + self.parts;
         let replies: Vec<Result<&[u8], ForwardFailure>> = parts.map(|index| remote.reply(index)).collect();
-        let is_write = remote.items.get(first).is_some_and(|part| part.is_write) || self.combine == Combine::Flushed;
+        let is_write = remote.items.get(first).is_some_and(|part| part.is_write) || self.merge == Merge::Flushed;
         self.write_parts(&replies, is_write, out);
     }
 
     /// Appends the combined reply of these parts to `out`.
     pub(crate) fn write_parts(&self, replies: &[Result<&[u8], ForwardFailure>], is_write: bool, out: &mut Vec<u8>) {
         let version = if self.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
-        if self.combine == Combine::Keyspace {
+        if self.merge == Merge::Keyspace {
             // INFO must not fail because another node sent no reply.
             let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", text)).collect();
             return ReplyWriter::new(out, version).verbatim(*b"txt", keyspace::merge(&reports).as_bytes());
         }
-        if self.combine == Combine::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_done)) {
+        if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_done)) {
             return ReplyWriter::new(out, version).ok();
         }
         let failed = replies.iter().find(|reply| !reply.is_ok_and(is_done)).copied();
         match failed {
             None => {
                 let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
-                self.combine(&replies, &mut ReplyWriter::new(out, version));
+                self.merge(&replies, &mut ReplyWriter::new(out, version));
             }
             // If one part ran, or may have run, an error that says "nothing was executed" would be wrong.
             Some(failed) if is_write && !may_have_run(failed) && replies.iter().any(|reply| may_have_run(*reply)) => {
@@ -92,7 +70,7 @@ impl Gather {
 
     /// Whether a flush missed slots: they moved from a node that had not run it yet to one that had.
     pub(crate) fn has_gaps(&self, remote: &RemoteBatch, first: usize) -> bool {
-        if self.combine != Combine::Flushed {
+        if self.merge != Merge::Flushed {
             return false;
         }
         let mut emptied = vec![0_u8; usize::from(SLOTS) / 8];
@@ -107,25 +85,25 @@ impl Gather {
         emptied.iter().any(|bits| *bits != u8::MAX)
     }
 
-    fn combine(&self, replies: &[&[u8]], reply: &mut ReplyWriter<'_>) {
-        match self.combine {
-            Combine::Ok | Combine::AnyOk | Combine::Flushed => reply.ok(),
+    fn merge(&self, replies: &[&[u8]], reply: &mut ReplyWriter<'_>) {
+        match self.merge {
+            Merge::AllOk | Merge::AnyOk | Merge::Flushed => reply.ok(),
             // Handled in `write`, which knows which parts failed.
-            Combine::Least | Combine::Keyspace => reply.integer(0),
-            Combine::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
-            Combine::First => {
+            Merge::Replicas | Merge::Keyspace => reply.integer(0),
+            Merge::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
+            Merge::First => {
                 let found = replies.iter().find(|part| part.starts_with(b"$") && !part.starts_with(b"$-"));
                 match found {
                     Some(found) => reply.raw(found),
                     None => reply.null(),
                 }
             }
-            Combine::Concat => {
+            Merge::Concat => {
                 let arrays: Vec<_> = replies.iter().filter_map(|part| header(part)).collect();
                 reply.array(arrays.iter().map(|(count, _)| usize::try_from(*count).unwrap_or(0)).sum());
                 arrays.iter().for_each(|(_, elements)| reply.raw(elements));
             }
-            Combine::Places => {
+            Merge::Positions => {
                 let mut elements: Vec<Option<&[u8]>> = vec![None; self.places.len()];
                 let mut places = self.places.iter();
                 for (count, mut rest) in replies.iter().filter_map(|part| header(part)) {
@@ -180,32 +158,32 @@ fn text(reply: &[u8]) -> &str {
 mod tests {
     use super::*;
 
-    fn combined(combine: Combine, places: &[u32], parts: &[&[u8]]) -> String {
-        let gather = Gather { combine, parts: parts.len(), places: places.to_vec(), is_resp3: false };
+    fn combined(merge: Merge, places: &[u32], parts: &[&[u8]]) -> String {
+        let gather = Gather { merge, parts: parts.len(), places: places.to_vec(), is_resp3: false };
         let mut out = Vec::new();
-        gather.combine(parts, &mut ReplyWriter::new(&mut out, RespVersion::V2));
+        gather.merge(parts, &mut ReplyWriter::new(&mut out, RespVersion::V2));
         out.escape_ascii().to_string()
     }
 
     #[test]
     fn strings_take_the_positions_of_their_keys() {
         let parts: [&[u8]; 2] = [b"*2\r\n$1\r\na\r\n$-1\r\n", b"*1\r\n$2\r\nbb\r\n"];
-        assert_eq!(combined(Combine::Places, &[2, 0, 1], &parts), "*3\\r\\n$-1\\r\\n$2\\r\\nbb\\r\\n$1\\r\\na\\r\\n");
+        assert_eq!(combined(Merge::Positions, &[2, 0, 1], &parts), "*3\\r\\n$-1\\r\\n$2\\r\\nbb\\r\\n$1\\r\\na\\r\\n");
     }
 
     #[test]
     fn counts_are_summed_and_arrays_concatenated() {
-        assert_eq!(combined(Combine::Sum, &[], &[b":2\r\n", b":40\r\n"]), ":42\\r\\n");
+        assert_eq!(combined(Merge::Sum, &[], &[b":2\r\n", b":40\r\n"]), ":42\\r\\n");
         let parts: [&[u8]; 2] = [b"*1\r\n$1\r\na\r\n", b"*0\r\n"];
-        assert_eq!(combined(Combine::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
-        assert_eq!(combined(Combine::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
+        assert_eq!(combined(Merge::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
+        assert_eq!(combined(Merge::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
     }
 
     #[test]
     fn malformed_part_does_not_panic() {
         for part in [&b""[..], b"*", b"*9\r\n", b"*1\r\n$99\r\na", b":x\r\n", b"$\r\n"] {
-            for combine in [Combine::Sum, Combine::Ok, Combine::Places, Combine::Concat, Combine::First] {
-                combined(combine, &[0, 7], &[part, part]);
+            for merge in [Merge::Sum, Merge::AllOk, Merge::Positions, Merge::Concat, Merge::First] {
+                combined(merge, &[0, 7], &[part, part]);
             }
         }
     }

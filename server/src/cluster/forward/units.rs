@@ -10,7 +10,7 @@
 
 use hashbrown::HashMap;
 use rondache_protocol::{
-    command::{CommandSpec, Flags, Group},
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
     resp::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
@@ -19,7 +19,7 @@ use rondache_protocol::{
 
 use super::{
     error::ForwardFailure,
-    gather::{Combine, Gather, header, is_done, may_have_run},
+    gather::{Gather, header, is_done, may_have_run},
     remote_batch::{NO_SLOT, NewRequest, RemoteBatch, Target},
 };
 use crate::{
@@ -67,7 +67,7 @@ struct Part {
 #[derive(Debug)]
 struct Command {
     parts: Vec<Part>,
-    /// How to combine the parts, if the command's keys are in several slots.
+    /// How to merge the parts, if the command's keys are in several slots.
     gather: Option<Gather>,
     is_write: bool,
 }
@@ -104,7 +104,7 @@ impl Units {
     pub(crate) fn fill<'q>(
         &mut self,
         queued: impl Iterator<Item = (&'static CommandSpec, Args<'q>)>,
-        write: impl Fn(&Args<'_>, &mut Vec<u8>),
+        write: impl Fn(&CommandSpec, &Args<'_>, &mut Vec<u8>),
     ) {
         let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
         let begins_in = usize::from(self.new_request.manner.db);
@@ -140,18 +140,18 @@ impl Units {
                         let slot = of_slot.first().map_or(NO_SLOT, |(slot, _)| *slot);
                         parts.push(add(slot, &|requests| write_split(&args, split, of_slot, requests)));
                     }
-                    let places = if split.combine == Combine::Places {
+                    let places = if split.merge == Merge::Positions {
                         keys.iter().map(|(_, key)| *key).collect()
                     } else {
                         Vec::new()
                     };
                     let is_resp3 = self.new_request.manner.is_resp3;
-                    gather = Some(Gather { combine: split.combine, parts: parts.len(), places, is_resp3 });
+                    gather = Some(Gather { merge: split.merge, parts: parts.len(), places, is_resp3 });
                 }
-                (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(&args, requests))),
+                (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
                 // Commands that cannot be split are not queued with keys in several slots.
                 (Slots::None | Slots::Many, _) => {
-                    parts.push(add(NO_SLOT, &|requests| write(&args, requests)));
+                    parts.push(add(NO_SLOT, &|requests| write(spec, &args, requests)));
                 }
             }
             self.commands.push(Command { parts, gather, is_write: spec.flags.contains(Flags::WRITE) });
@@ -273,7 +273,8 @@ fn feeds_consumers(spec: &CommandSpec) -> bool {
 
 /// The database that a queued command selects.
 pub(crate) fn selected_db(spec: &CommandSpec, args: &Args<'_>) -> Option<usize> {
-    let db = std::str::from_utf8((spec.name == "select").then(|| args.get(1))?).ok()?.parse().ok()?;
+    let db =
+        std::str::from_utf8((spec.connection == ConnectionEffect::Selects).then(|| args.get(1))?).ok()?.parse().ok()?;
     (db < rondache_store::DATABASES).then_some(db)
 }
 
@@ -301,7 +302,7 @@ mod tests {
         let mut units = Units::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
-        units.fill(queued, |args, requests| write_request(args.from(0), requests));
+        units.fill(queued, |_, args, requests| write_request(args.from(0), requests));
         let mut remote = RemoteBatch { units: Some(Box::new(units)), ..RemoteBatch::default() };
         assert!(remote.start_stage());
         remote

@@ -365,12 +365,12 @@ impl Frame<'_, '_, '_> {
     #[inline]
     fn run_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) -> Result<(), Refusal> {
         let head = &planned.effect.head;
-        if args.is(0, "flushall") || args.is(0, "flushdb") {
-            let db = args.is(0, "flushdb").then_some(usize::from(head.db));
-            return self.control(head.slot, |control| control.flushed(head.at, db));
-        }
         let command = planned.command.ok_or(Refusal::Diverged)?;
         let spec = command.spec;
+        if spec.is_flush() {
+            let db = spec.uses_selected_database().then_some(usize::from(head.db));
+            return self.control(head.slot, |control| control.flushed(head.at, db));
+        }
         let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts(args.len());
         if !is_write || usize::from(head.db) >= DATABASES || !keys_are_of(head.slot, spec, args, planned.key) {
             return Err(Refusal::Diverged);

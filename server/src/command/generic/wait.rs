@@ -5,10 +5,9 @@
 //! replicas that could take the slot over. If an owner died before its replicas had a write, that write is lost and
 //! never counted.
 
-use rondache_protocol::bus::replicate::SlotPosition;
+use rondache_protocol::{bus::replicate::SlotPosition, command::Merge};
 
 use crate::{
-    cluster::forward::gather::Combine,
     command::{CommandError, CommandResult, args::Args, ctx::Ctx},
     node::Node,
     session::{Session, placing::Place, written},
@@ -41,7 +40,7 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// Decides which node executes a WAIT in a cluster.
 pub(crate) fn place_wait(node: &Node, args: &Args<'_>) -> Result<Place, CommandError> {
     check(args)?;
-    Ok(if node.cluster.routing.has_others() { Place::Everywhere(Combine::Least) } else { Place::Here })
+    Ok(if node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here })
 }
 
 /// The reply of a WAIT inside a transaction: the number of replicas that have the connection's writes before it. Slots

@@ -1,6 +1,6 @@
 //! Checks for connections with special state, and while MONITOR is in use.
 
-use rondache_protocol::command::{CommandSpec, Flags};
+use rondache_protocol::command::{CommandSpec, ConnectionEffect, Flags};
 
 use super::{Executor, blocking, named_subcommand};
 use crate::{
@@ -29,12 +29,6 @@ pub(super) enum Gate {
     Unknown,
 }
 
-/// Whether a RESP2 client with subscriptions may call the command.
-fn is_for_listeners(name: &str) -> bool {
-    let subscribes = ["subscribe", "ssubscribe", "psubscribe", "unsubscribe", "sunsubscribe", "punsubscribe"];
-    subscribes.contains(&name) || ["ping", "quit", "reset"].contains(&name)
-}
-
 impl Executor<'_, '_> {
     /// Decides whether a command runs, waits, or joins the open transaction.
     #[cold]
@@ -53,7 +47,7 @@ impl Executor<'_, '_> {
         {
             return Err(refusal);
         }
-        if session.is_listening_only() && !is_for_listeners(spec.name) {
+        if session.is_listening_only() && !spec.connection.suits_subscribers() {
             return Err(CommandError::err(format_args!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 spec.name
@@ -66,9 +60,9 @@ impl Executor<'_, '_> {
             self.node.observe_command(session, spec, args);
             return Ok(Gate::Open);
         }
-        match spec.name {
-            "exec" => self.run_exec(session, spec, index, args, out),
-            "discard" | "multi" | "watch" | "quit" | "reset" => {
+        match spec.connection {
+            ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
+            effect if !effect.is_queued() => {
                 self.node.observe_command(session, spec, args);
                 Ok(Gate::Open)
             }
@@ -142,7 +136,7 @@ impl Executor<'_, '_> {
     fn is_held_back(&self, session: &Session, spec: &'static CommandSpec) -> bool {
         let pause = &self.node.pause;
         let queued = || session.transaction.as_ref().is_some_and(|transaction| transaction.has_any(REPLICATED));
-        let writes = || spec.flags.intersects(REPLICATED) || spec.name == "exec" && queued();
+        let writes = || spec.flags.intersects(REPLICATED) || spec.connection == ConnectionEffect::Executes && queued();
         pause.is_set() && pause.holds(writes(), self.ks.now_ms())
     }
 }

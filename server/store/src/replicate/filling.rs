@@ -166,17 +166,12 @@ fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<(usize, Vec<u8>)> {
     let Some(spec) = command::lookup(arg(0)).map(command::spec) else { return Vec::new() };
     let found = keys_of(spec, words.len(), arg).unwrap_or_default();
     let mut touched: Vec<(usize, Vec<u8>)> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
-    // These two also use another database.
-    let other_db = match spec.name {
-        "move" => Some((arg(1), arg(2))),
-        "copy" => (3..words.len()).find(|&at| arg(at).eq_ignore_ascii_case(b"db")).map(|at| (arg(2), arg(at + 1))),
-        _ => None,
-    };
-    if let Some((key, digits)) = other_db
-        && let Some(other) = number::parse_u64(digits)
-    {
-        touched.push((other as usize, key.to_vec()));
-    }
+    // MOVE and COPY write their last key to another database.
+    spec.databases.for_each(words.len(), arg, |index| {
+        if let (Some(other), Some(key)) = (number::parse_u64(arg(index)), found.last()) {
+            touched.push((other as usize, arg(key.index).to_vec()));
+        }
+    });
     touched.sort_unstable();
     touched.dedup();
     touched

@@ -1,13 +1,13 @@
 use std::{ops::Range, time::Instant};
 
-use rondache_protocol::bus::{forward::Manner, replicate::SlotPosition};
+use rondache_protocol::{
+    bus::{forward::Manner, replicate::SlotPosition},
+    command::Merge,
+};
 
 use super::*;
 use crate::cluster::{
-    forward::{
-        error::ForwardFailure,
-        gather::{Combine, Gather},
-    },
+    forward::{error::ForwardFailure, gather::Gather},
     routing::PeerIndex,
 };
 
@@ -36,7 +36,7 @@ fn flush_that_missed_a_slot_is_sent_to_every_owner_again() {
     let here = NewRequest { target: Target::Here, ..new_request(0) };
     remote.push(here, Some(0), |requests| requests.extend_from_slice(b"FLUSHALL"));
     remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
-    remote.gathers.push(Gather { combine: Combine::Flushed, parts: 2, places: Vec::new(), is_resp3: false });
+    remote.gathers.push(Gather { merge: Merge::Flushed, parts: 2, places: Vec::new(), is_resp3: false });
     let slots = |byte: u8| [b"$2048\r\n", [byte; 2048].as_slice(), b"\r\n"].concat();
     done(&mut remote, 0, &slots(0x0f));
     done(&mut remote, 1, &slots(0x70));
@@ -58,8 +58,8 @@ fn new_owner_is_asked_in_place_of_a_dead_node() {
     let here = NewRequest { target: Target::Here, ..new_request(0) };
     remote.push(here, Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
     remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
-    let combine = Combine::Sum;
-    remote.gathers.push(Gather { combine, parts: 2, places: Vec::new(), is_resp3: false });
+    let merge = Merge::Sum;
+    remote.gathers.push(Gather { merge, parts: 2, places: Vec::new(), is_resp3: false });
     done(&mut remote, 0, b":7\r\n");
     remote.leave_out(|peer| peer == PeerIndex(0));
     assert_eq!(remote.unresolved, 0);
@@ -148,12 +148,12 @@ fn too_long_frame_fails_only_its_own_requests() {
 type Part<'p> = Result<&'p [u8], ForwardFailure>;
 
 /// The reply that the client gets for a split command with these parts.
-fn gathered(combine: Combine, is_write: bool, parts: &[Part<'_>]) -> String {
+fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
     let mut remote = RemoteBatch::default();
     for index in 0..parts.len() {
         remote.push(NewRequest { slot: index as u16, is_write, ..new_request(0) }, Some(0), |_| {});
     }
-    remote.gathers.push(Gather { combine, parts: parts.len(), places: Vec::new(), is_resp3: false });
+    remote.gathers.push(Gather { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
     for (index, part) in parts.iter().enumerate() {
         match part {
             Ok(reply) => done(&mut remote, index, reply),
@@ -165,8 +165,8 @@ fn gathered(combine: Combine, is_write: bool, parts: &[Part<'_>]) -> String {
     String::from_utf8(out).unwrap()
 }
 
-const DEL: Combine = Combine::Sum;
-const MSET: Combine = Combine::Ok;
+const DEL: Merge = Merge::Sum;
+const MSET: Merge = Merge::AllOk;
 
 #[test]
 fn split_write_returns_the_combined_reply_if_all_parts_ran() {
@@ -183,10 +183,10 @@ fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
         Err(ForwardFailure::TooLong),
         Ok(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
     ];
-    for (combine, ran) in [(DEL, &b":1\r\n"[..]), (MSET, b"+OK\r\n")] {
+    for (merge, ran) in [(DEL, &b":1\r\n"[..]), (MSET, b"+OK\r\n")] {
         for not_run in not_run {
             for parts in [[Ok(ran), not_run], [not_run, Ok(ran)], [not_run, Err(ForwardFailure::OutcomeUnknown)]] {
-                assert_eq!(gathered(combine, true, &parts), unknown, "{combine:?} {parts:?}");
+                assert_eq!(gathered(merge, true, &parts), unknown, "{merge:?} {parts:?}");
             }
         }
     }
@@ -203,16 +203,16 @@ fn split_write_reports_that_a_part_was_not_confirmed() {
 fn split_write_returns_the_first_error_if_no_part_ran() {
     let (down, between) = (ForwardFailure::Down, ForwardFailure::BetweenOwners);
     assert!(down.is_retryable() && between.is_retryable());
-    for combine in [DEL, MSET] {
-        assert_eq!(gathered(combine, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
-        assert_eq!(gathered(combine, true, &[Ok(b"-OOM full\r\n"), Err(between)]), "-OOM full\r\n");
+    for merge in [DEL, MSET] {
+        assert_eq!(gathered(merge, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
+        assert_eq!(gathered(merge, true, &[Ok(b"-OOM full\r\n"), Err(between)]), "-OOM full\r\n");
     }
 }
 
 #[test]
 fn split_read_returns_the_error_of_a_failed_part() {
     let down = ForwardFailure::Down;
-    assert_eq!(gathered(Combine::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
+    assert_eq!(gathered(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
 }
 
 /// An unconfirmed write of an item, or of the local reply at that range.

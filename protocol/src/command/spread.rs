@@ -1,0 +1,85 @@
+//! Where a command runs in a cluster, and what it does to its connection. Server and client both follow these rules.
+
+/// How a command is spread over slots and nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Spread {
+    /// It runs at the owner of its keys, which must be in one slot. Without keys it runs on the entry node.
+    #[default]
+    OneSlot,
+    /// It handles each key independently, so it runs as one part per slot. All of its arguments are keys, or keys with
+    /// their values.
+    Split(Merge),
+    /// It runs on the entry node and on every owner.
+    AllNodes(Merge),
+    /// It runs at the owner of the slot in its cursor, the first argument.
+    Cursor,
+    /// It runs only on a node that is alone.
+    Never,
+}
+
+/// How the replies of a command's parts become one reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merge {
+    /// The integers are added up (DEL, EXISTS, DBSIZE).
+    Sum,
+    /// OK if every part returns OK (MSET).
+    AllOk,
+    /// OK if at least one part returns OK (SCRIPT KILL).
+    AnyOk,
+    /// Each element goes to the position of its key (MGET).
+    Positions,
+    /// The arrays are concatenated (KEYS).
+    Concat,
+    /// The first reply that is not null (RANDOMKEY).
+    First,
+    /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots.
+    Flushed,
+    /// The smallest number of replicas that have the connection's writes (WAIT). A part that failed counts as zero.
+    Replicas,
+    /// The entry node's report, with the key counts of all nodes that replied (INFO).
+    Keyspace,
+}
+
+/// The effect of a command on its connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ConnectionEffect {
+    /// None. Callers that share a connection may send it.
+    #[default]
+    None,
+    /// It checks that the connection is alive.
+    Probes,
+    /// It opens or discards a transaction.
+    Queues,
+    /// It executes the open transaction.
+    Executes,
+    /// It watches keys.
+    Watches,
+    /// It ends the watch.
+    Unwatches,
+    /// It selects the database in its first argument.
+    Selects,
+    /// It changes the subscriptions.
+    Subscribes,
+    /// It makes the connection receive all commands.
+    Monitors,
+    /// It sets the user or the protocol.
+    LogsIn,
+    /// It changes which replies and invalidations the connection gets.
+    Configures,
+    /// It removes all state, and may close the connection.
+    Resets,
+}
+
+impl ConnectionEffect {
+    /// Whether an open transaction queues the command. Other commands run at once.
+    #[must_use]
+    pub const fn is_queued(self) -> bool {
+        !matches!(self, Self::Queues | Self::Executes | Self::Watches | Self::Resets)
+    }
+
+    /// Whether a RESP2 client with subscriptions may call the command.
+    #[must_use]
+    pub const fn suits_subscribers(self) -> bool {
+        matches!(self, Self::Subscribes | Self::Probes | Self::Resets)
+    }
+}
