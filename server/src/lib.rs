@@ -11,5 +11,6 @@ pub mod command;
 pub mod config;
 pub mod net;
 pub mod node;
+pub mod remote;
 pub mod script;
 pub mod session;

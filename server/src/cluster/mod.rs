@@ -22,7 +22,6 @@
 pub mod awaited;
 pub mod bus;
 pub mod control_requests;
-pub mod forward;
 pub mod grace;
 pub mod guard;
 pub mod live;
@@ -46,7 +45,6 @@ use rondache_protocol::bus::identity::{Identity, NodeId};
 use self::{
     awaited::AwaitedReplicas,
     control_requests::ControlRequests,
-    forward::Forwarding,
     grace::Grace,
     guard::Guard,
     read_routes::ReadRoutes,
@@ -56,7 +54,10 @@ use self::{
     status::{ClusterStatus, StatusCell},
     thread::net::GossipStats,
 };
-use crate::config::{cluster::or_loopback, settings::Settings};
+use crate::{
+    config::{cluster::or_loopback, settings::Settings},
+    remote::Forwarding,
+};
 
 /// The cluster state that all threads of a node share. A single node is a cluster of one.
 #[derive(Debug)]

@@ -17,14 +17,13 @@ use rondache_protocol::{
 };
 
 use super::{
-    running::run_batch,
     transport::Transport,
     worker::{Worker, note_overdue},
 };
 use crate::{
     command::{args::Args, registry},
     node::Node,
-    session::{Session, away::Away, client::Client, execute::named_subcommand},
+    session::{Session, batch::run_batch, caller::Away, client::Client, keys::named_subcommand},
 };
 
 /// The number of bytes that are read of a client's requests at a time.

@@ -21,13 +21,10 @@ use tokio::{
 
 use super::{accepted::Accepted, connection::Connection, standin};
 use crate::{
-    cluster::{
-        bus::stream::DetachedStream,
-        forward::{broadcast, links::Links, owner::PeerConnection, scripts, slot_set::SlotSet},
-        replication::withheld::Withheld,
-    },
+    cluster::{bus::stream::DetachedStream, replication::withheld::Withheld},
     config::settings::SettingsView,
     node::{Node, clock, progress, secret::secret_u64, stats::WorkerStats},
+    remote::{broadcast, links::Links, owner::PeerConnection, place::SlotSet, scripts},
     session::{batch::Batch, long_replies::LongReplies, mailbox::CloseReason, timing::SharedRuns},
 };
 

@@ -16,8 +16,12 @@ use rondache_protocol::{
 
 use super::{Node, clock};
 use crate::{
-    net::{running::run_batch, worker::Worker},
-    session::{Session, away::Away, batch::BatchEnd},
+    net::worker::Worker,
+    session::{
+        Session,
+        batch::{BatchEnd, run_batch},
+        caller::Away,
+    },
 };
 
 /// Executes commands in the calling thread, if this node owns their key. Cloning is cheap.

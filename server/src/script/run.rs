@@ -43,7 +43,7 @@ use crate::{
         registry::{self, Command},
     },
     node::Node,
-    session::{client::LastCommand, execute::named_subcommand},
+    session::{client::LastCommand, keys::named_subcommand},
 };
 
 /// How long a script that has already written waits for the shard of an undeclared key.

@@ -5,14 +5,11 @@ use std::ops::Range;
 use rondache_protocol::command::CommandSpec;
 use rondache_store::keyspace::Written;
 
-use super::{
-    Session,
-    execute::Executor,
-    placing::{Place, Slots, slots_of, split_of},
-};
+use super::{Session, execute::Executor};
 use crate::{
     cluster::replication::withheld::Withheld,
     command::{CommandError, args::Args},
+    remote::place::{Place, Slots, slots_of, split_of},
 };
 
 /// Starts with the text of Redis Cluster.

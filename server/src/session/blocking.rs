@@ -270,7 +270,7 @@ impl Blocked {
     pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
         if self.yields_to_input() {
             let mut request = Vec::new();
-            super::collect::write_request(self.waiting.args.as_args().from(0), &mut request);
+            crate::remote::entry::write_request(self.waiting.args.as_args().from(0), &mut request);
             return request;
         }
         request_with_timeout(self.waiting.command, &self.waiting.args.as_args(), rest_ms)
@@ -297,7 +297,7 @@ fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u64>) 
     let timeout = block_args::timeout_text(spec, timeout_ms);
     let words = args.from(0).enumerate().map(|(index, word)| if Some(index) == at { timeout.as_bytes() } else { word });
     let mut request = Vec::new();
-    super::collect::write_request(words, &mut request);
+    crate::remote::entry::write_request(words, &mut request);
     request
 }
 
@@ -425,7 +425,7 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &Waiting, bytes: &[u8]) -
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
     // Cannot fail: the keys were already found when the command blocked.
-    super::execute::lock_keys(executor.ks, command.spec, &args, &mut shards);
+    super::keys::lock_keys(executor.ks, command.spec, &args, &mut shards);
     executor.ks.hold_many(&mut shards);
     let circumstances = executor.ks.circumstances;
     executor.ks.circumstances.db = waiting.db;

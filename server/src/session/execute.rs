@@ -1,37 +1,26 @@
 //! Executes one command: checks, locks, the handler, and the steps after it.
 
-mod access;
-mod alone;
-mod gate;
-mod keys;
-mod nested;
-mod outcome;
-mod retry;
-mod tracked;
-
 use rondache_protocol::{
-    command::{self, CommandSpec, ConnectionEffect, Flags},
+    command::{self, CommandSpec, ConnectionEffect, Flags, keys_of, lookup},
     resp::writer::ReplyWriter,
 };
-use rondache_store::keyspace::{ExpiryRole, Keyspace, Written, shielded::ReadingClient};
-
-pub(super) use self::keys::lock_keys;
-pub(crate) use self::{alone::Tools, keys::named_subcommand};
-use self::{
-    gate::Gate,
-    keys::{expire_keys_of, first_slot_of},
-    tracked::remember_keys,
+use rondache_store::{
+    keyspace::{ExpiryRole, Keyspace, Written, shielded::ReadingClient},
+    replicate::recent::Retried,
 };
+
 use super::{
-    ReplyMode, Session,
-    away::Served,
-    blocking, foreign,
+    ReplyMode, Session, blocking,
+    caller::{Served, take_silence},
+    checks::Gate,
+    foreign,
+    keys::{expire_keys_of, first_slot_of, named_subcommand},
     long_replies::{LongReplies, StringReplies},
-    placing::{Place, Slots},
-    timing::{self, BatchTimer},
+    timing::{self, BatchTimer, SharedRuns},
+    transaction::Executed,
 };
 use crate::{
-    cluster::{forward::slot_set::SlotSet, replication::withheld::Withheld},
+    cluster::replication::withheld::Withheld,
     command::{
         CommandError, CommandResult,
         args::Args,
@@ -41,6 +30,7 @@ use crate::{
     },
     config::settings::Settings,
     node::{Node, stats::WorkerStats},
+    remote::place::{Place, SlotSet, Slots},
 };
 
 /// The result of a command.
@@ -411,7 +401,7 @@ impl<'e, 's> Executor<'e, 's> {
 /// the keys that a tracking client has read, and records the effects for the replicas.
 #[inline]
 #[expect(clippy::too_many_arguments, reason = "each is borrowed from another part of the executor")]
-fn conclude(
+pub(super) fn conclude(
     node: &Node,
     ks: &mut Keyspace<'_>,
     session: &Session,
@@ -464,5 +454,197 @@ fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, ou
     // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
     if !goes_elsewhere && !session.is_remote && session.client.mailbox.is_filled() {
         session.client.mailbox.take(out);
+    }
+}
+
+impl Executor<'_, '_> {
+    /// Closes the connection of a client that uses another protocol, without a reply: see
+    /// [`foreign`](super::foreign).
+    #[cold]
+    pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Flow {
+        self.node.incidents.foreign_request(session.client.addr);
+        session.closes = true;
+        Flow::Next
+    }
+
+    /// Writes an error from before the handler ran.
+    #[cold]
+    fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Flow {
+        if let Some(transaction) = &mut session.transaction {
+            transaction.is_broken = true;
+        }
+        self.stats.count_rejection(index, &error);
+        self.write_error(session, &error, out)
+    }
+
+    /// Writes an error of the handler.
+    #[cold]
+    fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Flow {
+        if let Some(transaction) = &mut session.transaction {
+            // MULTI or WATCH inside of MULTI is a bug of the client, so EXEC must fail.
+            transaction.is_broken = true;
+        }
+        self.stats.count_failure(index, &error);
+        self.write_error(session, &error, out)
+    }
+
+    fn write_error(&mut self, session: &mut Session, error: &CommandError, out: &mut Vec<u8>) -> Flow {
+        let reply_from = out.len();
+        self.reply(session, out).error(error.to_string());
+        self.apply_reply_mode(session, reply_from, out);
+        Flow::Next
+    }
+
+    /// Removes everything from `reply_from` on.
+    #[cold]
+    fn take_back(&mut self, reply_from: usize, out: &mut Vec<u8>) {
+        out.truncate(reply_from);
+        if let Some(long) = &mut self.long {
+            long.truncate(reply_from);
+        }
+    }
+
+    /// The length of the replies in `out`, including the long strings that they refer to.
+    #[inline]
+    pub(crate) fn reply_bytes(&self, out: &[u8]) -> usize {
+        out.len() + self.long.as_ref().map_or(0, |long| long.bytes())
+    }
+
+    /// Removes the reply from `reply_from` on, if the client does not want it (CLIENT REPLY).
+    pub(super) fn apply_reply_mode(&mut self, session: &mut Session, reply_from: usize, out: &mut Vec<u8>) {
+        if take_silence(session) {
+            self.take_back(reply_from, out);
+            // Such a reply is empty while it waits for replicas, and no error may replace it.
+            let of_it = self.withheld.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
+            of_it.for_each(|write| write.reply = reply_from..reply_from);
+        }
+    }
+}
+
+impl Executor<'_, '_> {
+    /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
+    /// `None` if the write was never executed.
+    #[cold]
+    fn recall(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<Flow> {
+        let (id, age_ms) = (self.ks.forwarded?, self.retry?);
+        let slot = first_slot_of(spec, args, &HashedKeys::default())?;
+        match self.ks.retried(slot, id, age_ms) {
+            Retried::NotExecuted => None,
+            Retried::Done(reply) => {
+                self.recalled(session, slot, &reply, out);
+                Some(Flow::Next)
+            }
+            Retried::ReplyTooLarge | Retried::Forgotten => Some(Flow::Unknown),
+        }
+    }
+
+    /// As [`Executor::recall`], for a whole transaction.
+    #[cold]
+    pub(crate) fn recall_unit(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Executed> {
+        let (id, age_ms) = (self.ks.forwarded?, self.retry?);
+        match self.ks.retried(slot, id, age_ms) {
+            Retried::NotExecuted => None,
+            Retried::Done(reply) => {
+                self.recalled(session, slot, &reply, out);
+                Some(Executed::Here)
+            }
+            Retried::ReplyTooLarge | Retried::Forgotten => Some(Executed::Unknown),
+        }
+    }
+}
+
+/// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
+/// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
+#[cold]
+fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+    let Some(tracking) = &session.tracking else { return };
+    let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
+    if !reads || !tracking.remembers() {
+        return;
+    }
+    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    node.hub.tracking.remember(session.client.id, found.iter().map(|key| args.get(key.index)));
+}
+
+impl Executor<'_, '_> {
+    /// Records the keys that the client is going to read at other nodes, before the request is sent.
+    #[cold]
+    fn remember_elsewhere(&self, session: &Session, planned: &Planned<'_>) {
+        let Some(command) = planned.index.and_then(registry::by_index) else { return };
+        remember_keys(self.node, session, command.spec, &planned.args);
+        for args in session.transaction.iter().flat_map(|transaction| transaction.commands()) {
+            let args = args.as_args();
+            if let Some(queued) = lookup(args.get(0)).and_then(registry::by_index) {
+                remember_keys(self.node, session, queued.spec, &args);
+            }
+        }
+    }
+}
+
+/// Buffers that are reused between such commands.
+pub(crate) struct Tools {
+    rng: fastrand::Rng,
+    /// These commands do not count in the node's statistics.
+    stats: WorkerStats,
+    shared_runs: SharedRuns,
+    refused: SlotSet,
+    withheld: Vec<Withheld>,
+    written: Vec<Written>,
+}
+
+impl Tools {
+    /// `seed` determines the commands' random choices.
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            rng: fastrand::Rng::with_seed(seed),
+            stats: WorkerStats::default(),
+            shared_runs: SharedRuns::new(),
+            refused: SlotSet::default(),
+            withheld: Vec::new(),
+            written: Vec::new(),
+        }
+    }
+}
+
+impl<'e, 's> Executor<'e, 's> {
+    /// An executor that runs every command here, and does not wait for replicas.
+    pub(crate) fn alone(
+        node: &'s Node,
+        settings: &'e Settings,
+        ks: &'e mut Keyspace<'s>,
+        tools: &'e mut Tools,
+    ) -> Self {
+        tools.refused.clear();
+        tools.withheld.clear();
+        tools.written.clear();
+        Self {
+            node,
+            settings,
+            ks,
+            rng: &mut tools.rng,
+            stats: &tools.stats,
+            shards: Vec::new(),
+            timer: BatchTimer::start(settings, &mut tools.shared_runs),
+            is_clustered: false,
+            is_serving: false,
+            shares_session: false,
+            retry: None,
+            refused: &mut tools.refused,
+            guards_writes: false,
+            withheld: &mut tools.withheld,
+            reads_copies: false,
+            reads_copy: false,
+            lacks_copies: false,
+            written: &mut tools.written,
+            long: None,
+            nth: None,
+            is_audited: false,
+        }
     }
 }

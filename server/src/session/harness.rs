@@ -16,8 +16,8 @@ use rondache_store::{
 
 use super::{
     Session,
-    away::Away,
     batch::{Batch, BatchEnd},
+    caller::Away,
     execute::{Executor, Tools},
 };
 use crate::{

@@ -1,24 +1,25 @@
 //! The state of a client's connection, without its socket, and the execution of its requests.
 //!
 //! [`batch`] parses the received requests and prefetches their keys. [`execute`] checks, locks and executes one
-//! command. [`transaction`] implements MULTI and EXEC, [`blocking`] commands that wait for keys. `placing` decides
-//! which node executes a command, and `collect` gathers the requests for other nodes.
+//! command. [`transaction`] implements MULTI and EXEC, [`blocking`] commands that wait for keys. `caller` says where
+//! the requests come from. Requests for other nodes go on in [`remote`](crate::remote).
 
 pub(crate) mod acks;
-pub(crate) mod away;
 pub mod batch;
 pub mod blocking;
+pub(crate) mod caller;
+mod checks;
 pub mod client;
-pub(crate) mod collect;
 pub mod describe;
 pub mod execute;
 mod foreign;
 #[cfg(test)]
 pub(crate) mod harness;
+pub(crate) mod keys;
 mod login;
 pub(crate) mod long_replies;
 pub mod mailbox;
-pub(crate) mod placing;
+mod nested;
 pub(crate) mod redirect;
 pub(crate) mod timing;
 pub mod transaction;
@@ -33,7 +34,7 @@ use rondache_protocol::{
 };
 use rondache_store::{keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
 
-use self::{client::Client, placing::Slots, transaction::Transaction, written::WrittenSlots};
+use self::{client::Client, transaction::Transaction, written::WrittenSlots};
 use crate::{
     acl::user::User,
     config::settings::Settings,
@@ -41,6 +42,7 @@ use crate::{
         channels::{Kind, Subscriptions},
         tracking::TrackingState,
     },
+    remote::place::Slots,
 };
 
 /// A connection's state. Only its own task accesses it.

@@ -19,12 +19,14 @@ use rondache_store::keyspace::ExpiryRole;
 
 use super::{
     Session,
-    execute::{Executor, Planned, named_subcommand},
+    execute::{Executor, Planned},
+    keys::named_subcommand,
 };
 use crate::{
-    cluster::{forward::error::ForwardFailure, routing::Route},
+    cluster::routing::Route,
     command::{CommandError, args::Args, ctx::HashedKeys},
     node::Node,
+    remote::error::ForwardFailure,
 };
 
 /// The error for keys in several slots, in Redis's words.
@@ -178,16 +180,18 @@ fn why_proxied(node: &Node, slot: u16) -> CommandError {
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        cluster::routing::{Peer, Route},
-        session::harness::Harness,
-    };
+    use std::sync::atomic::Ordering;
+
     use rondache_cluster::member::{Addrs, ClientAddrs};
     use rondache_protocol::{
         bus::identity::{Identity, NodeId},
         slot::slot_of,
     };
-    use std::sync::atomic::Ordering;
+
+    use crate::{
+        cluster::routing::{Peer, Route},
+        session::harness::Harness,
+    };
 
     /// A connection at the redirect port of a node that shares the slots with one other node. The other node owns the
     /// slot of `theirs`.

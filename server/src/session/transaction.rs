@@ -6,18 +6,21 @@ use rondache_store::{keyspace::Keyspace, waiters::KeyOf};
 use super::{
     Session, Watch,
     client::LastCommand,
-    execute::{Executor, lock_keys, named_subcommand},
-    placing::{Place, Slots, slots_of},
+    execute::Executor,
+    keys::{lock_keys, named_subcommand},
 };
 use crate::{
     acl::{call::Call, log::Context},
-    cluster::forward::units::selected_db,
     command::{
         CommandError, CommandResult,
         args::{Args, OwnedArgs},
         ctx::Ctx,
         generic,
         registry::{self, Command},
+    },
+    remote::{
+        place::{Place, Slots, slots_of},
+        units::selected_db,
     },
 };
 
@@ -213,12 +216,12 @@ impl Transaction {
     }
 
     /// The database that the connection uses after the transaction, if the transaction changes it.
-    pub(super) fn selected_db(&self) -> Option<usize> {
+    pub(crate) fn selected_db(&self) -> Option<usize> {
         self.selects
     }
 
     /// The queued commands with their entries in the command table.
-    pub(super) fn specs(&self) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
+    pub(crate) fn specs(&self) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
         self.looked_up().into_iter().map(|queued| (queued.command.spec, queued.args))
     }
 }

@@ -11,12 +11,10 @@ use std::{
 use rondache_cluster::member::Addrs;
 use rondache_protocol::slot::{SLOTS, slot_of};
 use rondache_server::{
-    cluster::{
-        forward::dial::PlainDial,
-        routing::{Peer, PeerIndex, Route},
-    },
+    cluster::routing::{Peer, PeerIndex, Route},
     config::settings::Settings,
     node::{Node, start::RunningNode},
+    remote::dial::PlainDial,
 };
 
 /// Long enough for a busy machine. Ends a test that hangs.

@@ -5,7 +5,6 @@
 //! whose write is not acknowledged by the deadline becomes an error. If the slot has moved to an owner that may lack
 //! the write, no acknowledgement will come. Then the wait ends early, and the new owner is asked by the write's id.
 
-use rondache_store::{keyspace::Written, replicate::outgoing::Outgoing};
 use std::{
     future::poll_fn,
     ops::Range,
@@ -14,9 +13,10 @@ use std::{
     time::Duration,
 };
 
+use rondache_store::{keyspace::Written, replicate::outgoing::Outgoing};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{cluster::forward::error::ForwardFailure, node::Node};
+use crate::{node::Node, remote::error::ForwardFailure};
 
 /// How often a waiting write checks for new replicas.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

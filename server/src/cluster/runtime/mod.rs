@@ -36,13 +36,14 @@ use super::{
         credentials::{Admits, Credentials},
         listener::OnRefusal,
     },
-    forward::dial::BusDial,
     own_addrs,
     replication::{Replication, mover::Mover},
     saved::{self, SavedCluster},
     thread::{self as cluster_thread, Options, Sockets, seeds::Seed},
 };
-use crate::{acl::audit::Event, config::cluster::ClusterSettings, net::worker::Workers, node::Node};
+use crate::{
+    acl::audit::Event, config::cluster::ClusterSettings, net::worker::Workers, node::Node, remote::dial::BusDial,
+};
 
 /// The file in which a node saves its cluster.
 #[derive(Debug)]

@@ -27,12 +27,12 @@ use super::{
     world::Options,
 };
 use crate::{
-    cluster::{
-        forward::links::RemoteBatchKey,
-        replication::withheld::{self, Withheld},
-    },
-    net::entry::{Entry, Progress},
+    cluster::replication::withheld::{self, Withheld},
     node::clock,
+    remote::{
+        entry::{Entry, Progress},
+        links::RemoteBatchKey,
+    },
     session::Session,
 };
 

@@ -10,7 +10,8 @@ use rondache_protocol::{bus::replicate::SlotPosition, command::Merge};
 use crate::{
     command::{CommandError, CommandResult, args::Args, ctx::Ctx},
     node::Node,
-    session::{Session, placing::Place, written},
+    remote::place::Place,
+    session::{Session, written},
 };
 
 /// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`written::describe`].

@@ -10,9 +10,10 @@ use std::{
 
 use super::Connection;
 use crate::{
-    cluster::{forward::remote_batch::write_failure, replication::withheld},
+    cluster::replication::withheld,
     net::transport::Transport,
     node::clock,
+    remote::batch::write_failure,
     session::{
         Session,
         blocking::{Answer, Blocked},

@@ -27,8 +27,8 @@ use rondache_store::observer::{EventClass, Interest, Observer};
 
 use self::{channels::Channels, monitor::Monitors, tracking::Tracking};
 use crate::{
-    cluster::forward::broadcast::Broadcasts,
     config::settings::{OutputLimit, Settings, SettingsCell},
+    remote::broadcast::Broadcasts,
     session::Session,
 };
 

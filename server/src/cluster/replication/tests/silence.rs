@@ -6,8 +6,8 @@ use rondache_protocol::resp::request::{RequestLimits, RequestParser};
 
 use super::*;
 use crate::{
-    net::{entry::Entry, worker::Worker},
-    session::collect::write_request,
+    net::worker::Worker,
+    remote::entry::{Entry, write_request},
 };
 
 const KEY: &str = "{t}k";

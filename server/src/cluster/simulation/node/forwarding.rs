@@ -8,9 +8,12 @@ use std::{
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Now, SimNode, bus_addr};
-use crate::cluster::{
-    forward::{inbox::take_frames, link, owner::Serving},
-    routing::PeerIndex,
+use crate::{
+    cluster::routing::PeerIndex,
+    remote::{
+        owner::Serving,
+        socket::{self, take_frames},
+    },
 };
 
 #[derive(Default)]
@@ -64,7 +67,7 @@ impl SimNode {
         }
         let peer = *self.forwards.dialled.get(&wire)?;
         let (node, links) = (&self.node, &mut self.worker.links);
-        take_frames(bytes, |frame| link::take_frame(node, links, peer, frame, now.instant))
+        take_frames(bytes, |frame| socket::take_frame(node, links, peer, frame, now.instant))
             .expect("members make sense");
         Some(out)
     }

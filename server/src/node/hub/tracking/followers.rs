@@ -8,7 +8,7 @@ use std::sync::{
 use parking_lot::RwLock;
 use rondache_protocol::bus::forward::Invalidation;
 
-use crate::cluster::forward::late::Late;
+use crate::remote::late::Late;
 
 /// The connections over which invalidations are sent.
 ///

@@ -37,7 +37,7 @@ pub(crate) use self::writers::Writer;
 use self::{broadcast::Broadcast, followers::Followers, table::Table, tracker::Stale, writers::Writers};
 use super::Live;
 use crate::{
-    cluster::forward::late::Late,
+    remote::late::Late,
     session::{Session, client::Client},
 };
 

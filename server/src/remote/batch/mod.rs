@@ -1,0 +1,618 @@
+//! The remote requests of one client's batch, and their replies.
+//!
+//! ```text
+//! local replies   +OK   :1  ·        $1 a  ·  ·
+//! items                     ▲ peer 2       ▲  ▲ peer 1 (two in one frame)
+//! ```
+//! Requests that ran on this node leave their replies in one buffer, `local`. Each remote request ([`RemoteRequest`])
+//! knows at which position of that buffer its own reply belongs. When every item has a reply, [`RemoteBatch::assemble`]
+//! merges them in the order of the requests.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::{
+    bus::forward::Manner,
+    resp::writer::{ReplyWriter, RespVersion},
+};
+use rondache_store::keyspace::Written;
+
+use super::{
+    error::ForwardFailure,
+    merge::Gather,
+    units::{Units, is_complete},
+    wait::WaitFor,
+};
+use crate::{
+    cluster::{
+        replication::withheld::Withheld,
+        routing::{PeerIndex, Route, Routing},
+    },
+    config::cluster::LOSS_NOTICED_MS,
+};
+
+/// The remote requests of one batch.
+///
+/// Bound: a batch's length in requests; the client's query buffer limit in bytes.
+#[derive(Debug)]
+pub(crate) struct RemoteBatch {
+    /// The requests as the client sent them.
+    pub(crate) requests: Vec<u8>,
+    pub(crate) items: Vec<RemoteRequest>,
+    /// Replies of requests that ran on this node.
+    pub(crate) local: Vec<u8>,
+    /// The replies to the items.
+    pub(crate) replies: Vec<u8>,
+    pub(crate) gathers: Vec<Gather>,
+    /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is the index of an
+    /// item.
+    pub(crate) withheld: Vec<Withheld>,
+    /// The slots' positions after the items' writes.
+    pub(crate) written: Vec<Written>,
+    /// Set for a WAIT.
+    pub(crate) wait: Option<WaitFor>,
+    /// Frames that were sent and have no reply yet.
+    pub(crate) open: usize,
+    /// Frames sent so far.
+    pub(crate) frames: u16,
+    /// Items that have neither a reply nor a failure.
+    pub(crate) unresolved: usize,
+    /// When the requests arrived. For a blocked command that lost its owner: shortly before that.
+    pub(crate) began: Instant,
+    /// The end of all attempts. `None`: no limit (blocking commands).
+    pub(crate) deadline: Option<Instant>,
+    /// The timeout of a blocking command. `None`: it has none.
+    pub(crate) timeout: Option<Duration>,
+    /// When a blocking command with a timeout must have ended at its owner. No reply will come after that.
+    pub(crate) ends_by: Option<Instant>,
+    /// Whether a blocking command waits at its owner.
+    pub(crate) is_at_owner: bool,
+    /// When rejected items are sent again, unless routes change earlier.
+    pub(crate) retry_at: Option<Instant>,
+    pub(crate) waker: Option<std::task::Waker>,
+    /// Indexes of the items that the last dispatch left to this node's store.
+    pub(crate) here: Vec<usize>,
+    /// The counter of route changes at the last dispatch.
+    pub(crate) seen_changes: u64,
+    /// Its share of the worker's count of waiting bytes.
+    pub(crate) parked_bytes: usize,
+    /// Whether a node was skipped that should have been asked.
+    pub(crate) has_left_out: bool,
+    /// How often items were rejected or lost. Determines the pause before the next attempt.
+    pub(crate) tries: u32,
+    /// Whether the deadline was extended once for items that waited behind abandoned writes.
+    pub(crate) is_extended: bool,
+    /// Set for a transaction over several slots.
+    pub(crate) units: Option<Box<Units>>,
+    /// The database that the connection uses from now on, if this is a transaction and is executed.
+    pub(crate) selects: Option<usize>,
+    /// Whether it is a read that may wait for another client's load. Anything that the client sends ends that wait.
+    pub(crate) yields_to_input: bool,
+    /// How long it has waited already, before it was sent (ms).
+    pub(crate) waited_ms: u32,
+    /// Whether it is a transaction whose watched keys the session still observes until it has run.
+    pub(crate) keeps_watch: bool,
+}
+
+impl Default for RemoteBatch {
+    fn default() -> Self {
+        Self {
+            requests: Vec::new(),
+            items: Vec::new(),
+            local: Vec::new(),
+            replies: Vec::new(),
+            gathers: Vec::new(),
+            withheld: Vec::new(),
+            written: Vec::new(),
+            wait: None,
+            open: 0,
+            frames: 0,
+            unresolved: 0,
+            began: Instant::now(),
+            deadline: None,
+            timeout: None,
+            ends_by: None,
+            is_at_owner: false,
+            retry_at: None,
+            waker: None,
+            here: Vec::new(),
+            seen_changes: 0,
+            parked_bytes: 0,
+            has_left_out: false,
+            tries: 0,
+            is_extended: false,
+            units: None,
+            selects: None,
+            yields_to_input: false,
+            waited_ms: 0,
+            keeps_watch: false,
+        }
+    }
+}
+
+/// Buffers that grew beyond this are freed when the batch has ended.
+const BUFFER_KEPT_MAX: usize = 256 * 1024;
+
+impl RemoteBatch {
+    /// Whether there are no remote requests.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Adds a request. `write` appends its bytes.
+    pub(crate) fn push(&mut self, new_request: NewRequest, gather: Option<u16>, write: impl FnOnce(&mut Vec<u8>)) {
+        let from = self.requests.len();
+        write(&mut self.requests);
+        let NewRequest { slot, target, manner, is_write, is_blocking, is_silent, lacks_copies, at } = new_request;
+        self.unresolved += 1;
+        self.items.push(RemoteRequest {
+            request: from..self.requests.len(),
+            slot,
+            target,
+            manner,
+            number: 0,
+            state: State::Waiting,
+            seen: None,
+            may_have_run: false,
+            is_write,
+            is_blocking,
+            is_silent,
+            lacks_copies,
+            gather,
+            at,
+        });
+    }
+
+    /// Sets an item's state. An item that is done or failed stays as it is.
+    pub(crate) fn resolve(&mut self, index: usize, state: State) {
+        let Some(item) = self.items.get_mut(index) else { return };
+        if matches!(item.state, State::Waiting | State::Sent { .. }) {
+            item.state = state;
+            if matches!(state, State::Done { .. } | State::Failed(_)) {
+                self.unresolved -= 1;
+            }
+        }
+    }
+
+    /// Marks the items of a lost frame as waiting again. `was_sent`: the peer may have executed them.
+    pub(crate) fn lose(&mut self, frame: u16, was_sent: bool) {
+        for item in &mut self.items {
+            if matches!(item.state, State::Sent { frame: of, .. } if of == frame) {
+                item.state = State::Waiting;
+                item.may_have_run |= was_sent && item.is_write;
+            }
+        }
+        self.open = self.open.saturating_sub(1);
+    }
+
+    /// Whether an item waits to be sent, or to run here.
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.unresolved > 0 && self.items.iter().any(|item| item.state == State::Waiting)
+    }
+
+    /// Whether an item may be sent before its pause is over, because its slot's route has changed since the last
+    /// attempt.
+    pub(crate) fn has_new_route(&self, routing: &Routing) -> bool {
+        let is_new = |item: &RemoteRequest| {
+            let route = routing.route(item.slot);
+            item.seen != Some(route) && route != Route::Parked
+        };
+        self.seen_changes != routing.changes()
+            && self
+                .items
+                .iter()
+                .any(|item| item.state == State::Waiting && item.target == Target::Owner && is_new(item))
+    }
+
+    /// A blocked command has lost its owner. If that owner executed it without the reply arriving here, that was
+    /// shortly before now.
+    pub(crate) fn note_loss(&mut self, now: Instant) {
+        let noticed_within = Duration::from_millis(LOSS_NOTICED_MS);
+        self.began = self.began.max(now.checked_sub(noticed_within).unwrap_or(now));
+    }
+
+    /// Whether its only request is a blocking one that was sent to a peer in this frame.
+    pub(crate) fn waits_at(&self, peer: PeerIndex, frame: u16) -> bool {
+        matches!(self.items.as_slice(), [item] if item.is_blocking && item.state == State::Sent { peer, frame })
+    }
+
+    /// Replaces the bytes of its only request, in case that it must be sent again.
+    pub(crate) fn rewrite(&mut self, request: &[u8]) {
+        self.requests.clear();
+        self.requests.extend_from_slice(request);
+        if let [item] = self.items.as_mut_slice() {
+            item.request = 0..request.len();
+        }
+    }
+
+    /// Whether it contains a command that may block at its owner.
+    pub(crate) fn is_blocking(&self) -> bool {
+        self.items.iter().any(|item| item.is_blocking)
+    }
+
+    /// Redirects a read to the slot's owner, because the replica cannot serve it.
+    pub(crate) fn send_to_owner(&mut self, index: usize) {
+        if let Some(item) = self.items.get_mut(index)
+            && matches!(item.target, Target::Copy(_))
+        {
+            (item.target, item.manner.reads_copy) = (Target::Owner, false);
+        }
+    }
+
+    /// Records whether the item waits at its owner for missing replicas.
+    pub(crate) fn note_lacking(&mut self, index: usize, lacks_copies: bool) {
+        if let Some(item) = self.items.get_mut(index) {
+            item.lacks_copies = lacks_copies;
+        }
+    }
+
+    /// Starts the next stage of a transaction over several slots. Returns `false` if there is none, or if it must not
+    /// run.
+    pub(crate) fn start_stage(&mut self) -> bool {
+        let Some(mut units) = self.units.take() else { return false };
+        let has_started = units.start_stage(self);
+        self.units = Some(units);
+        has_started
+    }
+
+    /// The database that the connection uses from now on, if its transaction has changed that.
+    pub(crate) fn selected_db(&self) -> Option<usize> {
+        let db = self.selects?;
+        (0..self.items.len()).all(|index| self.reply(index).is_ok_and(is_complete)).then_some(db)
+    }
+
+    /// Wakes the waiting connection.
+    pub(crate) fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Clears everything for the next batch.
+    pub(crate) fn reset(&mut self) {
+        for buffer in [&mut self.requests, &mut self.local, &mut self.replies] {
+            buffer.clear();
+            buffer.shrink_to(BUFFER_KEPT_MAX);
+        }
+        self.items.clear();
+        self.items.shrink_to(1024);
+        self.gathers.clear();
+        self.withheld.clear();
+        self.written.clear();
+        self.wait = None;
+        self.here.clear();
+        (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
+        (self.parked_bytes, self.has_left_out) = (0, false);
+        (self.is_extended, self.keeps_watch) = (false, false);
+        (self.yields_to_input, self.waited_ms) = (false, 0);
+        (self.deadline, self.retry_at, self.waker) = (None, None, None);
+        (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
+        (self.units, self.selects) = (None, None);
+    }
+}
+
+/// The slot of an item that goes to a node rather than to a slot's owner.
+pub(crate) const NO_SLOT: u16 = u16::MAX;
+
+/// Where an item goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// To the owner of its slot at the time of sending.
+    Owner,
+    /// To this replica of its slot. If it cannot serve the request: to the owner.
+    Copy(PeerIndex),
+    /// To this node, as part of a command that runs on all nodes.
+    Here,
+    /// To one peer, as part of a command that runs on all nodes.
+    Node(PeerIndex),
+}
+
+/// The state of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// To be sent, or run here, as soon as its slot has an owner.
+    Waiting,
+    /// Sent, without a reply yet.
+    Sent {
+        /// The receiver.
+        peer: PeerIndex,
+        /// The number of the frame within its batch.
+        frame: u16,
+    },
+    /// Its reply is in [`RemoteBatch::replies`].
+    Done {
+        /// Start of the reply.
+        from: usize,
+        /// Length of the reply.
+        len: usize,
+    },
+    /// It gets an error.
+    Failed(ForwardFailure),
+}
+
+/// One remote request.
+#[derive(Clone, Debug)]
+pub(crate) struct RemoteRequest {
+    /// The request's bytes in [`RemoteBatch::requests`].
+    pub(crate) request: Range<usize>,
+    pub(crate) slot: u16,
+    pub(crate) target: Target,
+    pub(crate) manner: Manner,
+    /// The number in its write id. Assigned when it is sent or run for the first time.
+    pub(crate) number: u64,
+    pub(crate) state: State,
+    /// The slot's route at the last attempt. While it is the same, an early retry is useless.
+    pub(crate) seen: Option<Route>,
+    /// Whether a node that did not reply may have executed it.
+    pub(crate) may_have_run: bool,
+    /// Whether it can change data.
+    pub(crate) is_write: bool,
+    /// Whether it may block at its owner for longer than any deadline.
+    pub(crate) is_blocking: bool,
+    /// Whether the client wants no reply.
+    pub(crate) is_silent: bool,
+    /// Whether the slot's owner has too few replicas for it, so that it waits.
+    pub(crate) lacks_copies: bool,
+    /// The index in [`RemoteBatch::gathers`] of the split command that it belongs to.
+    pub(crate) gather: Option<u16>,
+    /// The position in [`RemoteBatch::local`] where its reply belongs.
+    pub(crate) at: usize,
+}
+
+/// The properties of a request that is added to a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewRequest {
+    pub(crate) slot: u16,
+    pub(crate) target: Target,
+    pub(crate) manner: Manner,
+    pub(crate) is_write: bool,
+    pub(crate) is_blocking: bool,
+    pub(crate) is_silent: bool,
+    pub(crate) lacks_copies: bool,
+    /// As [`RemoteRequest::at`].
+    pub(crate) at: usize,
+}
+
+impl RemoteBatch {
+    /// Fails the writes that wait for replicas, and the writes behind them on the same slots. Returns whether reads
+    /// waited behind them, which can run now.
+    pub(crate) fn give_up_copies(&mut self) -> bool {
+        let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_copies;
+        let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
+        let mut is_freed = false;
+        for index in 0..self.items.len() {
+            let item = &self.items[index];
+            if item.state != State::Waiting || !slots.contains(&item.slot) {
+                continue;
+            }
+            match item.is_write {
+                true => self.fail_waiting(index, ForwardFailure::TooFewCopies),
+                false => is_freed = true,
+            }
+        }
+        is_freed
+    }
+
+    /// Fails all items that are neither done nor failed.
+    pub(crate) fn give_up(&mut self, why_waiting: impl Fn(&RemoteRequest) -> ForwardFailure) {
+        for index in 0..self.items.len() {
+            let item = &self.items[index];
+            let failure = match item.state {
+                State::Sent { .. } if item.is_write => ForwardFailure::OutcomeUnknown,
+                State::Sent { .. } => ForwardFailure::Unreachable,
+                State::Waiting if item.may_have_run => ForwardFailure::OutcomeUnknown,
+                State::Waiting => why_waiting(item),
+                State::Done { .. } | State::Failed(_) => continue,
+            };
+            self.resolve(index, State::Failed(failure));
+        }
+    }
+
+    /// Fails the items that wait to be sent. Items that were sent still get their replies.
+    pub(crate) fn give_up_waiting(&mut self, why: ForwardFailure) {
+        (0..self.items.len()).for_each(|index| self.fail_waiting(index, why));
+    }
+
+    /// Fails an item that waits to be sent, or to be sent again.
+    pub(crate) fn fail_waiting(&mut self, index: usize, why: ForwardFailure) {
+        let Some(item) = self.items.get(index).filter(|item| item.state == State::Waiting) else { return };
+        let failure = if item.may_have_run { ForwardFailure::OutcomeUnknown } else { why };
+        self.resolve(index, State::Failed(failure));
+    }
+
+    /// Fails the items of a frame that cannot be sent.
+    pub(crate) fn fail_frame(&mut self, frame: u16, why: ForwardFailure) {
+        let is_in = |item: &RemoteRequest| matches!(item.state, State::Sent { frame: of, .. } if of == frame);
+        let items: Vec<usize> = (0..self.items.len()).filter(|index| is_in(&self.items[*index])).collect();
+        self.lose(frame, false);
+        items.into_iter().for_each(|index| self.fail_waiting(index, why));
+    }
+
+    /// The request ran, but its slot moved before the replicas confirmed it. Retry at the new owner with the same write
+    /// id, by which the owner knows whether to run it. A request to a node rather than to a slot has no such id.
+    pub(crate) fn retry(&mut self, index: usize) {
+        let Some(item) = self.items.get_mut(index) else { return };
+        if item.slot == NO_SLOT {
+            return self.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown));
+        }
+        if matches!(item.state, State::Done { .. } | State::Failed(_)) {
+            self.unresolved += 1;
+        }
+        item.state = State::Waiting;
+        item.may_have_run |= item.is_write;
+    }
+
+    /// The replicas have not confirmed these writes of this node. Writes to slots that moved are sent to the new
+    /// owners; the other replies become errors.
+    pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[Withheld]) {
+        let mut lost = Vec::new();
+        for write in unconfirmed {
+            let Some((nth, item)) = write.nth.and_then(|nth| Some((nth, self.items.get_mut(nth)?))) else { continue };
+            if write.is_lost {
+                lost.push(nth);
+            }
+            item.state = State::Failed(write.failure());
+        }
+        self.retry_lost(lost);
+        self.reject_unconfirmed_local(unconfirmed);
+    }
+
+    /// Sends items that ran here again, to the new owners of their slots, together with the items that followed them on
+    /// these slots.
+    fn retry_lost(&mut self, mut lost: Vec<usize>) {
+        lost.sort_unstable();
+        for index in &lost {
+            let slot = self.items[*index].slot;
+            let behind =
+                |at: &usize| self.items[*at].slot == slot && matches!(self.items[*at].state, State::Done { .. });
+            let behind: Vec<usize> = (index + 1..self.items.len()).filter(behind).collect();
+            // A later write of the slot that is not lost was executed at another owner. The lost write must not run
+            // after it.
+            if slot != NO_SLOT && !behind.iter().any(|at| self.items[*at].is_write) {
+                self.retry(*index);
+                behind.into_iter().for_each(|at| self.retry(at));
+            }
+        }
+    }
+
+    /// Replaces the local replies of unconfirmed writes with errors: these writes have no id that another owner could
+    /// check.
+    fn reject_unconfirmed_local(&mut self, unconfirmed: &[Withheld]) {
+        let local = unconfirmed.iter().filter(|write| write.nth.is_none() && !write.reply.is_empty());
+        let mut ranges: Vec<_> = local.map(|write| (write.reply.clone(), write.failure())).collect();
+        ranges.sort_unstable_by_key(|(range, _)| range.start);
+        // A command that wrote to several slots is listed once for each.
+        ranges.dedup_by(|(one, _), (other, _)| one == other);
+        // From the last to the first, so that the earlier ranges stay valid.
+        for (range, failure) in ranges.into_iter().rev() {
+            let mut error = Vec::new();
+            write_failure(failure, false, &mut error);
+            for item in self.items.iter_mut().filter(|item| item.at >= range.end) {
+                item.at = item.at - range.len() + error.len();
+            }
+            self.local.splice(range, error);
+        }
+    }
+}
+
+/// Writes a failure as an error reply.
+pub(crate) fn write_failure(failure: ForwardFailure, is_resp3: bool, out: &mut Vec<u8>) {
+    let version = if is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+    ReplyWriter::new(out, version).error(failure.to_string());
+}
+
+impl RemoteBatch {
+    /// Skips dead nodes. The new owners of their slots have to be asked instead.
+    pub(crate) fn leave_out(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
+        for item in &mut self.items {
+            if let (State::Waiting, Target::Node(peer)) = (item.state, item.target)
+                && is_dead(peer)
+            {
+                item.state = State::Failed(ForwardFailure::BetweenOwners);
+                self.unresolved -= 1;
+                self.has_left_out = true;
+            }
+        }
+    }
+
+    /// If slots changed owners while all nodes were asked, asks all of `owners` once more and returns `true`. In this
+    /// case the batch consists of this one command.
+    pub(crate) fn ask_again(&mut self, now: Instant, owners: impl FnOnce() -> Vec<PeerIndex>) -> bool {
+        let [gather] = self.gathers.as_slice() else { return false };
+        let is_late = self.deadline.is_some_and(|deadline| deadline <= now);
+        if is_late || !self.has_left_out && !gather.has_gaps(self, 0) {
+            return false;
+        }
+        self.has_left_out = false;
+        self.items.retain(|item| !matches!((item.state, item.target), (State::Failed(_), Target::Node(_))));
+        for owner in owners() {
+            let is_known = self.items.iter().any(|item| item.target == Target::Node(owner));
+            if let Some(item) = self.items.first().filter(|_| !is_known).cloned() {
+                self.items.push(RemoteRequest { target: Target::Node(owner), ..item });
+            }
+        }
+        for item in &mut self.items {
+            (item.state, item.number, item.may_have_run) = (State::Waiting, 0, false);
+        }
+        self.replies.clear();
+        self.unresolved = self.items.len();
+        self.gathers[0].parts = self.items.len();
+        true
+    }
+}
+
+impl RemoteBatch {
+    /// Appends all replies to `out`, in the order of the requests.
+    pub(crate) fn assemble(&self, out: &mut Vec<u8>) {
+        if let (Some(units), Some(first)) = (&self.units, self.items.first()) {
+            let (before, behind) = self.local.split_at(first.at.min(self.local.len()));
+            out.extend_from_slice(before);
+            if !first.is_silent {
+                units.write(self, out);
+            }
+            return out.extend_from_slice(behind);
+        }
+        let mut copied = 0;
+        let mut index = 0;
+        while let Some(item) = self.items.get(index) {
+            out.extend_from_slice(self.local.get(copied..item.at).unwrap_or_default());
+            copied = item.at;
+            let gather = item.gather.and_then(|gather| self.gathers.get(usize::from(gather)));
+            match gather {
+                Some(gather) => {
+                    if !item.is_silent {
+                        gather.write(self, index, out);
+                    }
+                    index += gather.parts.max(1);
+                }
+                None => {
+                    if !item.is_silent {
+                        self.write_reply(item, out);
+                    }
+                    index += 1;
+                }
+            }
+        }
+        out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
+    }
+
+    /// Whether [`RemoteBatch::replies`] already equals what [`RemoteBatch::assemble`] would write.
+    pub(crate) fn is_straight(&self) -> bool {
+        let mut end = 0;
+        self.local.is_empty()
+            && self.gathers.is_empty()
+            && self.units.is_none()
+            && self.items.iter().all(|item| match item.state {
+                State::Done { from, len } if from == end && !item.is_silent => {
+                    end += len;
+                    true
+                }
+                _ => false,
+            })
+            && end == self.replies.len()
+    }
+
+    fn write_reply(&self, item: &RemoteRequest, out: &mut Vec<u8>) {
+        match item.state {
+            State::Done { from, len } => out.extend_from_slice(self.replies.get(from..from + len).unwrap_or_default()),
+            State::Failed(failure) => write_failure(failure, item.manner.is_resp3, out),
+            // Not reached: replies are written only once every item is done or failed.
+            State::Waiting | State::Sent { .. } => write_failure(ForwardFailure::OutcomeUnknown, false, out),
+        }
+    }
+
+    /// The reply to an item, or its failure.
+    pub(crate) fn reply(&self, index: usize) -> Result<&[u8], ForwardFailure> {
+        match self.items.get(index).map(|item| item.state) {
+            Some(State::Done { from, len }) => Ok(self.replies.get(from..from + len).unwrap_or_default()),
+            Some(State::Failed(failure)) => Err(failure),
+            _ => Err(ForwardFailure::OutcomeUnknown),
+        }
+    }
+}

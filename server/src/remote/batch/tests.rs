@@ -1,0 +1,263 @@
+use std::{ops::Range, time::Instant};
+
+use rondache_protocol::{
+    bus::{forward::Manner, replicate::SlotPosition},
+    command::Merge,
+};
+
+use super::*;
+use crate::{
+    cluster::routing::PeerIndex,
+    remote::{error::ForwardFailure, merge::Gather},
+};
+
+fn new_request(at: usize) -> NewRequest {
+    NewRequest {
+        slot: 1,
+        target: Target::Owner,
+        manner: Manner::default(),
+        is_write: true,
+        is_blocking: false,
+        is_silent: false,
+        lacks_copies: false,
+        at,
+    }
+}
+
+fn done(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
+    let from = remote.replies.len();
+    remote.replies.extend_from_slice(reply);
+    remote.resolve(index, State::Done { from, len: reply.len() });
+}
+
+#[test]
+fn flush_that_missed_a_slot_is_sent_to_every_owner_again() {
+    let mut remote = RemoteBatch::default();
+    let here = NewRequest { target: Target::Here, ..new_request(0) };
+    remote.push(here, Some(0), |requests| requests.extend_from_slice(b"FLUSHALL"));
+    remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
+    remote.gathers.push(Gather { merge: Merge::Flushed, parts: 2, places: Vec::new(), is_resp3: false });
+    let slots = |byte: u8| [b"$2048\r\n", [byte; 2048].as_slice(), b"\r\n"].concat();
+    done(&mut remote, 0, &slots(0x0f));
+    done(&mut remote, 1, &slots(0x70));
+    let now = Instant::now();
+    assert!(remote.ask_again(now, || vec![PeerIndex(0), PeerIndex(1)]));
+    assert_eq!((remote.items.len(), remote.unresolved), (3, 3));
+    done(&mut remote, 0, &slots(0x0f));
+    done(&mut remote, 1, &slots(0x70));
+    done(&mut remote, 2, &slots(0x80));
+    assert!(!remote.ask_again(now, || vec![PeerIndex(0)]));
+    let mut out = Vec::new();
+    remote.assemble(&mut out);
+    assert_eq!(out, b"+OK\r\n");
+}
+
+#[test]
+fn new_owner_is_asked_in_place_of_a_dead_node() {
+    let mut remote = RemoteBatch::default();
+    let here = NewRequest { target: Target::Here, ..new_request(0) };
+    remote.push(here, Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
+    remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
+    let merge = Merge::Sum;
+    remote.gathers.push(Gather { merge, parts: 2, places: Vec::new(), is_resp3: false });
+    done(&mut remote, 0, b":7\r\n");
+    remote.leave_out(|peer| peer == PeerIndex(0));
+    assert_eq!(remote.unresolved, 0);
+    let now = Instant::now();
+    assert!(remote.ask_again(now, || vec![PeerIndex(1)]));
+    assert_eq!(remote.items.last().map(|item| item.target), Some(Target::Node(PeerIndex(1))));
+    done(&mut remote, 0, b":8\r\n");
+    done(&mut remote, 1, b":2\r\n");
+    assert!(!remote.ask_again(now, || panic!("nobody is asked again")));
+    let mut out = Vec::new();
+    remote.assemble(&mut out);
+    assert_eq!(out, b":10\r\n");
+}
+
+#[test]
+fn writes_without_enough_replicas_fail_and_later_reads_run() {
+    let mut remote = RemoteBatch::default();
+    let read = NewRequest { is_write: false, ..new_request(0) };
+    remote.push(NewRequest { lacks_copies: true, ..new_request(0) }, None, |_| {});
+    remote.push(new_request(0), None, |_| {});
+    remote.push(read, None, |_| {});
+    remote.push(NewRequest { slot: 2, ..read }, None, |_| {});
+    assert!(remote.give_up_copies());
+    let refused = Err(ForwardFailure::TooFewCopies);
+    assert_eq!((remote.reply(0), remote.reply(1), remote.unresolved), (refused, refused, 2));
+    assert!(!remote.give_up_copies());
+}
+
+#[test]
+fn replies_are_written_in_the_order_of_the_requests() {
+    let mut remote = RemoteBatch::default();
+    remote.local.extend_from_slice(b"aabb");
+    remote.push(new_request(2), None, |_| {});
+    remote.push(new_request(2), None, |_| {});
+    remote.push(new_request(4), None, |_| {});
+    done(&mut remote, 2, b"3");
+    done(&mut remote, 0, b"1");
+    done(&mut remote, 1, b"2");
+    let mut out = Vec::new();
+    remote.assemble(&mut out);
+    assert_eq!((out.as_slice(), remote.unresolved, remote.is_straight()), (&b"aa12bb3"[..], 0, false));
+}
+
+#[test]
+fn replies_that_arrived_in_order_need_no_reordering() {
+    let mut remote = RemoteBatch::default();
+    remote.push(new_request(0), None, |_| {});
+    remote.push(new_request(0), None, |_| {});
+    done(&mut remote, 0, b"1");
+    done(&mut remote, 1, b"22");
+    assert!(remote.is_straight());
+}
+
+#[test]
+fn lost_write_has_an_unknown_outcome_only_if_it_was_sent() {
+    let mut remote = RemoteBatch::default();
+    remote.push(new_request(0), None, |_| {});
+    remote.push(new_request(0), None, |_| {});
+    for (index, was_sent) in [(0_u16, true), (1, false)] {
+        remote.open += 1;
+        remote.items[usize::from(index)].state = State::Sent { peer: PeerIndex(0), frame: index };
+        remote.lose(index, was_sent);
+    }
+    remote.give_up(|_| ForwardFailure::BetweenOwners);
+    let failures: Vec<_> = (0..2).map(|index| remote.reply(index)).collect();
+    assert_eq!(failures, [Err(ForwardFailure::OutcomeUnknown), Err(ForwardFailure::BetweenOwners)]);
+}
+
+#[test]
+fn too_long_frame_fails_only_its_own_requests() {
+    let mut remote = RemoteBatch::default();
+    (0..4).for_each(|_| remote.push(new_request(0), None, |_| {}));
+    remote.open = 2;
+    for (index, frame) in [(0, 0), (1, 1), (2, 1)] {
+        remote.items[index].state = State::Sent { peer: PeerIndex(frame), frame };
+    }
+    remote.items[2].may_have_run = true;
+    remote.fail_frame(1, ForwardFailure::TooLong);
+    assert_eq!(remote.reply(1), Err(ForwardFailure::TooLong));
+    assert_eq!(remote.reply(2), Err(ForwardFailure::OutcomeUnknown), "another owner may have executed it");
+    assert!(matches!(remote.items[0].state, State::Sent { .. }) && remote.items[3].state == State::Waiting);
+    assert_eq!((remote.open, remote.unresolved), (1, 2));
+}
+
+/// The result of one part of a split command.
+type Part<'p> = Result<&'p [u8], ForwardFailure>;
+
+/// The reply that the client gets for a split command with these parts.
+fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
+    let mut remote = RemoteBatch::default();
+    for index in 0..parts.len() {
+        remote.push(NewRequest { slot: index as u16, is_write, ..new_request(0) }, Some(0), |_| {});
+    }
+    remote.gathers.push(Gather { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
+    for (index, part) in parts.iter().enumerate() {
+        match part {
+            Ok(reply) => done(&mut remote, index, reply),
+            Err(failure) => remote.resolve(index, State::Failed(*failure)),
+        }
+    }
+    let mut out = Vec::new();
+    remote.assemble(&mut out);
+    String::from_utf8(out).unwrap()
+}
+
+const DEL: Merge = Merge::Sum;
+const MSET: Merge = Merge::AllOk;
+
+#[test]
+fn split_write_returns_the_combined_reply_if_all_parts_ran() {
+    assert_eq!(gathered(DEL, true, &[Ok(b":2\r\n"), Ok(b":0\r\n"), Ok(b":40\r\n")]), ":42\r\n");
+    assert_eq!(gathered(MSET, true, &[Ok(b"+OK\r\n"), Ok(b"+OK\r\n")]), "+OK\r\n");
+}
+
+#[test]
+fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
+    let unknown = format!("-{}\r\n", ForwardFailure::OutcomeUnknown);
+    let not_run: [Part<'_>; 4] = [
+        Err(ForwardFailure::BetweenOwners),
+        Err(ForwardFailure::TooFewCopies),
+        Err(ForwardFailure::TooLong),
+        Ok(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
+    ];
+    for (merge, ran) in [(DEL, &b":1\r\n"[..]), (MSET, b"+OK\r\n")] {
+        for not_run in not_run {
+            for parts in [[Ok(ran), not_run], [not_run, Ok(ran)], [not_run, Err(ForwardFailure::OutcomeUnknown)]] {
+                assert_eq!(gathered(merge, true, &parts), unknown, "{merge:?} {parts:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn split_write_reports_that_a_part_was_not_confirmed() {
+    let unconfirmed = ForwardFailure::Unconfirmed;
+    let parts: [Part<'_>; 3] = [Ok(b":1\r\n"), Err(unconfirmed), Err(ForwardFailure::BetweenOwners)];
+    assert_eq!(gathered(DEL, true, &parts), format!("-{unconfirmed}\r\n"));
+}
+
+#[test]
+fn split_write_returns_the_first_error_if_no_part_ran() {
+    let (down, between) = (ForwardFailure::Down, ForwardFailure::BetweenOwners);
+    assert!(down.is_retryable() && between.is_retryable());
+    for merge in [DEL, MSET] {
+        assert_eq!(gathered(merge, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
+        assert_eq!(gathered(merge, true, &[Ok(b"-OOM full\r\n"), Err(between)]), "-OOM full\r\n");
+    }
+}
+
+#[test]
+fn split_read_returns_the_error_of_a_failed_part() {
+    let down = ForwardFailure::Down;
+    assert_eq!(gathered(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
+}
+
+/// An unconfirmed write of an item, or of the local reply at that range.
+fn unconfirmed(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> Withheld {
+    let written = Written { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
+    Withheld { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }
+}
+
+#[test]
+fn lost_local_write_and_later_reads_are_sent_to_the_next_owner() {
+    let mut remote = RemoteBatch::default();
+    let read = NewRequest { is_write: false, ..new_request(0) };
+    let new_request = [read, new_request(0), read, NewRequest { slot: 2, ..read }];
+    new_request.into_iter().for_each(|new_request| remote.push(new_request, None, |_| {}));
+    (0..4).for_each(|index| done(&mut remote, index, b"+"));
+    remote.reject_unconfirmed(&[unconfirmed(Some(1), 0..0, true)]);
+    let waits: Vec<bool> = remote.items.iter().map(|item| item.state == State::Waiting).collect();
+    assert_eq!((waits, remote.unresolved), (vec![false, true, true, false], 2));
+    let retries: Vec<bool> = remote.items.iter().map(|item| item.may_have_run).collect();
+    assert_eq!(retries, [false, true, false, false]);
+}
+
+#[test]
+fn lost_write_does_not_run_after_a_later_confirmed_write() {
+    let mut remote = RemoteBatch::default();
+    (0..3).for_each(|_| remote.push(new_request(0), None, |_| {}));
+    (0..3).for_each(|index| done(&mut remote, index, b"+"));
+    remote.reject_unconfirmed(&[unconfirmed(Some(2), 0..0, true), unconfirmed(Some(0), 0..0, true)]);
+    assert_eq!((remote.reply(0), remote.reply(1)), (Err(ForwardFailure::OutcomeUnknown), Ok(&b"+"[..])));
+    assert_eq!((remote.items[2].state, remote.unresolved), (State::Waiting, 1));
+}
+
+#[test]
+fn lost_write_without_an_id_has_an_unknown_outcome() {
+    let mut remote = RemoteBatch::default();
+    remote.local.extend_from_slice(b"+1\r\n+2\r\n");
+    remote.push(NewRequest { slot: NO_SLOT, target: Target::Here, ..new_request(8) }, None, |_| {});
+    done(&mut remote, 0, b"+3\r\n");
+    remote.reject_unconfirmed(&[
+        unconfirmed(None, 0..4, false),
+        unconfirmed(None, 4..8, true),
+        unconfirmed(Some(0), 0..0, true),
+    ]);
+    let mut out = Vec::new();
+    remote.assemble(&mut out);
+    let (unconfirmed, unknown) = (ForwardFailure::Unconfirmed, ForwardFailure::OutcomeUnknown);
+    assert_eq!(String::from_utf8(out).unwrap(), format!("-{unconfirmed}\r\n-{unknown}\r\n-{unknown}\r\n"));
+}

@@ -1,0 +1,640 @@
+//! The entry node's side of remote requests, without a socket.
+//!
+//! [`Entry::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`Entry::go_on`]
+//! drives them until each has a reply: it sends them, retries, and executes those whose slot has become this node's own.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::{
+    bus::{
+        forward::{Manner, Status},
+        identity::WriteId,
+        replicate::SlotPosition,
+    },
+    command::{CommandSpec, ConnectionEffect, Flags, Merge},
+    resp::{
+        request::{RequestLimits, RequestParser},
+        writer::RespVersion,
+    },
+};
+use rondache_store::keyspace::shielded::ReadingClient;
+
+use super::{
+    batch::{NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, State, Target},
+    error::ForwardFailure,
+    links::RemoteBatchKey,
+    merge::Gather,
+    place::{Place, Slots, Split, hold_back, keys_by_slot},
+    units::Units,
+    wait::WaitFor,
+};
+use crate::{
+    cluster::{
+        Cluster,
+        replication::withheld::Withheld,
+        routing::{PeerIndex, Route, Routing},
+    },
+    command::{args::Args, block_args, generic, registry},
+    net::worker::Worker,
+    node::{Node, clock},
+    session::{
+        Session, Watch,
+        batch::{BatchEnd, keep_last_reply, run_batch},
+        blocking::{Blocked, with_timeout},
+        caller::{Away, Served, take_silence},
+        execute::{Executor, Planned},
+        transaction,
+        written::describe,
+    },
+};
+
+/// The state of a batch's remote requests.
+pub(crate) enum Progress {
+    /// They no longer exist.
+    Gone,
+    /// It waits for replies, for a change of a route, or for its next retry.
+    Waiting,
+    /// This node's own writes must first be acknowledged by replicas.
+    Written(Vec<Withheld>),
+    /// All of its requests have their replies.
+    Through,
+}
+
+/// A client's session, on a worker of its entry node.
+pub(crate) struct Entry<'e> {
+    node: &'e Arc<Node>,
+    session: &'e mut Session,
+    worker: &'e mut Worker,
+    /// A blocking command whose slot has moved to this node. From now on it waits here, like a local one.
+    pub(crate) came_home: Option<Blocked>,
+}
+
+impl<'e> Entry<'e> {
+    pub(crate) fn new(node: &'e Arc<Node>, session: &'e mut Session, worker: &'e mut Worker) -> Self {
+        Self { node, session, worker, came_home: None }
+    }
+
+    /// Executes a batch. Returns why it ended, and the key of the requests that still need replies or
+    /// acknowledgements.
+    pub(crate) fn collect(
+        &mut self,
+        parser: &mut RequestParser,
+        buf: &[u8],
+        from: &mut usize,
+        out: &mut Vec<u8>,
+        now: impl FnOnce() -> Instant,
+    ) -> (Option<BatchEnd>, Option<RemoteBatchKey>) {
+        let worker = &mut *self.worker;
+        worker.refused.clear();
+        worker.withheld.clear();
+        let mut remote = worker.links.lend();
+        let end = run_batch(self.node, worker, self.session, parser, buf, from, out, Away::Collect(&mut remote));
+        remote.withheld.append(&mut worker.withheld);
+        if remote.is_empty() && remote.withheld.is_empty() {
+            worker.links.give_back(remote);
+            return (end, None);
+        }
+        remote.began = now();
+        let patience = Duration::from_millis(worker.settings.cluster.request_deadline_ms);
+        let wait = remote.wait.map(|wait| wait.deadline(remote.began, patience));
+        remote.deadline = wait.or(Some(remote.began + patience));
+        remote.ends_by = remote.timeout.map(|timeout| remote.began + timeout + patience);
+        (end, Some(worker.links.insert(remote)))
+    }
+
+    /// Drives a batch's remote requests as far as possible at present.
+    pub(crate) fn go_on(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
+        let node = self.node;
+        let routing = &node.cluster.routing;
+        loop {
+            let Some(remote) = self.worker.links.remote(key) else { return Progress::Gone };
+            if !remote.gathers.is_empty() {
+                remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
+            }
+            if remote.unresolved == 0 && !remote.withheld.is_empty() {
+                return Progress::Written(std::mem::take(&mut remote.withheld));
+            }
+            if remote.unresolved == 0 {
+                if remote.wait.is_some() {
+                    self.count_again(key, now);
+                    continue;
+                }
+                if remote.start_stage() {
+                    continue;
+                }
+                if !remote.gathers.is_empty() && remote.ask_again(now, || owners(routing)) {
+                    self.worker.links.pause(key, now);
+                    continue;
+                }
+                return Progress::Through;
+            }
+            let patience = Duration::from_millis(self.worker.settings.cluster.request_deadline_ms);
+            if remote.is_blocking() {
+                // While the command is blocked at its owner, the owner decides when that ends. Reaching an owner has a
+                // deadline, which starts again each time.
+                if !remote.has_waiting() {
+                    (remote.is_at_owner, remote.deadline) = (true, remote.ends_by);
+                } else if std::mem::take(&mut remote.is_at_owner) {
+                    let by = now + patience;
+                    remote.deadline = Some(remote.ends_by.map_or(by, |ends_by| ends_by.min(by)));
+                    remote.note_loss(now);
+                    // The next owner lets it wait for the rest of the time only.
+                    let rest = remote.ends_by.map(|ends_by| ends_by.saturating_duration_since(by).as_millis() as u64);
+                    if let Some(request) = rest.and_then(|rest_ms| with_timeout(&remote.requests, rest_ms)) {
+                        remote.rewrite(&request);
+                    }
+                }
+            }
+            if remote.deadline.is_some_and(|deadline| deadline <= now) {
+                if remote.end_late_wait(now) {
+                    continue;
+                }
+                if remote.give_up_copies() && !std::mem::replace(&mut remote.is_extended, true) {
+                    (remote.deadline, remote.retry_at) = (Some(now + patience / 5), None);
+                    continue;
+                }
+                remote.give_up(|item| why_waiting(&node.cluster, item));
+                continue;
+            }
+            let is_due = remote.retry_at.is_none_or(|at| at <= now) || remote.has_new_route(routing);
+            if !is_due || !remote.has_waiting() {
+                return Progress::Waiting;
+            }
+            self.worker.links.dispatch(key, routing, now);
+            self.run_here(key, now);
+        }
+    }
+
+    /// Completes a WAIT if the owners' replies allow it, or asks the owners again a little later.
+    fn count_again(&mut self, key: RemoteBatchKey, now: Instant) {
+        let worker = &mut *self.worker;
+        let is_alone = !self.node.cluster.routing.has_others();
+        let Some(at) = worker.links.remote(key).and_then(|remote| remote.count_again(now, is_alone)) else { return };
+        let patience = Duration::from_millis(worker.settings.cluster.request_deadline_ms);
+        let Some(remote) = worker.links.ask_anew(key, at) else { return };
+        if let Some(wait) = remote.wait {
+            push_count(&self.node.cluster.routing, self.session, wait.new_request, remote);
+            remote.deadline = Some(wait.deadline(now, patience));
+        }
+    }
+
+    /// Executes those remote requests that have become this node's own task: slots that it owns now, and its part
+    /// of divided commands.
+    fn run_here(&mut self, key: RemoteBatchKey, now: Instant) {
+        let Some(mut remote) = self.worker.links.borrow(key) else { return };
+        let here = std::mem::take(&mut remote.here);
+        // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
+        let may_run = here.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
+        let mut rest = if may_run { here.as_slice() } else { &[] };
+        self.worker.refused.clear();
+        while let Some((first, others)) = rest.split_first() {
+            let mut last = *first;
+            let run_len = 1 + others
+                .iter()
+                .take_while(|index| joins(&remote, std::mem::replace(&mut last, **index), **index))
+                .count();
+            let (run, behind) = rest.split_at(run_len);
+            self.run_items(&mut remote, run, now);
+            rest = behind;
+        }
+        let is_refused =
+            here.iter().any(|index| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting));
+        remote.here = here;
+        self.worker.links.put_back(key, remote);
+        if is_refused {
+            self.worker.links.pause(key, now);
+        }
+    }
+
+    /// Executes consecutive remote requests as one batch.
+    fn run_items(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
+        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
+        let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
+        let range = first.request.start..last.request.end;
+        let manner = first.manner;
+        let age_ms = u32::try_from(now.saturating_duration_since(remote.began).as_millis()).unwrap_or(u32::MAX);
+        let worker = &mut *self.worker;
+        let mut served = Served {
+            ends: std::mem::take(&mut worker.ends),
+            first: WriteId { origin: worker.links.origin(), number: first.number },
+            is_unit: manner.is_unit,
+            is_retry: first.may_have_run,
+            reads_copy: false,
+            reader: ReadingClient {
+                id: self.session.client.id,
+                may_wait: manner.may_wait,
+                waited_ms: if manner.may_wait { age_ms } else { 0 },
+            },
+            shares_session: false,
+            age_ms,
+            full_at: usize::MAX,
+        };
+        // Use a separate session, because the client's own may already have another database or an open transaction.
+        let mut session = Session::new(self.session.client.clone(), true);
+        // Its scripts run with the client's permissions. The calls themselves were checked before.
+        session.user.clone_from(&self.session.user);
+        (session.db, session.no_touch) = (usize::from(manner.db), manner.no_touch);
+        session.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        session.tracking = self.session.tracking.take();
+        let watch = self.session.watch.take_if(|_| manner.is_watched);
+        let is_unwatched = manner.is_watched && watch.is_none();
+        // The watched keys belong to another node now, so the transaction must abort, unless an earlier owner has
+        // already executed it.
+        session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
+        // Messages must not be written between parts of a reply. They follow after all replies.
+        session.is_remote = true;
+        session.refresh_mode();
+        let mut parser = RequestParser::new(RequestLimits::default());
+        let mut replies = std::mem::take(&mut remote.replies);
+        let mut from = replies.len();
+        let requests = remote.requests.get(range).unwrap_or_default();
+        worker.withheld.clear();
+        worker.written.clear();
+        let away = Away::Serve(&mut served);
+        let end = run_batch(self.node, worker, &mut session, &mut parser, requests, &mut 0, &mut replies, away);
+        self.session.tracking = session.tracking.take();
+        if manner.is_watched && !is_unwatched {
+            // If the transaction was not executed yet, the client keeps watching.
+            self.session.watch = session.watch.take();
+        }
+        if let Some(BatchEnd::Blocked(blocked)) = end {
+            // The command is blocked on this node now, and waits like a local one. It was the only remote request.
+            self.came_home = Some(blocked);
+            served.ends.push((Status::Done, replies.len()));
+        }
+        if served.is_unit {
+            keep_last_reply(&mut replies, from, &mut served.ends);
+        }
+        remote.written.append(&mut worker.written);
+        for mut write in worker.withheld.drain(..) {
+            let nth = if manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
+            write.nth = indexes.get(nth).copied();
+            remote.withheld.push(write);
+        }
+        for (index, (status, end)) in indexes.iter().zip(&served.ends) {
+            match status {
+                Status::Done => remote.resolve(*index, State::Done { from, len: end - from }),
+                Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
+                Status::TooFewCopies => remote.note_lacking(*index, true),
+                Status::NotMine | Status::Moved => remote.note_lacking(*index, false),
+                // The last two only concern writes that have waited for replicas.
+                Status::Later | Status::Unconfirmed | Status::Lost => {}
+            }
+            from = *end;
+        }
+        remote.replies = replies;
+        served.ends.clear();
+        worker.ends = served.ends;
+    }
+}
+
+/// Whether two items can be executed in the same batch.
+fn joins(remote: &RemoteBatch, before: usize, after: usize) -> bool {
+    let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
+    before.request.end == after.request.start
+        && before.manner == after.manner
+        && before.number + 1 == after.number
+        && !before.manner.is_unit
+        && !before.may_have_run
+        && !after.may_have_run
+}
+
+/// The error for a request that was not executed before its deadline.
+fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
+    match item.target {
+        // Without a quorum, where that matters, no node takes the slot over. So it is not between owners.
+        Target::Owner if cluster.may_write() && !matches!(cluster.routing.route(item.slot), Route::Peer(_)) => {
+            ForwardFailure::BetweenOwners
+        }
+        _ => ForwardFailure::Unreachable,
+    }
+}
+
+/// The result of adding a request.
+pub(crate) enum Joined {
+    /// The next request may be added, too.
+    Next,
+    /// This must be the last request. The following ones must see its effects.
+    Last,
+    /// It was not added, because it must be the only request. It will be added when the present ones have their
+    /// replies.
+    NotYet,
+}
+
+/// Adds a request to those for other nodes. `raw` contains the request's bytes if it came as an array.
+pub(crate) fn join(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    planned: &Planned<'_>,
+    place: Place,
+    raw: Option<&[u8]>,
+    at: usize,
+    remote: &mut RemoteBatch,
+) -> Joined {
+    let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
+    let is_count = matches!(place, Place::Everywhere(Merge::Replicas));
+    let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
+    let is_blocking = !is_count && spec.is_some_and(|spec| block_args::may_wait(spec, &planned.args));
+    let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
+    // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
+    let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
+    let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
+    let is_last = is_blocking || keeps_watch || selects || matches!(place, Place::Everywhere(_) | Place::Units);
+    if is_last && !remote.is_empty() {
+        return Joined::NotYet;
+    }
+    // The owner checks only the commands of scripts. In a transaction, further commands depend on the user.
+    let runs_more = flags.contains(Flags::RUNS_COMMANDS) || matches!(place, Place::Unit(_) | Place::Units);
+    let user = if runs_more { session.user_id() } else { 0 };
+    let new_request = NewRequest {
+        slot: NO_SLOT,
+        target: Target::Owner,
+        manner: Manner { user, ..manner_of(session, is_blocking || is_watch) },
+        is_write: flags.contains(Flags::WRITE),
+        is_blocking,
+        is_silent: take_silence(session),
+        lacks_copies: std::mem::take(&mut executor.lacks_copies),
+        at,
+    };
+    let new_request = match spec {
+        Some(spec) if executor.ks.is_shielding() => for_reader(executor, session, spec, planned, new_request, remote),
+        _ => new_request,
+    };
+    match place {
+        Place::Here => {}
+        Place::Owner(slot) => {
+            let new_request = to_copy(executor, NewRequest { slot, ..new_request }, remote);
+            if is_blocking {
+                remote.timeout = spec.and_then(|spec| block_args::timeout(spec, &planned.args));
+            }
+            executor.refused.insert(slot);
+            if is_watch {
+                session.watched_elsewhere.add(slot);
+            }
+            match raw {
+                Some(raw) => remote.push(new_request, None, |requests| requests.extend_from_slice(raw)),
+                None => remote.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
+            }
+        }
+        Place::Unit(slot) => {
+            remote.keeps_watch = keeps_watch;
+            push_unit(executor, session, NewRequest { slot, ..new_request }, remote);
+        }
+        Place::Units => push_units(executor, session, new_request, remote),
+        Place::Split(split) => {
+            push_split(executor, &planned.args, split, new_request, remote);
+        }
+        Place::Everywhere(Merge::Replicas) => {
+            remote.wait = WaitFor::of(&planned.args, new_request, Instant::now());
+            push_count(&executor.node.cluster.routing, session, new_request, remote);
+        }
+        Place::Everywhere(merge) => {
+            if merge == Merge::Flushed {
+                session.written.get_or_insert_default().note_all();
+            }
+            push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, remote);
+        }
+    }
+    if is_last { Joined::Last } else { Joined::Next }
+}
+
+/// Names the client that reads a protected key. If it has sent only this request, and no reply is pending, it can wait
+/// for another client's load.
+fn for_reader(
+    executor: &Executor<'_, '_>,
+    session: &Session,
+    spec: &CommandSpec,
+    planned: &Planned<'_>,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) -> NewRequest {
+    if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
+        return new_request;
+    }
+    let is_alone = executor.ks.reader.may_wait && new_request.at == 0 && remote.is_empty() && spec.single_key;
+    let may_wait = is_alone && executor.settings.shield.protecting(planned.args.get(1)).is_some();
+    remote.yields_to_input = may_wait;
+    remote.waited_ms = executor.ks.reader.waited_ms;
+    NewRequest { manner: Manner { reader: session.client.id, may_wait, ..new_request.manner }, ..new_request }
+}
+
+/// Sends a read to a replica, if that is allowed. If the batch has already sent a request for the same slot, the read
+/// goes to the same node, so that it sees that request's effects.
+fn to_copy(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
+    if !executor.reads_copy {
+        return new_request;
+    }
+    let target = match executor.refused.contains(new_request.slot) {
+        true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
+        false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Copy),
+    };
+    match target {
+        Some(target @ Target::Copy(_)) => {
+            NewRequest { target, manner: Manner { reads_copy: true, ..new_request.manner }, ..new_request }
+        }
+        _ => new_request,
+    }
+}
+
+/// Adds the open transaction as one request.
+fn push_unit(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let Some(queued) = session.transaction.take() else { return };
+    executor.refused.insert(new_request.slot);
+    let manner = Manner {
+        is_unit: true,
+        is_watched: session.watch.is_some() || session.watched_elsewhere != Slots::None,
+        client: if session.watched_elsewhere == Slots::None { new_request.manner.client } else { session.client.id },
+        ..new_request.manner
+    };
+    let new_request = NewRequest { manner, is_write: queued.has_any(Flags::WRITE), ..new_request };
+    remote.selects = queued.selected_db();
+    remote.push(new_request, None, |requests| {
+        write_request([&b"MULTI"[..]].into_iter(), requests);
+        queued.specs().for_each(|(spec, args)| write_queued(session, spec, &args, requests));
+        write_request([&b"EXEC"[..]].into_iter(), requests);
+    });
+    match remote.keeps_watch {
+        true => transaction::end_queue(session),
+        false => transaction::end(session, executor.ks),
+    }
+}
+
+/// Adds the open transaction as one request per slot.
+fn push_units(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let Some(queued) = session.transaction.take() else { return };
+    let watched = match session.watched_slots() {
+        Slots::One(slot) if session.watched_elsewhere == Slots::None => Some((slot, 0)),
+        Slots::One(slot) => Some((slot, session.client.id)),
+        Slots::None | Slots::Many => None,
+    };
+    let mut units = Units::new(new_request, watched);
+    units.fill(queued.specs(), |spec, args, requests| write_queued(session, spec, args, requests));
+    units.slots().for_each(|slot| executor.refused.insert(slot));
+    units.start_stage(remote);
+    (remote.units, remote.selects) = (Some(Box::new(units)), queued.selected_db());
+    // The entry node watches until the first unit has run.
+    remote.keeps_watch = session.watch.is_some();
+    match remote.keeps_watch {
+        true => transaction::end_queue(session),
+        false => transaction::end(session, executor.ks),
+    }
+}
+
+/// Encodes a queued command for the node that runs its transaction.
+fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
+    if spec.waits_for_replicas() && generic::wait::check(args).is_ok() {
+        // The other node does not know what the connection has written.
+        let written = describe(session.written.iter().flat_map(|written| written.iter()));
+        return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
+    }
+    write_request(args.from(0), requests);
+}
+
+/// How the session's requests must be executed at other nodes.
+fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
+    let mut manner = Manner {
+        db: session.db as u8,
+        is_resp3: session.resp == RespVersion::V3,
+        no_touch: session.no_touch,
+        ..Manner::default()
+    };
+    // The owner must be able to recognise the client's own writes.
+    manner.is_noloop = session.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
+    if needs_client || manner.is_noloop {
+        manner.client = session.client.id;
+        session.is_held_elsewhere = true;
+    }
+    manner
+}
+
+/// Encodes words as a request.
+pub(crate) fn write_request<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    write_header(b'*', words.len(), out);
+    words.for_each(|word| write_word(word, out));
+}
+
+fn write_header(kind: u8, count: usize, out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_word(word: &[u8], out: &mut Vec<u8>) {
+    write_header(b'$', word.len(), out);
+    out.extend_from_slice(word);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Encodes the part of a command for one slot, whose keys are `of_slot`: see [`keys_by_slot`].
+pub(crate) fn write_split(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
+    write_header(b'*', 1 + of_slot.len() * split.step, out);
+    write_word(args.get(0), out);
+    for (_, key) in of_slot {
+        let first = 1 + *key as usize * split.step;
+        (first..first + split.step).for_each(|index| write_word(args.get(index), out));
+    }
+}
+
+/// Adds one part per slot: the same command with the slot's keys.
+fn push_split(
+    executor: &mut Executor<'_, '_>,
+    args: &Args<'_>,
+    split: Split,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let keys = keys_by_slot(args, split);
+    let gather = remote.gathers.len() as u16;
+    let mut parts = 0;
+    for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
+        let Some((slot, _)) = of_slot.first() else { continue };
+        let new_request = to_copy(executor, NewRequest { slot: *slot, ..new_request }, remote);
+        remote.push(new_request, Some(gather), |requests| write_split(args, split, of_slot, requests));
+        parts += 1;
+    }
+    hold_back(executor.refused, &keys);
+    let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
+    remote.gathers.push(Gather { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
+}
+
+/// Adds one part per node that owns slots, and one for this node.
+fn push_everywhere(
+    routing: &Routing,
+    args: &Args<'_>,
+    merge: Merge,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let targets = std::iter::once(Target::Here).chain(owners(routing).into_iter().map(Target::Node));
+    let gather = remote.gathers.len() as u16;
+    let mut parts = 0;
+    for target in targets {
+        remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| match target {
+            // Only this section of other nodes' reports is needed.
+            Target::Node(_) if merge == Merge::Keyspace => {
+                write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
+            }
+            _ => write_request(args.from(0), requests),
+        });
+        parts += 1;
+    }
+    remote.gathers.push(Gather { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
+}
+
+/// WAIT: asks each owner of slots that the connection has written to how many replicas have all of these writes.
+pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
+    type Slots = Vec<(u16, Option<SlotPosition>)>;
+    let mut asked: Vec<(Target, Slots)> = vec![(Target::Here, Vec::new())];
+    for (slot, at) in session.written.iter().flat_map(|written| written.iter()) {
+        let target = match routing.route(slot) {
+            Route::Peer(peer) => Target::Node(peer),
+            // If the slot has no owner, this node replies that no replica has the writes.
+            Route::Mine | Route::Parked | Route::Down => Target::Here,
+        };
+        match asked.iter_mut().find(|(of, _)| *of == target) {
+            Some((_, slots)) => slots.push((slot, at)),
+            None => asked.push((target, vec![(slot, at)])),
+        }
+    }
+    let gather = remote.gathers.len() as u16;
+    let parts = asked.len();
+    for (target, slots) in asked {
+        let slots = describe(slots.into_iter());
+        remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| {
+            write_request([&b"WAIT"[..], b"0", slots.as_bytes()].into_iter(), requests);
+        });
+    }
+    remote.gathers.push(Gather {
+        merge: Merge::Replicas,
+        parts,
+        places: Vec::new(),
+        is_resp3: new_request.manner.is_resp3,
+    });
+}
+
+/// The peers that own slots.
+pub(crate) fn owners(routing: &Routing) -> Vec<PeerIndex> {
+    let mut owners = Vec::new();
+    for slot in 0..rondache_protocol::slot::SLOTS {
+        if let Route::Peer(peer) = routing.route(slot)
+            && owners.last() != Some(&peer)
+            && !owners.contains(&peer)
+        {
+            owners.push(peer);
+        }
+    }
+    owners
+}

@@ -1,0 +1,869 @@
+//! A worker's links to the other nodes, and the batches of its connections that wait for them.
+//!
+//! All of this belongs to one worker thread: nothing is locked, and no other thread is woken. Connections append frames
+//! to a link's queue. The link's task runs after them in the same turn of the runtime and sends the whole queue with
+//! one write. The logic is separate from the sockets: it only sees bytes.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use hashbrown::HashMap;
+use rondache_protocol::bus::{
+    forward::{self, ForwardEncoder, Reply, Status, kind},
+    frame::{self, Begun},
+};
+use rondache_store::keyspace::Written;
+use tokio::sync::Notify;
+
+use super::{
+    FRAME_LEN_MAX, LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
+    batch::{RemoteBatch, RemoteRequest, State, Target},
+    error::ForwardFailure,
+    place::SlotSet,
+};
+use crate::cluster::routing::{PeerIndex, Route, Routing};
+
+/// A worker's connections to other nodes, for remote requests.
+#[derive(Debug)]
+pub(crate) struct Links {
+    origin: u64,
+    next_number: u64,
+    links: Vec<Link>,
+    places: Vec<Place>,
+    free: Vec<u32>,
+    #[expect(clippy::vec_box, reason = "the boxes themselves are what is reused")]
+    spare: Vec<Box<RemoteBatch>>,
+    decided: Decided,
+    /// Bytes of requests that wait for owners.
+    parked_bytes: usize,
+    /// Peers whose links need a task.
+    to_start: Vec<PeerIndex>,
+    /// For each client with state at other nodes: these nodes.
+    holders: HashMap<u64, Vec<PeerIndex>>,
+    /// Whether the worker's timer task ([`timer`](super::socket)) runs.
+    pub(crate) has_timer: bool,
+    /// When the timer task runs next.
+    next_tick: Instant,
+    /// Wakes the timer task before `next_tick`.
+    earlier_tick: Arc<Notify>,
+    peers_version: u64,
+}
+
+impl Links {
+    /// `origin` is a random number that no other worker in the cluster has.
+    pub(crate) fn new(origin: u64) -> Self {
+        Self {
+            origin,
+            next_number: 1,
+            links: Vec::new(),
+            places: Vec::new(),
+            free: Vec::new(),
+            spare: Vec::new(),
+            decided: Decided::default(),
+            parked_bytes: 0,
+            to_start: Vec::new(),
+            holders: HashMap::new(),
+            has_timer: false,
+            next_tick: Instant::now(),
+            earlier_tick: Arc::default(),
+            peers_version: u64::MAX,
+        }
+    }
+
+    /// The number that names this worker in the ids of its writes.
+    pub(crate) fn origin(&self) -> u64 {
+        self.origin
+    }
+
+    /// Takes the peers whose links have something to do but no task.
+    pub(crate) fn take_to_start(&mut self) -> Vec<PeerIndex> {
+        std::mem::take(&mut self.to_start)
+    }
+
+    fn link(&mut self, peer: PeerIndex) -> &mut Link {
+        let index = usize::from(peer.0);
+        if self.links.len() <= index {
+            self.links.resize_with(index + 1, Link::default);
+        }
+        &mut self.links[index]
+    }
+
+    /// Releases the state that other nodes keep for a client.
+    pub(crate) fn release(&mut self, client: u64) {
+        let payload = client.to_le_bytes();
+        for peer in self.holders.remove(&client).unwrap_or_default() {
+            self.tell_holder(peer, kind::RELEASE, &payload);
+        }
+    }
+
+    /// Ends a client's wait at the nodes where it waits.
+    pub(crate) fn unblock(&mut self, client: u64, with_error: bool) {
+        let mut payload = client.to_le_bytes().to_vec();
+        payload.push(u8::from(with_error));
+        for peer in self.holders.get(&client).cloned().unwrap_or_default() {
+            self.tell_holder(peer, kind::UNBLOCK, &payload);
+        }
+    }
+
+    /// Ends the wait of a client's read for another client's load, if it waits.
+    pub(crate) fn hurry(&mut self, key: RemoteBatchKey, client: u64) {
+        let mut payload = client.to_le_bytes().to_vec();
+        payload.push(0);
+        let sent_to = self.remote(key).and_then(|remote| match remote.items.first()?.state {
+            State::Sent { peer, .. } => Some(peer),
+            _ => None,
+        });
+        if let Some(peer) = sent_to {
+            self.tell_holder(peer, kind::UNBLOCK, &payload);
+        }
+    }
+
+    /// Sends a message about a client to a node that keeps state for it. If there is no connection, nothing is sent,
+    /// because that node has already dropped the state.
+    fn tell_holder(&mut self, peer: PeerIndex, kind: u8, payload: &[u8]) {
+        let link = self.link(peer);
+        if link.state == LinkState::Running {
+            put_small_frame(&mut link.out, kind, payload);
+            link.count_queued();
+            link.wake();
+        }
+    }
+
+    /// Wakes the link's task, or requests its start.
+    fn set_going(&mut self, peer: PeerIndex) {
+        let link = self.link(peer);
+        if link.state == LinkState::Running {
+            link.wake();
+        } else {
+            link.state = LinkState::Running;
+            self.to_start.push(peer);
+        }
+    }
+
+    /// Queues frames that get no reply. Returns `false` if the link is full or down; the frames are lost then.
+    pub(crate) fn send(&mut self, peer: PeerIndex, frames: &[u8]) -> bool {
+        let link = self.link(peer);
+        let is_down = link.is_dead || matches!(link.state, LinkState::Down(until) if Instant::now() < until);
+        if is_down || link.out.len() + frames.len() > LINK_QUEUE_BYTES_MAX {
+            return false;
+        }
+        link.out.extend_from_slice(frames);
+        link.count_queued();
+        self.set_going(peer);
+        true
+    }
+
+    /// Asks a peer to start or to stop reporting changes of its keys. If the request cannot be sent now, the caller has
+    /// to repeat it.
+    pub(crate) fn follow(&mut self, peer: PeerIndex, wants: bool) {
+        if self.link(peer).follows == wants {
+            return;
+        }
+        let mut ask = Vec::new();
+        put_small_frame(&mut ask, kind::TRACK, &[u8::from(wants)]);
+        if self.send(peer, &ask) {
+            self.link(peer).follows = wants;
+        }
+    }
+
+    /// The bytes that wait to be sent to a peer.
+    pub(crate) fn queued(&mut self, peer: PeerIndex) -> &[u8] {
+        &self.link(peer).out
+    }
+
+    /// The socket has taken `len` bytes.
+    pub(crate) fn sent(&mut self, peer: PeerIndex, len: usize) {
+        let link = self.link(peer);
+        link.written += len as u64;
+        if len == link.out.len() {
+            link.out.clear();
+            link.out.shrink_to(LINK_QUEUE_BYTES_MAX);
+        } else {
+            link.out.drain(..len);
+        }
+        if link.out.len() < LINK_QUEUE_BYTES_MAX / 2 && !link.wants_room.is_empty() {
+            for key in std::mem::take(&mut link.wants_room) {
+                if let Some(remote) = self.remote(key) {
+                    remote.retry_at = None;
+                    remote.wake();
+                }
+            }
+        }
+    }
+
+    /// Registers the link's task to be woken when there is something to send. Returns `false` if the link must end.
+    pub(crate) fn wait(&mut self, peer: PeerIndex, waker: &std::task::Waker) -> bool {
+        let link = self.link(peer);
+        match &mut link.waker {
+            Some(current) => current.clone_from(waker),
+            empty => *empty = Some(waker.clone()),
+        }
+        !link.is_dead
+    }
+}
+
+/// Appends a frame of a few bytes, which always fits.
+fn put_small_frame(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
+    let begun = frame::begin(out, kind, 0);
+    out.extend_from_slice(payload);
+    let _ = frame::finish(out, begun, FRAME_LEN_MAX);
+}
+
+/// The state of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LinkState {
+    /// Not used yet, or recovered from a failure.
+    #[default]
+    Idle,
+    /// Its task runs: it connects, or is connected.
+    Running,
+    /// The peer could not be reached, or the connection ended. No new attempt before that time.
+    Down(Instant),
+}
+
+/// The queue to one peer.
+///
+/// Bound: [`LINK_QUEUE_BYTES_MAX`] in `out`. While it is full, connections that want to use it wait and read
+/// nothing more.
+#[derive(Debug, Default)]
+struct Link {
+    state: LinkState,
+    /// Frames that the socket has not taken yet.
+    out: Vec<u8>,
+    /// Bytes that were ever queued.
+    queued: u64,
+    /// Bytes of those that the socket has taken.
+    written: u64,
+    /// Frames without a reply, and where in the byte stream each ends.
+    in_flight: HashMap<u64, u64>,
+    waker: Option<std::task::Waker>,
+    /// Batches that wait for room in `out`.
+    wants_room: Vec<RemoteBatchKey>,
+    is_dead: bool,
+    /// Whether the peer was asked, over the current connection, to report changes of its keys.
+    follows: bool,
+}
+
+impl Link {
+    /// Updates the count after bytes were appended to `out`.
+    fn count_queued(&mut self) {
+        self.queued = self.written + self.out.len() as u64;
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// Names one of a worker's waiting batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RemoteBatchKey {
+    index: u32,
+    generation: u32,
+}
+
+const INDEX_BITS: u32 = 24;
+const FRAME_BITS: u32 = 16;
+
+impl RemoteBatchKey {
+    /// The id of one of its frames.
+    fn frame_id(self, frame: u16) -> u64 {
+        u64::from(self.generation) << (INDEX_BITS + FRAME_BITS) | u64::from(frame) << INDEX_BITS | u64::from(self.index)
+    }
+
+    /// The batch of a frame, and the frame's number within it.
+    fn of_frame(id: u64) -> (Self, u16) {
+        let index = (id & ((1 << INDEX_BITS) - 1)) as u32;
+        (Self { index, generation: (id >> (INDEX_BITS + FRAME_BITS)) as u32 }, (id >> INDEX_BITS) as u16)
+    }
+
+    fn next_generation(self) -> u32 {
+        (self.generation + 1) & ((1 << (64 - INDEX_BITS - FRAME_BITS)) - 1)
+    }
+}
+
+/// An entry for a waiting batch. The generation distinguishes it from batches that used the entry before.
+#[derive(Debug, Default)]
+struct Place {
+    generation: u32,
+    remote: Option<Box<RemoteBatch>>,
+}
+
+/// How many unused [`RemoteBatch`]s are kept for later batches.
+const SPARE_MAX: usize = 64;
+
+impl Links {
+    /// An empty [`RemoteBatch`] for a batch.
+    #[inline]
+    pub(crate) fn lend(&mut self) -> Box<RemoteBatch> {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    /// Takes back a [`RemoteBatch`] that is unused or has ended.
+    #[inline]
+    pub(crate) fn give_back(&mut self, mut remote: Box<RemoteBatch>) {
+        if !remote.is_empty() || !remote.requests.is_empty() || !remote.local.is_empty() {
+            remote.reset();
+        }
+        if self.spare.len() < SPARE_MAX {
+            self.spare.push(remote);
+        }
+    }
+
+    /// Registers a waiting batch, so that replies find it.
+    pub(crate) fn insert(&mut self, remote: Box<RemoteBatch>) -> RemoteBatchKey {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.places.push(Place::default());
+            (self.places.len() - 1) as u32
+        });
+        let place = &mut self.places[index as usize];
+        place.remote = Some(remote);
+        RemoteBatchKey { index, generation: place.generation }
+    }
+
+    /// The batch with that key, if it still waits.
+    pub(crate) fn remote(&mut self, key: RemoteBatchKey) -> Option<&mut RemoteBatch> {
+        let place = self.places.get_mut(key.index as usize)?;
+        if place.generation == key.generation { place.remote.as_deref_mut() } else { None }
+    }
+
+    /// Removes a batch. Replies for it are ignored from now on.
+    pub(crate) fn remove(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
+        let place = self.places.get_mut(key.index as usize)?;
+        if place.generation != key.generation {
+            return None;
+        }
+        let mut remote = place.remote.take()?;
+        place.generation = key.next_generation();
+        self.free.push(key.index);
+        // Cleared, so that the bytes are subtracted only once.
+        self.parked_bytes -= std::mem::take(&mut remote.parked_bytes);
+        Some(remote)
+    }
+
+    /// Takes a batch out to work on it. [`Links::put_back`] must follow.
+    pub(crate) fn borrow(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
+        let place = self.places.get_mut(key.index as usize)?;
+        if place.generation == key.generation { place.remote.take() } else { None }
+    }
+
+    /// Puts a borrowed batch back.
+    pub(crate) fn put_back(&mut self, key: RemoteBatchKey, remote: Box<RemoteBatch>) {
+        if let Some(place) = self.places.get_mut(key.index as usize) {
+            place.remote = Some(remote);
+        }
+    }
+
+    /// How many batches wait.
+    pub(crate) fn waiting(&self) -> usize {
+        self.places.len() - self.free.len()
+    }
+}
+
+/// Where a request goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// It waits.
+    Hold,
+    /// It fails: the owner is dead, and no replica takes over.
+    Down,
+    /// The chosen replica cannot be reached.
+    Unreachable,
+    /// To this node's store.
+    Here,
+    /// To a peer.
+    Peer(PeerIndex),
+}
+
+/// The decisions of one dispatch. Few requests of a batch share a slot, so the set answers most lookups and the list is
+/// rarely searched.
+#[derive(Debug, Default)]
+pub(crate) struct Decided {
+    slots: SlotSet,
+    list: Vec<(u16, Decision)>,
+}
+
+impl Decided {
+    /// The decision for a slot.
+    pub(crate) fn get(&self, slot: u16) -> Option<Decision> {
+        if !self.slots.contains(slot) {
+            return None;
+        }
+        self.list.iter().rev().find(|(of, _)| *of == slot).map(|(_, decision)| *decision)
+    }
+
+    /// Stores a decision. The last one for a slot counts.
+    pub(crate) fn set(&mut self, slot: u16, decision: Decision) {
+        self.slots.insert(slot);
+        self.list.push((slot, decision));
+    }
+
+    /// Removes all decisions.
+    pub(crate) fn clear(&mut self) {
+        self.slots.clear();
+        self.list.clear();
+    }
+}
+
+/// A frame that is being written.
+struct OpenFrame {
+    peer: PeerIndex,
+    number: u16,
+    begun: Begun,
+    encoder: ForwardEncoder,
+    /// The next free request number.
+    next: u64,
+    id: u64,
+}
+
+impl Links {
+    /// Sends the waiting items to where the routes lead. Items for this node's store are left in [`RemoteBatch::here`].
+    /// Items whose slot has no reachable owner keep waiting, or fail if there will be no failover.
+    ///
+    /// Requests for one slot never overtake each other: the first that has to wait delays the others.
+    pub(crate) fn dispatch(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant) {
+        let Some(mut remote) = self.borrow(key) else { return };
+        remote.here.clear();
+        remote.retry_at = None;
+        // Read before the routes, so that a change in between counts as not seen.
+        remote.seen_changes = routing.changes();
+        self.decided.clear();
+        let mut frames: Vec<OpenFrame> = Vec::new();
+        let mut is_held_up = false;
+        for index in 0..remote.items.len() {
+            let item = &mut remote.items[index];
+            item.seen = (item.target == Target::Owner).then(|| routing.route(item.slot));
+            match item.state {
+                State::Done { .. } | State::Failed(_) => continue,
+                State::Sent { .. } => {
+                    self.decided.set(item.slot, Decision::Hold);
+                    continue;
+                }
+                State::Waiting => {}
+            }
+            let mut decision = self.decide(key, &remote.items[index], routing, now);
+            if decision == Decision::Unreachable {
+                remote.send_to_owner(index);
+                decision = self.decide(key, &remote.items[index], routing, now);
+            }
+            match decision {
+                Decision::Hold | Decision::Unreachable => is_held_up = true,
+                Decision::Down => remote.fail_waiting(index, ForwardFailure::Down),
+                Decision::Here => {
+                    // The next owner recognises a retry by its number, also if the first attempt ran here.
+                    let item = &mut remote.items[index];
+                    if item.number == 0 {
+                        item.number = self.next_number;
+                        self.next_number += 1;
+                    }
+                    remote.here.push(index);
+                }
+                Decision::Peer(peer) => self.append(key, &mut remote, index, peer, &mut frames, now),
+            }
+        }
+        self.finish_frames(&mut remote, frames);
+        if is_held_up {
+            self.hold_up(&mut remote, now);
+        }
+        self.put_back(key, remote);
+    }
+
+    /// Decides where an item goes now. Within one dispatch all items of a slot get the same decision.
+    fn decide(&mut self, key: RemoteBatchKey, item: &RemoteRequest, routing: &Routing, now: Instant) -> Decision {
+        let is_for = |decision: Decision, peer: PeerIndex| decision == Decision::Peer(peer);
+        match (item.target, self.decided.get(item.slot)) {
+            (Target::Here, _) => return Decision::Here,
+            (Target::Node(peer), _) => return self.decide_peer(key, peer, now),
+            (Target::Copy(peer), None) => {
+                let decision = self.decide_peer(key, peer, now);
+                if decision == Decision::Hold {
+                    return Decision::Unreachable;
+                }
+                self.decided.set(item.slot, decision);
+                return decision;
+            }
+            // An earlier item of the slot went to another node. Its reply must arrive first.
+            (Target::Copy(peer), Some(decision)) => {
+                return if is_for(decision, peer) { decision } else { Decision::Hold };
+            }
+            (Target::Owner, Some(decision @ Decision::Peer(peer))) => {
+                return if routing.route(item.slot) == Route::Peer(peer) { decision } else { Decision::Hold };
+            }
+            (Target::Owner, Some(decision)) => return decision,
+            (Target::Owner, None) => {}
+        }
+        let decision = match routing.route(item.slot) {
+            Route::Mine => Decision::Here,
+            Route::Parked => Decision::Hold,
+            Route::Down => Decision::Down,
+            Route::Peer(peer) => self.decide_peer(key, peer, now),
+        };
+        self.decided.set(item.slot, decision);
+        decision
+    }
+
+    fn decide_peer(&mut self, key: RemoteBatchKey, peer: PeerIndex, now: Instant) -> Decision {
+        let link = self.link(peer);
+        let is_full = link.out.len() >= LINK_QUEUE_BYTES_MAX;
+        if is_full && !link.wants_room.contains(&key) {
+            link.wants_room.push(key);
+        }
+        match link.state {
+            _ if is_full || link.is_dead => Decision::Hold,
+            LinkState::Down(until) if now < until => Decision::Hold,
+            _ => Decision::Peer(peer),
+        }
+    }
+
+    fn append(
+        &mut self,
+        key: RemoteBatchKey,
+        remote: &mut RemoteBatch,
+        index: usize,
+        peer: PeerIndex,
+        frames: &mut Vec<OpenFrame>,
+        now: Instant,
+    ) {
+        let at = match frames.iter().position(|frame| frame.peer == peer) {
+            Some(at) => at,
+            None => {
+                frames.push(self.open_frame(key, remote, peer));
+                frames.len() - 1
+            }
+        };
+        let frame = &mut frames[at];
+        let item = &mut remote.items[index];
+        if item.number == 0 {
+            item.number = frame.next;
+            frame.next += 1;
+        }
+        if item.manner.client != 0 {
+            let holders = self.holders.entry(item.manner.client).or_default();
+            if !holders.contains(&peer) {
+                holders.push(peer);
+            }
+        }
+        item.manner.is_retry = item.may_have_run;
+        if item.may_have_run || item.manner.may_wait {
+            let age_ms = now.saturating_duration_since(remote.began).as_millis();
+            item.manner.age_ms = u32::try_from(age_ms).unwrap_or(u32::MAX).saturating_add(remote.waited_ms);
+        }
+        item.state = State::Sent { peer, frame: frame.number };
+        let request = remote.requests.get(item.request.clone()).unwrap_or_default();
+        frame.encoder.request(&mut self.links[usize::from(peer.0)].out, item.manner, item.number, request);
+    }
+
+    fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
+        let (origin, next) = (self.origin, self.next_number);
+        // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
+        self.next_number += remote.items.len() as u64;
+        let number = remote.frames;
+        remote.frames = remote.frames.wrapping_add(1);
+        remote.open += 1;
+        let id = key.frame_id(number);
+        let link = self.link(peer);
+        let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
+        let encoder = ForwardEncoder::begin(&mut link.out, id, origin);
+        OpenFrame { peer, number, begun, encoder, next, id }
+    }
+
+    fn finish_frames(&mut self, remote: &mut RemoteBatch, frames: Vec<OpenFrame>) {
+        for OpenFrame { peer, number, begun, encoder, id, .. } in frames {
+            let link = self.link(peer);
+            encoder.finish(&mut link.out);
+            if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
+                remote.fail_frame(number, ForwardFailure::TooLong);
+                continue;
+            }
+            link.count_queued();
+            let end = link.queued;
+            link.in_flight.insert(id, end);
+            self.set_going(peer);
+        }
+    }
+}
+
+/// How long no connection is attempted to a peer that could not be reached.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A peer's reply is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadReply {
+    #[error(transparent)]
+    Malformed(#[from] forward::ForwardError),
+    #[error("a reply to nothing that was asked")]
+    Unasked,
+    #[error("another number of replies than of requests")]
+    WrongCount,
+}
+
+/// Summary of the replies in a frame.
+#[derive(Clone, Copy, Debug, Default)]
+struct Answered {
+    has_progress: bool,
+    /// An item must be sent to another owner.
+    is_refused: bool,
+    lacks_copies: bool,
+}
+
+/// Assigns a frame's replies to the items that were sent in it. `None`: the batch has no such items any more.
+fn take_items(
+    remote: &mut RemoteBatch,
+    reply: &Reply<'_>,
+    peer: PeerIndex,
+    frame: u16,
+) -> Result<Option<Answered>, BadReply> {
+    let mut from = remote.replies.len();
+    remote.replies.extend_from_slice(reply.bytes());
+    let mut items = reply.items();
+    let (mut has_any, mut answered, mut lost) = (false, Answered::default(), Vec::new());
+    for index in 0..remote.items.len() {
+        let item = &mut remote.items[index];
+        if !matches!(item.state, State::Sent { frame: of, peer: to } if of == frame && to == peer) {
+            continue;
+        }
+        let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
+        has_any = true;
+        match status {
+            // It ran after a lost write of the same slot and saw its effect, so it is lost as well.
+            Status::Done | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
+            Status::Done => {
+                answered.has_progress = true;
+                remote.resolve(index, State::Done { from, len });
+            }
+            Status::Unknown => remote.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown)),
+            Status::Unconfirmed => remote.resolve(index, State::Failed(ForwardFailure::Unconfirmed)),
+            Status::Lost => {
+                answered.is_refused = true;
+                lost.push(item.slot);
+                remote.retry(index);
+            }
+            Status::NotMine | Status::Moved => {
+                answered.is_refused = true;
+                item.lacks_copies = false;
+                remote.send_to_owner(index);
+                remote.resolve(index, State::Waiting);
+            }
+            Status::TooFewCopies => {
+                answered.lacks_copies = true;
+                item.lacks_copies = true;
+                remote.resolve(index, State::Waiting);
+            }
+            Status::Later => remote.resolve(index, State::Waiting),
+        }
+        from += len;
+    }
+    match items.next() {
+        None => Ok(Some(answered)),
+        Some(_) if has_any => Err(BadReply::WrongCount),
+        // The reply to an earlier count of a WAIT, which has asked again since.
+        Some(_) => Ok(None),
+    }
+}
+
+impl Links {
+    /// Handles a reply frame from a peer.
+    ///
+    /// # Errors
+    /// It does not match the request. The link cannot be trusted any more.
+    pub(crate) fn take_reply(&mut self, peer: PeerIndex, payload: &[u8], now: Instant) -> Result<(), BadReply> {
+        let reply = Reply::decode(payload)?;
+        let link = self.link(peer);
+        if link.in_flight.remove(&reply.id).is_none() {
+            return Err(BadReply::Unasked);
+        }
+        let (key, frame) = RemoteBatchKey::of_frame(reply.id);
+        // The client may be gone, or may have got an error at its deadline.
+        let Some(remote) = self.remote(key) else { return Ok(()) };
+        remote.open = remote.open.saturating_sub(1);
+        let Some(answered) = take_items(remote, &reply, peer, frame)? else { return Ok(()) };
+        let Answered { has_progress, is_refused, lacks_copies } = answered;
+        if lacks_copies {
+            // This may take as long as a full copy of the slot. So the batch's bytes are counted as waiting.
+            self.pause(key, now);
+            self.remote(key).into_iter().for_each(RemoteBatch::wake);
+        } else if remote.has_waiting() {
+            if is_refused || !has_progress {
+                let at = schedule_retry(remote, now);
+                remote.wake();
+                self.tick_by(at);
+            } else {
+                remote.retry_at = None;
+                remote.wake();
+            }
+        } else if remote.unresolved == 0 {
+            remote.wake();
+        }
+        Ok(())
+    }
+
+    /// Handles the slots' positions after the writes of a frame.
+    ///
+    /// # Errors
+    /// The payload is invalid.
+    pub(crate) fn take_written(&mut self, payload: &[u8]) -> Result<(), BadReply> {
+        let (id, written) = forward::decode_written(payload)?;
+        if let Some(remote) = self.remote(RemoteBatchKey::of_frame(id).0) {
+            remote.written.extend(written.map(|(slot, at)| Written { slot, at }));
+        }
+        Ok(())
+    }
+
+    /// Handles the new form of a request that is blocked at a peer.
+    ///
+    /// # Errors
+    /// The payload is invalid.
+    pub(crate) fn take_rewritten(&mut self, peer: PeerIndex, payload: &[u8]) -> Result<(), BadReply> {
+        let (id, request) = forward::decode_rewritten(payload)?;
+        let (key, frame) = RemoteBatchKey::of_frame(id);
+        if let Some(remote) = self.remote(key).filter(|remote| remote.waits_at(peer, frame)) {
+            remote.rewrite(request);
+        }
+        Ok(())
+    }
+
+    /// The connection to a peer is gone, or could not be opened. Its requests without a reply go back to their batches.
+    /// Returns whether the peer had been asked to report changes of its keys.
+    pub(crate) fn lose(&mut self, peer: PeerIndex, now: Instant) -> bool {
+        let link = self.link(peer);
+        let followed = std::mem::take(&mut link.follows);
+        link.state = LinkState::Down(now + RECONNECT_PAUSE);
+        link.out.clear();
+        link.waker = None;
+        let written = link.written;
+        let lost: Vec<_> = link.in_flight.drain().collect();
+        let wants_room = std::mem::take(&mut link.wants_room);
+        link.queued = written;
+        for (id, end) in lost {
+            let (key, frame) = RemoteBatchKey::of_frame(id);
+            if let Some(remote) = self.remote(key) {
+                remote.lose(frame, end <= written);
+                remote.retry_at = None;
+                remote.wake();
+            }
+        }
+        for key in wants_room {
+            self.remote(key).into_iter().for_each(RemoteBatch::wake);
+        }
+        followed
+    }
+}
+
+/// The pause before a rejected request is sent again, unless its route changes earlier. It doubles per attempt, up to
+/// [`RETRY_PAUSE_MAX`]. A handoff takes a few milliseconds.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
+
+/// How often the timer task checks the deadlines while requests wait …
+const TICK_BUSY: Duration = Duration::from_millis(10);
+/// … and how often otherwise.
+const TICK_IDLE: Duration = Duration::from_millis(50);
+
+/// Sets the pause before the next attempt. Returns its end.
+fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {
+    let pause = RETRY_PAUSE_MIN * 2_u32.saturating_pow(remote.tries.min(8));
+    let at = now + pause.min(RETRY_PAUSE_MAX);
+    remote.retry_at = Some(at);
+    remote.tries += 1;
+    at
+}
+
+impl Links {
+    /// Lets a batch pause before its next attempt.
+    pub(crate) fn pause(&mut self, key: RemoteBatchKey, now: Instant) {
+        if let Some(mut remote) = self.borrow(key) {
+            self.hold_up(&mut remote, now);
+            self.put_back(key, remote);
+        }
+    }
+
+    /// Lets a WAIT ask its owners again at `at`, and drops its previous questions. Returns its batch.
+    pub(crate) fn ask_anew(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
+        self.tick_by(at);
+        let mut remote = self.borrow(key)?;
+        self.parked_bytes -= std::mem::take(&mut remote.parked_bytes);
+        remote.items.clear();
+        remote.gathers.clear();
+        remote.requests.clear();
+        remote.replies.clear();
+        (remote.retry_at, remote.tries) = (Some(at), 0);
+        self.put_back(key, remote);
+        self.remote(key)
+    }
+
+    /// Lets items that could not be sent wait for another route, or for a pause.
+    fn hold_up(&mut self, remote: &mut RemoteBatch, now: Instant) {
+        // A transaction over several slots grows with each stage.
+        let new_bytes = remote.requests.len().saturating_sub(remote.parked_bytes);
+        if new_bytes > 0 {
+            if self.parked_bytes + new_bytes > PARKED_BYTES_MAX {
+                return remote.give_up_waiting(ForwardFailure::TooManyWait);
+            }
+            remote.parked_bytes += new_bytes;
+            self.parked_bytes += new_bytes;
+        }
+        let at = schedule_retry(remote, now);
+        self.tick_by(at);
+    }
+
+    /// Makes sure that the timer task runs at that time.
+    fn tick_by(&mut self, at: Instant) {
+        if at < self.next_tick {
+            self.next_tick = at;
+            self.earlier_tick.notify_one();
+        }
+    }
+
+    /// Notifies the timer task if it has to run earlier than [`Links::next_tick`] returned.
+    pub(crate) fn earlier_tick(&self) -> Arc<Notify> {
+        self.earlier_tick.clone()
+    }
+
+    /// When the timer task has to call [`Links::tick`] next.
+    pub(crate) fn next_tick(&self) -> Instant {
+        self.next_tick
+    }
+
+    /// Wakes the batches whose time has come, or whose slots have other routes, and ends links to dead peers.
+    pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
+        self.update_peers(routing);
+        self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
+        for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
+            let is_late = remote.deadline.is_some_and(|deadline| deadline <= now);
+            match remote.retry_at {
+                Some(at) if at > now => self.next_tick = self.next_tick.min(at),
+                Some(_) if remote.has_waiting() => remote.wake(),
+                _ => {}
+            }
+            if is_late || remote.has_new_route(routing) {
+                remote.wake();
+            }
+        }
+    }
+
+    /// Ends links to dead peers. Connects to new peers now, so that no request has to wait for that.
+    fn update_peers(&mut self, routing: &Routing) {
+        let version = routing.peers_version();
+        if version == std::mem::replace(&mut self.peers_version, version) {
+            return;
+        }
+        for (index, peer) in (0..).map(PeerIndex).zip(routing.peers().iter()) {
+            let is_new = usize::from(index.0) >= self.links.len();
+            let link = self.link(index);
+            link.is_dead = peer.is_dead;
+            if peer.is_dead {
+                link.wake();
+            } else if is_new {
+                link.state = LinkState::Running;
+                self.to_start.push(index);
+            }
+        }
+    }
+}

@@ -1,0 +1,316 @@
+use rondache_protocol::bus::forward::{self, Forward, Manner, ReplyEncoder, Status};
+
+use super::{BadReply, RECONNECT_PAUSE, *};
+use crate::{
+    cluster::routing::{Route, Routing},
+    remote::{
+        PARKED_BYTES_MAX,
+        batch::{NewRequest, State, Target},
+        error::ForwardFailure,
+    },
+};
+
+const PEER: PeerIndex = PeerIndex(0);
+
+fn routing() -> Routing {
+    let routing = Routing::default();
+    (0..8).for_each(|slot| routing.set(slot, Route::Peer(PEER), false));
+    routing
+}
+
+fn remote(links: &mut Links, slots: &[u16]) -> RemoteBatchKey {
+    let mut remote = links.lend();
+    for slot in slots {
+        let new_request = NewRequest {
+            slot: *slot,
+            target: Target::Owner,
+            manner: Manner::default(),
+            is_write: true,
+            is_blocking: false,
+            is_silent: false,
+            lacks_copies: false,
+            at: 0,
+        };
+        remote.push(new_request, None, |requests| requests.extend_from_slice(format!("{slot};").as_bytes()));
+    }
+    links.insert(remote)
+}
+
+/// Takes the only queued frame. Returns its id and, for each group, the first number, whether it is a retry, and the
+/// requests.
+fn take_frame(links: &mut Links) -> (u64, Vec<(u64, bool, String)>) {
+    let queued = links.queued(PEER).to_vec();
+    let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
+    assert_eq!(len, queued.len(), "one frame");
+    let forward = Forward::decode(frame.payload).unwrap();
+    let groups = forward.groups().map(Result::unwrap);
+    let groups = groups
+        .map(|group| (group.first.number, group.manner.is_retry, String::from_utf8_lossy(group.requests).into_owned()))
+        .collect();
+    links.sent(PEER, len);
+    (forward.id, groups)
+}
+
+fn reply(id: u64, statuses: &[Status]) -> Vec<u8> {
+    let mut payload = Vec::new();
+    let mut encoder = ReplyEncoder::begin(&mut payload, id, statuses.len());
+    statuses.iter().for_each(|status| encoder.end_reply(&mut payload, *status));
+    encoder.finish(&mut payload, Status::Later);
+    payload
+}
+
+fn states(links: &mut Links, key: RemoteBatchKey) -> Vec<bool> {
+    links.remote(key).unwrap().items.iter().map(|item| matches!(item.state, State::Done { .. })).collect()
+}
+
+#[test]
+fn requests_for_one_peer_are_sent_in_one_frame() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1, 100, 2]);
+    links.dispatch(key, &routing, now);
+    assert_eq!(links.remote(key).unwrap().here, [1]);
+    let (id, groups) = take_frame(&mut links);
+    assert_eq!(groups, [(1, false, "1;2;".to_owned())]);
+    links.take_reply(PEER, &reply(id, &[Status::Done, Status::Done]), now).unwrap();
+    assert_eq!(states(&mut links, key), [true, false, true]);
+}
+
+#[test]
+fn rejected_write_keeps_its_number_and_is_not_marked_as_a_retry() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1, 2]);
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    links.take_reply(PEER, &reply(id, &[Status::Done, Status::NotMine]), now).unwrap();
+    assert!(links.remote(key).unwrap().retry_at > Some(now));
+    links.dispatch(key, &routing, now);
+    assert_eq!(take_frame(&mut links).1, [(2, false, "2;".to_owned())]);
+}
+
+#[test]
+fn lost_write_is_retried_with_later_requests_of_its_slot() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1, 1, 2, 1]);
+    links.remote(key).unwrap().items[3].is_write = false;
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    links.take_reply(PEER, &reply(id, &[Status::Done, Status::Lost, Status::Done, Status::Done]), now).unwrap();
+    assert_eq!(states(&mut links, key), [true, false, true, false]);
+    assert_eq!(links.remote(key).unwrap().unresolved, 2);
+    links.dispatch(key, &routing, now);
+    assert_eq!(take_frame(&mut links).1, [(2, true, "1;".to_owned()), (4, false, "1;".to_owned())]);
+}
+
+#[test]
+fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let first = remote(&mut links, &[1]);
+    links.dispatch(first, &routing, now);
+    let (_, groups) = take_frame(&mut links);
+    let second = remote(&mut links, &[2]);
+    links.dispatch(second, &routing, now);
+    links.lose(PEER, now);
+    let later = now + RECONNECT_PAUSE;
+    links.dispatch(first, &routing, later);
+    assert_eq!(take_frame(&mut links).1, [(groups[0].0, true, "1;".to_owned())]);
+    links.dispatch(second, &routing, later);
+    assert!(!take_frame(&mut links).1[0].1);
+}
+
+#[test]
+fn request_does_not_overtake_an_earlier_one_of_its_slot() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1, 1]);
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    links.remote(key).unwrap().items[1].state = State::Waiting;
+    links.dispatch(key, &routing, now);
+    assert!(links.queued(PEER).is_empty(), "the first is still under way");
+    links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
+    links.dispatch(key, &routing, now);
+    assert_eq!(take_frame(&mut links).1[0].2, "1;");
+}
+
+#[test]
+fn batches_wait_while_the_queue_is_full() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let full = remote(&mut links, &[1]);
+    links.remote(full).unwrap().requests.resize(LINK_QUEUE_BYTES_MAX, 0);
+    links.remote(full).unwrap().items[0].request = 0..LINK_QUEUE_BYTES_MAX;
+    links.dispatch(full, &routing, now);
+    let key = remote(&mut links, &[2]);
+    links.dispatch(key, &routing, now);
+    assert!(links.remote(key).unwrap().has_waiting());
+    let len = links.queued(PEER).len();
+    links.sent(PEER, len);
+    assert_eq!(links.remote(key).unwrap().retry_at, None);
+    links.dispatch(key, &routing, now);
+    assert_eq!(take_frame(&mut links).1[0].2, "2;");
+}
+
+#[test]
+fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    routing.set(1, Route::Down, false);
+    routing.set_refuses(true);
+    let key = remote(&mut links, &[1, 2, 1, 100]);
+    links.dispatch(key, &routing, now);
+    let (id, groups) = take_frame(&mut links);
+    assert_eq!(groups[0].2, "2;");
+    links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
+    assert_eq!(states(&mut links, key), [false, true, false, false]);
+    let remote = links.remote(key).unwrap();
+    assert_eq!((remote.reply(0), remote.reply(2)), (Err(ForwardFailure::Down), Err(ForwardFailure::Down)));
+    assert_eq!(remote.here, [3]);
+}
+
+#[test]
+fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let sent = remote(&mut links, &[1]);
+    links.dispatch(sent, &routing, now);
+    take_frame(&mut links);
+    links.lose(PEER, now);
+    routing.set(1, Route::Down, false);
+    routing.publish();
+    let unsent = remote(&mut links, &[1]);
+    for key in [sent, unsent] {
+        links.dispatch(key, &routing, now);
+        assert!(links.remote(key).unwrap().has_waiting() && !links.remote(key).unwrap().has_new_route(&routing));
+    }
+    routing.set_refuses(true);
+    for (key, why) in [(sent, ForwardFailure::OutcomeUnknown), (unsent, ForwardFailure::Down)] {
+        assert!(links.remote(key).unwrap().has_new_route(&routing));
+        links.dispatch(key, &routing, now);
+        assert_eq!(links.remote(key).unwrap().reply(0), Err(why));
+        assert_eq!(links.remote(key).unwrap().unresolved, 0);
+    }
+}
+
+#[test]
+fn reply_for_an_ended_batch_is_ignored_and_an_unexpected_reply_is_an_error() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1]);
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    let ended = links.remove(key).unwrap();
+    links.give_back(ended);
+    let next = remote(&mut links, &[1]);
+    assert_eq!(links.take_reply(PEER, &reply(id, &[Status::Done]), now), Ok(()));
+    assert!(links.remote(next).unwrap().has_waiting());
+    assert_eq!(links.take_reply(PEER, &reply(id, &[Status::Done]), now), Err(BadReply::Unasked));
+}
+
+#[test]
+fn sent_requests_get_replies_when_too_many_bytes_wait() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    routing.set(2, Route::Parked, false);
+    links.parked_bytes = PARKED_BYTES_MAX;
+    let key = remote(&mut links, &[1, 2]);
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    assert_eq!(links.remote(key).unwrap().reply(1), Err(ForwardFailure::TooManyWait));
+    links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
+    assert_eq!(states(&mut links, key), [true, false]);
+}
+
+#[test]
+fn requests_that_run_here_have_unique_numbers() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[100, 1, 101]);
+    links.dispatch(key, &routing, now);
+    let mut numbers: Vec<_> = links.remote(key).unwrap().items.iter().map(|item| item.number).collect();
+    numbers.sort_unstable();
+    numbers.dedup();
+    assert_eq!(numbers.len(), 3);
+    assert!(!numbers.contains(&0));
+}
+
+#[test]
+fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let key = remote(&mut links, &[1]);
+    links.dispatch(key, &routing, now);
+    let (id, _) = take_frame(&mut links);
+    links.take_reply(PEER, &reply(id, &[Status::NotMine]), now).unwrap();
+    routing.set(2, Route::Mine, false);
+    routing.publish();
+    assert!(!links.remote(key).unwrap().has_new_route(&routing));
+    routing.set(1, Route::Peer(PeerIndex(1)), false);
+    routing.publish();
+    assert!(links.remote(key).unwrap().has_new_route(&routing));
+    links.dispatch(key, &routing, now);
+    assert!(!links.remote(key).unwrap().has_new_route(&routing));
+    assert!(!links.queued(PeerIndex(1)).is_empty());
+}
+
+#[test]
+fn timer_task_runs_when_the_first_pause_ends() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    links.tick(&routing, now);
+    let planned = links.next_tick();
+    routing.set(1, Route::Parked, false);
+    let key = remote(&mut links, &[1]);
+    links.dispatch(key, &routing, now);
+    let pause_ends = links.remote(key).unwrap().retry_at.unwrap();
+    assert!(pause_ends < planned);
+    assert_eq!(links.next_tick(), pause_ends);
+    links.tick(&routing, now);
+    assert_eq!(links.next_tick(), pause_ends, "a look in between does not put it off");
+}
+
+#[test]
+fn links_to_new_peers_connect_before_the_first_request() {
+    use rondache_protocol::bus::identity::{Identity, NodeId};
+
+    use crate::cluster::routing::Peer;
+    use rondache_cluster::member::Addrs;
+
+    let (mut links, routing, now) = (Links::new(1), Routing::default(), Instant::now());
+    let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+    let addrs = Addrs { client: addr, redirect: addr, replica: addr, bus: addr, admin: addr, tls: None };
+    for (id, is_dead) in [(1, true), (2, false)] {
+        routing.put_peer(Peer { identity: Identity { id: NodeId(id), generation: 1 }, addrs, is_dead });
+    }
+    links.tick(&routing, now);
+    assert_eq!(links.take_to_start(), [PeerIndex(1)]);
+    links.tick(&routing, now);
+    assert!(links.take_to_start().is_empty());
+}
+
+#[test]
+fn waiting_bytes_are_subtracted_exactly_once() {
+    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    routing.set(1, Route::Parked, false);
+    for _ in 0..3 {
+        let key = remote(&mut links, &[1]);
+        links.dispatch(key, &routing, now);
+        assert_eq!(links.parked_bytes, "1;".len());
+        // The next stage of a transaction.
+        links.remote(key).unwrap().requests.extend_from_slice(b"2;");
+        let ended = links.remove(key).unwrap();
+        links.give_back(ended);
+        assert_eq!(links.parked_bytes, 0);
+        // The same `RemoteBatch` again, this time without waiting.
+        let key = remote(&mut links, &[2]);
+        links.dispatch(key, &routing, now);
+        let ended = links.remove(key).unwrap();
+        links.give_back(ended);
+        assert_eq!(links.parked_bytes, 0);
+    }
+}
+
+#[test]
+fn peer_is_asked_for_changes_again_after_the_link_was_lost() {
+    let (mut links, now) = (Links::new(1), Instant::now());
+    links.follow(PEER, true);
+    let queued = links.queued(PEER).to_vec();
+    let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
+    assert_eq!((frame.kind, forward::decode_track(frame.payload), len), (kind::TRACK, Ok(true), queued.len()));
+    links.follow(PEER, true);
+    assert_eq!(links.queued(PEER).len(), queued.len(), "it is asked once");
+    assert!(links.lose(PEER, now));
+    assert!(!links.lose(PEER, now));
+    links.follow(PEER, true);
+    assert!(links.queued(PEER).is_empty(), "the peer is left alone for a while");
+}

@@ -1,0 +1,190 @@
+//! Commands that are split over several slots or nodes, and how the replies of the parts are combined.
+
+use rondache_protocol::{
+    command::Merge,
+    resp::{
+        value::split_value,
+        writer::{ReplyWriter, RespVersion},
+    },
+    slot::SLOTS,
+};
+
+use super::{batch::RemoteBatch, error::ForwardFailure};
+use crate::command::server::info::keyspace;
+
+/// A command whose parts are consecutive requests of a [`RemoteBatch`].
+#[derive(Clone, Debug)]
+pub(crate) struct Gather {
+    pub(crate) merge: Merge,
+    /// The number of parts.
+    pub(crate) parts: usize,
+    /// For each element of the parts' arrays in turn, its position in the combined array.
+    pub(crate) places: Vec<u32>,
+    pub(crate) is_resp3: bool,
+}
+
+impl Gather {
+    /// Appends the combined reply to `out`. `first` is the index of the first part. The first error among the parts
+    /// becomes the error of the whole command.
+    pub(crate) fn write(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
+        if self.merge == Merge::Replicas {
+            return ReplyWriter::new(out, RespVersion::V2).integer(self.least(remote, first));
+        }
+        let parts = first..first + self.parts;
+        let replies: Vec<Result<&[u8], ForwardFailure>> = parts.map(|index| remote.reply(index)).collect();
+        let is_write = remote.items.get(first).is_some_and(|part| part.is_write) || self.merge == Merge::Flushed;
+        self.write_parts(&replies, is_write, out);
+    }
+
+    /// Appends the combined reply of these parts to `out`.
+    pub(crate) fn write_parts(&self, replies: &[Result<&[u8], ForwardFailure>], is_write: bool, out: &mut Vec<u8>) {
+        let version = if self.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        if self.merge == Merge::Keyspace {
+            // INFO must not fail because another node sent no reply.
+            let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", text)).collect();
+            return ReplyWriter::new(out, version).verbatim(*b"txt", keyspace::merge(&reports).as_bytes());
+        }
+        if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_done)) {
+            return ReplyWriter::new(out, version).ok();
+        }
+        let failed = replies.iter().find(|reply| !reply.is_ok_and(is_done)).copied();
+        match failed {
+            None => {
+                let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
+                self.merge(&replies, &mut ReplyWriter::new(out, version));
+            }
+            // If one part ran, or may have run, an error that says "nothing was executed" would be wrong.
+            Some(failed) if is_write && !may_have_run(failed) && replies.iter().any(|reply| may_have_run(*reply)) => {
+                ReplyWriter::new(out, version).error(ForwardFailure::OutcomeUnknown.to_string());
+            }
+            Some(Ok(error)) => out.extend_from_slice(error),
+            Some(Err(failure)) => ReplyWriter::new(out, version).error(failure.to_string()),
+        }
+    }
+
+    /// The smallest integer among the parts. A failed part counts as zero.
+    pub(crate) fn least(&self, remote: &RemoteBatch, first: usize) -> i64 {
+        let count = |index| remote.reply(index).ok().and_then(header).map_or(0, |(count, _)| count);
+        (first..first + self.parts).map(count).min().unwrap_or(0)
+    }
+
+    /// Whether a flush missed slots: they moved from a node that had not run it yet to one that had.
+    pub(crate) fn has_gaps(&self, remote: &RemoteBatch, first: usize) -> bool {
+        if self.merge != Merge::Flushed {
+            return false;
+        }
+        let mut emptied = vec![0_u8; usize::from(SLOTS) / 8];
+        for index in first..first + self.parts {
+            // A part that failed decides the reply, so gaps do not matter.
+            let Some((_, slots)) = remote.reply(index).ok().filter(|reply| reply.starts_with(b"$")).and_then(header)
+            else {
+                return false;
+            };
+            emptied.iter_mut().zip(slots).for_each(|(all, of_node)| *all |= of_node);
+        }
+        emptied.iter().any(|bits| *bits != u8::MAX)
+    }
+
+    fn merge(&self, replies: &[&[u8]], reply: &mut ReplyWriter<'_>) {
+        match self.merge {
+            Merge::AllOk | Merge::AnyOk | Merge::Flushed => reply.ok(),
+            // Handled in `write`, which knows which parts failed.
+            Merge::Replicas | Merge::Keyspace => reply.integer(0),
+            Merge::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
+            Merge::First => {
+                let found = replies.iter().find(|part| part.starts_with(b"$") && !part.starts_with(b"$-"));
+                match found {
+                    Some(found) => reply.raw(found),
+                    None => reply.null(),
+                }
+            }
+            Merge::Concat => {
+                let arrays: Vec<_> = replies.iter().filter_map(|part| header(part)).collect();
+                reply.array(arrays.iter().map(|(count, _)| usize::try_from(*count).unwrap_or(0)).sum());
+                arrays.iter().for_each(|(_, elements)| reply.raw(elements));
+            }
+            Merge::Positions => {
+                let mut elements: Vec<Option<&[u8]>> = vec![None; self.places.len()];
+                let mut places = self.places.iter();
+                for (count, mut rest) in replies.iter().filter_map(|part| header(part)) {
+                    for place in places.by_ref().take(usize::try_from(count).unwrap_or(0)) {
+                        let Some((element, behind)) = split_value(rest) else { break };
+                        rest = behind;
+                        if let Some(slot) = elements.get_mut(*place as usize) {
+                            *slot = Some(element);
+                        }
+                    }
+                }
+                reply.array(elements.len());
+                for element in elements {
+                    match element {
+                        Some(element) => reply.raw(element),
+                        None => reply.null(),
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Whether the reply is not an error.
+pub(super) fn is_done(reply: &[u8]) -> bool {
+    !reply.starts_with(b"-")
+}
+
+/// Whether a part with this reply or failure may have been executed.
+pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
+    match reply {
+        Ok(reply) => is_done(reply),
+        Err(failure) => matches!(failure, ForwardFailure::OutcomeUnknown | ForwardFailure::Unconfirmed),
+    }
+}
+
+/// The number in a reply's first line, and what follows the line.
+pub(super) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
+    let end = memchr::memchr(b'\r', reply)?;
+    let number = std::str::from_utf8(reply.get(1..end)?).ok()?.parse().ok()?;
+    Some((number, reply.get(end + 2..)?))
+}
+
+/// The text of a bulk or verbatim string.
+fn text(reply: &[u8]) -> &str {
+    let (len, body) = header(reply).unwrap_or_default();
+    let body = usize::try_from(len).ok().and_then(|len| body.get(..len)).unwrap_or_default();
+    std::str::from_utf8(body.strip_prefix(b"txt:").unwrap_or(body)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn combined(merge: Merge, places: &[u32], parts: &[&[u8]]) -> String {
+        let gather = Gather { merge, parts: parts.len(), places: places.to_vec(), is_resp3: false };
+        let mut out = Vec::new();
+        gather.merge(parts, &mut ReplyWriter::new(&mut out, RespVersion::V2));
+        out.escape_ascii().to_string()
+    }
+
+    #[test]
+    fn strings_take_the_positions_of_their_keys() {
+        let parts: [&[u8]; 2] = [b"*2\r\n$1\r\na\r\n$-1\r\n", b"*1\r\n$2\r\nbb\r\n"];
+        assert_eq!(combined(Merge::Positions, &[2, 0, 1], &parts), "*3\\r\\n$-1\\r\\n$2\\r\\nbb\\r\\n$1\\r\\na\\r\\n");
+    }
+
+    #[test]
+    fn counts_are_summed_and_arrays_concatenated() {
+        assert_eq!(combined(Merge::Sum, &[], &[b":2\r\n", b":40\r\n"]), ":42\\r\\n");
+        let parts: [&[u8]; 2] = [b"*1\r\n$1\r\na\r\n", b"*0\r\n"];
+        assert_eq!(combined(Merge::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
+        assert_eq!(combined(Merge::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
+    }
+
+    #[test]
+    fn malformed_part_does_not_panic() {
+        for part in [&b""[..], b"*", b"*9\r\n", b"*1\r\n$99\r\na", b":x\r\n", b"$\r\n"] {
+            for merge in [Merge::Sum, Merge::AllOk, Merge::Positions, Merge::Concat, Merge::First] {
+                combined(merge, &[0, 7], &[part, part]);
+            }
+        }
+    }
+}

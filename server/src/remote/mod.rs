@@ -1,0 +1,103 @@
+//! Requests for slots that other nodes own. The entry node sends them to the owners and returns the replies, so that
+//! clients can use any node.
+//!
+//! ```text
+//! client ─► batch ─► requests for slots of this node run here
+//!                └─► remote requests ─► links, one per worker and peer ─► a worker of the owner runs them
+//! client ◄─ replies in order ◄───────────────── replies ◄───────────────────────┘
+//! ```
+//! | module | holds |
+//! |---|---|
+//! | `place` | where a command runs: here, at an owner, at several, or everywhere |
+//! | `entry` | collects the remote requests of a batch, and drives them until each has a reply |
+//! | `batch` | the state of these requests, and their replies in order |
+//! | `links` | a worker's queues to its peers: sends, takes replies, schedules retries |
+//! | `socket` | the tasks that move a link's bytes |
+//! | `merge` | the reply of a command that was split over slots or nodes |
+//! | `units` | transactions over several slots |
+//! | `wait` | WAIT, which asks the owners repeatedly |
+//! | `owner` | the other end: runs the requests that arrive |
+//! | `late` | replies and invalidations that are sent later |
+//! | [`broadcast`] | messages for the subscribers of other nodes |
+//! | `scripts` | fetches scripts and functions that this node has missed |
+//! | [`dial`] | how a link connects |
+//! | [`error`] | the errors that a client gets if no owner replied |
+//! | [`wire`] | both ends of a link without a socket, for tests |
+//!
+//! 1. The entry node's worker executes a batch. Requests for slots of other nodes are collected in a
+//!    `RemoteBatch` instead. Each write gets a write id.
+//! 2. One frame per peer and batch goes over the worker's own link to that peer. Many connections share the link, and
+//!    one write sends all frames that wait. Nothing is locked, and no other thread is woken.
+//! 3. The owner executes the frame's requests as a batch, on one of its workers.
+//! 4. When all replies have arrived, the client gets them in the order of its requests.
+//! 5. A request that was rejected, or whose link broke, waits for the slot's next owner and is sent there with the same
+//!    write id. Owners keep the ids and replies of recent writes for longer than `request-deadline`, and replicas learn
+//!    them with the effects. So a retry gets the first reply and is not executed twice. If the write may have been
+//!    forgotten, the client gets `UNKNOWN`.
+//!
+//! A remote request is never forwarded again. A node that does not own the slot rejects it, and the entry node sends it
+//! to the new owner once its routes have changed. So a request makes one hop at most.
+
+pub(crate) mod batch;
+pub mod broadcast;
+pub mod dial;
+pub(crate) mod entry;
+pub mod error;
+pub(crate) mod late;
+pub(crate) mod links;
+pub(crate) mod merge;
+#[cfg(test)]
+mod moving_tests;
+pub(crate) mod owner;
+pub(crate) mod place;
+#[cfg(test)]
+mod retry_tests;
+pub(crate) mod scripts;
+pub(crate) mod socket;
+pub(crate) mod units;
+pub(crate) mod wait;
+pub mod wire;
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use self::dial::{Dial, PlainDial};
+
+/// Longest payload of a frame: the longest request or reply, and some room.
+pub const FRAME_LEN_MAX: usize = 1 << 31;
+
+/// Bytes in one link's queue beyond which connections that want to use it wait, and read no more from their clients.
+pub const LINK_QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Bytes of requests that may wait on one worker for slots without a reachable owner. Further requests fail at once.
+pub const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The forwarding state that all workers share.
+pub struct Forwarding {
+    /// Set once, when the bus has started.
+    dialler: RwLock<Arc<dyn Dial>>,
+}
+
+impl Default for Forwarding {
+    fn default() -> Self {
+        Self { dialler: RwLock::new(Arc::new(PlainDial)) }
+    }
+}
+
+impl std::fmt::Debug for Forwarding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Forwarding")
+    }
+}
+
+impl Forwarding {
+    /// Sets how links connect from now on.
+    pub fn set_dialler(&self, dialler: Arc<dyn Dial>) {
+        *self.dialler.write() = dialler;
+    }
+
+    pub(crate) fn dialler(&self) -> Arc<dyn Dial> {
+        self.dialler.read().clone()
+    }
+}

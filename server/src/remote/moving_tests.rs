@@ -1,0 +1,355 @@
+//! Transactions with watched keys, and blocked commands, whose slot moves to another node meanwhile. The new node does
+//! not know about the watch: it may be another owner, or the client's own entry node.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::member::Addrs;
+use rondache_protocol::{
+    bus::{
+        forward::{Forward, ForwardEncoder, Manner, Reply, ReplyEncoder, Status, encode_rewritten, kind},
+        frame::{self, Frame},
+        identity::{Identity, NodeId, WriteId},
+        replicate::Write,
+    },
+    resp::request::{RequestLimits, RequestParser},
+    slot::slot_of,
+};
+
+use super::{
+    FRAME_LEN_MAX,
+    entry::{Entry, Progress},
+    links::RemoteBatchKey,
+    owner::Serving,
+};
+use crate::{
+    cluster::routing::{Peer, PeerIndex, Route},
+    config::settings::Settings,
+    net::worker::Worker,
+    node::{Node, clock},
+    session::{
+        Session,
+        execute::Tools,
+        harness::{run_on, show_reply},
+    },
+};
+
+const PEER: PeerIndex = PeerIndex(0);
+/// A transaction that increments `k`.
+const EXEC: [&str; 3] = ["MULTI", "INCR k", "EXEC"];
+
+fn slot() -> u16 {
+    slot_of(b"k")
+}
+
+fn addr() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 1))
+}
+
+fn node(settings: Settings) -> Arc<Node> {
+    let node = Node::new(settings);
+    node.store.record_effects(true);
+    node
+}
+
+/// Lets a node remember a write of the slot as executed, as replicas do.
+fn remember(node: &Node, id: WriteId, reply: Option<&[u8]>) {
+    let write = Write { id, reply };
+    node.store.control(slot(), |control| {
+        let epoch = control.position().epoch;
+        control.note_write(epoch, node.settings.load().cluster.retention(clock::boot_ms()), &write);
+    });
+}
+
+fn requests(lines: &[&str]) -> Vec<u8> {
+    let mut requests = Vec::new();
+    for line in lines {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        super::entry::write_request(words.into_iter(), &mut requests);
+    }
+    requests
+}
+
+/// The owner of a slot, with a new link.
+struct Owner {
+    node: Arc<Node>,
+    serving: Serving,
+}
+
+impl Owner {
+    const ID: WriteId = WriteId { origin: 2, number: 3 };
+
+    fn new() -> Self {
+        let node = node(Settings::default());
+        node.store.control(slot(), |control| control.own(1, true, &[], clock::unix_ms()));
+        let serving = Serving::new(&node, node.clients.unlisted(addr(), addr(), 0));
+        Self { node, serving }
+    }
+
+    /// Sends the transaction over the link. Returns its status and reply.
+    fn exec(&mut self, manner: Manner) -> (Status, String) {
+        let (mut payload, mut out) = (Vec::new(), Vec::new());
+        let mut encoder = ForwardEncoder::begin(&mut payload, 1, Self::ID.origin);
+        let manner = Manner { is_unit: true, client: 7, ..manner };
+        encoder.request(&mut payload, manner, Self::ID.number, &requests(&EXEC));
+        encoder.finish(&mut payload);
+        let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
+        self.serving.take_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+        loop {
+            let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
+            if frame.kind == kind::REPLY {
+                let reply = Reply::decode(frame.payload).unwrap();
+                let (status, len) = reply.items().next().unwrap();
+                return (status, show_reply(&reply.bytes()[..len]));
+            }
+            // The slots' positions come before the reply.
+            out.drain(..len);
+        }
+    }
+}
+
+fn plain() -> Manner {
+    Manner::default()
+}
+
+fn watched() -> Manner {
+    Manner { is_watched: true, ..plain() }
+}
+
+fn retried() -> Manner {
+    Manner { is_retry: true, ..watched() }
+}
+
+#[test]
+fn owner_without_the_watch_aborts_a_transaction_that_did_not_run_before() {
+    let in_resp3 = Manner { is_resp3: true, ..watched() };
+    for (manner, aborted) in [(watched(), "*-1|"), (in_resp3, "_|"), (retried(), "*-1|")] {
+        let mut owner = Owner::new();
+        assert_eq!(owner.exec(manner), (Status::Done, aborted.to_owned()));
+        assert_eq!(owner.exec(plain()), (Status::Done, "*1|:1|".to_owned()), "nothing was executed before");
+    }
+}
+
+#[test]
+fn owner_without_the_watch_returns_the_reply_of_a_transaction_that_ran_before() {
+    let mut owner = Owner::new();
+    assert_eq!(owner.exec(plain()), (Status::Done, "*1|:1|".to_owned()));
+    assert_eq!(owner.exec(retried()), (Status::Done, "*1|:1|".to_owned()));
+    assert_eq!(owner.exec(plain()), (Status::Done, "*1|:2|".to_owned()), "it was executed once");
+}
+
+#[test]
+fn retried_transaction_without_a_kept_reply_has_an_unknown_outcome() {
+    let mut owner = Owner::new();
+    remember(&owner.node, Owner::ID, None);
+    assert_eq!(owner.exec(retried()), (Status::Unknown, String::new()));
+}
+
+/// The node that a client is connected to. It knows one other node.
+struct EntryNode {
+    node: Arc<Node>,
+    session: Session,
+    worker: Worker,
+    now: Instant,
+}
+
+impl EntryNode {
+    fn new(settings: Settings) -> Self {
+        let node = node(settings);
+        let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
+        let identity = Identity { id: NodeId(7), generation: 1 };
+        assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, is_dead: false }), Some(PEER));
+        node.cluster.routing.set_clustered(true);
+        let session = Session::new(node.clients.admit(addr(), addr(), -1, 0), true);
+        let worker = Worker::without_sockets(&node);
+        Self { node, session, worker, now: Instant::now() }
+    }
+
+    /// An entry node whose client watches `k` at the other node.
+    fn watching() -> Self {
+        let mut entry = Self::new(Settings::default());
+        entry.route(Route::Peer(PEER));
+        let watch = entry.send(&["WATCH k"]);
+        assert_eq!(entry.go_on(watch), None);
+        let frame = entry.take_frame();
+        let mut reply = Vec::new();
+        let mut encoder = ReplyEncoder::begin(&mut reply, frame, 1);
+        reply.extend_from_slice(b"+OK\r\n");
+        encoder.end_reply(&mut reply, Status::Done);
+        encoder.finish(&mut reply, Status::Done);
+        entry.worker.links.take_reply(PEER, &reply, entry.now).unwrap();
+        assert_eq!(entry.go_on(watch).as_deref(), Some("+OK|"));
+        entry
+    }
+
+    fn route(&self, route: Route) {
+        self.node.cluster.routing.set(slot(), route, false);
+        self.node.cluster.routing.publish();
+    }
+
+    /// Runs a batch whose last request has to wait.
+    fn send(&mut self, lines: &[&str]) -> RemoteBatchKey {
+        self.collect(lines).expect("it waits")
+    }
+
+    /// Runs a batch. Returns the key of what waits.
+    fn collect(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
+        let (mut parser, mut out) = (RequestParser::new(RequestLimits::default()), Vec::new());
+        let mut entry = Entry::new(&self.node, &mut self.session, &mut self.worker);
+        entry.collect(&mut parser, &requests(lines), &mut 0, &mut out, || self.now).1
+    }
+
+    /// Continues a waiting batch. Returns the replies once all are available.
+    fn go_on(&mut self, key: RemoteBatchKey) -> Option<String> {
+        let progress = Entry::new(&self.node, &mut self.session, &mut self.worker).go_on(key, self.now);
+        let Progress::Through = progress else { return None };
+        let remote = self.worker.links.remove(key).expect("it was there");
+        let mut out = Vec::new();
+        remote.assemble(&mut out);
+        Some(show_reply(&out))
+    }
+
+    /// Takes the frame that is queued for the other node and returns its id.
+    fn take_frame(&mut self) -> u64 {
+        self.take_requests().0
+    }
+
+    /// As [`EntryNode::take_frame`], with the requests of the frame's only group.
+    fn take_requests(&mut self) -> (u64, Vec<u8>) {
+        let queued = self.worker.links.queued(PEER).to_vec();
+        let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
+        self.worker.links.sent(PEER, len);
+        let forward = Forward::decode(frame.payload).unwrap();
+        let group = forward.groups().next().unwrap().unwrap();
+        (forward.id, group.requests.to_vec())
+    }
+
+    /// Sends a transaction to the other node, which dies before it replies. Then this node becomes the owner. `learn`
+    /// sets what this node, as a replica, knows about the write with that id.
+    fn exec_and_take_over(&mut self, learn: impl FnOnce(&Node, WriteId)) -> String {
+        let exec = self.send(&EXEC);
+        assert_eq!(self.go_on(exec), None);
+        self.take_frame();
+        self.worker.links.lose(PEER, self.now);
+        let links = &mut self.worker.links;
+        let id = WriteId { origin: links.origin(), number: links.remote(exec).unwrap().items[0].number };
+        learn(&self.node, id);
+        self.route(Route::Mine);
+        self.go_on(exec).expect("the slot is this node's own")
+    }
+
+    /// Runs a command of another client of this node.
+    fn run(&self, line: &str) -> String {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let mut session = Session::new(self.node.clients.admit(addr(), addr(), -1, 0), true);
+        show_reply(&run_on(&self.node, &mut session, &mut Tools::new(1), &words, |_| {}))
+    }
+}
+
+#[test]
+fn transaction_is_aborted_if_its_slot_moves_to_the_entry_node_without_the_watch() {
+    let mut entry = EntryNode::watching();
+    entry.route(Route::Parked);
+    let exec = entry.send(&EXEC);
+    assert_eq!(entry.go_on(exec), None);
+    entry.route(Route::Mine);
+    assert_eq!(entry.go_on(exec).as_deref(), Some("*-1|"));
+    assert_eq!(entry.run("EXISTS k"), ":0|");
+}
+
+#[test]
+fn entry_node_that_took_over_returns_the_reply_of_a_transaction_that_ran_before() {
+    let mut entry = EntryNode::watching();
+    assert_eq!(entry.exec_and_take_over(|node, id| remember(node, id, Some(b"*1\r\n:1\r\n"))), "*1|:1|");
+    assert_eq!(entry.run("EXISTS k"), ":0|", "it is not executed again");
+}
+
+#[test]
+fn entry_node_that_took_over_aborts_a_transaction_that_did_not_run_before() {
+    let mut entry = EntryNode::watching();
+    assert_eq!(entry.exec_and_take_over(|_, _| {}), "*-1|");
+    assert_eq!(entry.run("EXISTS k"), ":0|");
+}
+
+#[test]
+fn entry_node_that_took_over_without_the_kept_reply_reports_an_unknown_outcome() {
+    let mut entry = EntryNode::watching();
+    let reply = entry.exec_and_take_over(|node, id| remember(node, id, None));
+    assert!(reply.starts_with("-UNKNOWN The outcome"), "{reply}");
+}
+
+#[test]
+fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes() {
+    for (change, reply) in [("SET other 1", "*1|:1|"), ("SET k 7", "*-1|")] {
+        let mut settings = Settings::default();
+        settings.cluster.write_acks = 1;
+        let mut entry = EntryNode::new(settings);
+        entry.node.cluster.awaited.set_possible(1);
+        assert_eq!(entry.collect(&["WATCH k"]), None, "its own node watches");
+        let exec = entry.send(&EXEC);
+        assert_eq!(entry.go_on(exec), None, "there is no copy yet");
+        let lowered = entry.node.settings.update(|settings| {
+            settings.cluster.write_acks = 0;
+            Ok::<_, ()>(())
+        });
+        lowered.unwrap();
+        entry.worker.settings.refresh(&entry.node.settings);
+        entry.run(change);
+        entry.now = entry.worker.links.remote(exec).unwrap().retry_at.unwrap();
+        assert_eq!(entry.go_on(exec).as_deref(), Some(reply), "{change}");
+    }
+}
+
+#[test]
+fn blocked_command_that_loses_its_owner_gets_the_full_deadline_again() {
+    let mut entry = EntryNode::new(Settings::default());
+    let deadline = Duration::from_millis(entry.node.settings.load().cluster.request_deadline_ms);
+    entry.route(Route::Peer(PEER));
+    let waits = entry.send(&["BLPOP k 0"]);
+    for _ in 0..2 {
+        assert_eq!(entry.go_on(waits), None);
+        entry.take_frame();
+        entry.now += 10 * deadline;
+        entry.worker.links.lose(PEER, entry.now);
+        entry.route(Route::Parked);
+        assert_eq!(entry.go_on(waits), None, "it waits for the slot's next owner");
+        entry.now += deadline - Duration::from_millis(1);
+        assert_eq!(entry.go_on(waits), None);
+        entry.route(Route::Peer(PEER));
+    }
+    assert_eq!(entry.go_on(waits), None);
+    entry.worker.links.lose(PEER, entry.now);
+    entry.route(Route::Parked);
+    assert_eq!(entry.go_on(waits), None);
+    entry.now += deadline;
+    assert!(entry.go_on(waits).is_some(), "no owner was to be reached");
+}
+
+#[test]
+fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
+    for (line, rewritten, rest) in [
+        ("XREAD BLOCK 60000 STREAMS k $", Some("XREAD BLOCK 60000 STREAMS k 5-0"), "XREAD BLOCK 39000 STREAMS k 5-0"),
+        ("BLMPOP 60 1 k LEFT", None, "BLMPOP 39.000 1 k LEFT"),
+        ("BLPOP k 60", None, "BLPOP k 39.000"),
+        ("BLPOP k 0", None, "BLPOP k 0"),
+    ] {
+        let mut entry = EntryNode::new(Settings::default());
+        entry.route(Route::Peer(PEER));
+        let waits = entry.send(&[line]);
+        assert_eq!(entry.go_on(waits), None);
+        let frame = entry.take_frame();
+        if let Some(rewritten) = rewritten {
+            let mut payload = Vec::new();
+            encode_rewritten(frame, &requests(&[rewritten]), &mut payload);
+            entry.worker.links.take_rewritten(PEER, &payload).unwrap();
+        }
+        entry.now += Duration::from_secs(20);
+        entry.worker.links.lose(PEER, entry.now);
+        entry.now += Duration::from_secs(1);
+        assert_eq!(entry.go_on(waits), None);
+        assert_eq!(show_reply(&entry.take_requests().1), show_reply(&requests(&[rest])), "{line}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Writes that are sent a second time because the reply to the first attempt was lost.
+
+use std::sync::Arc;
+
+use rondache_protocol::{
+    bus::{
+        forward::{ForwardEncoder, Manner, Reply, Status, kind},
+        frame::{self, Frame},
+    },
+    slot::slot_of,
+};
+
+use super::{FRAME_LEN_MAX, owner::Serving};
+use crate::{
+    config::settings::Settings,
+    net::worker::Worker,
+    node::{
+        Node,
+        clock::{self, simulated::Times},
+    },
+    session::harness::show_reply,
+};
+
+const HOUR_MS: u64 = 3_600_000;
+const ORIGIN: u64 = 2;
+
+/// The owner of a slot. The test sets its clocks.
+struct Owner {
+    node: Arc<Node>,
+    serving: Serving,
+    times: Times,
+}
+
+impl Owner {
+    fn new(request_deadline_ms: u64) -> Self {
+        let times = Times { unix_ms: 100 * HOUR_MS, boot_ms: 10 * HOUR_MS };
+        clock::simulated::set(Some(times));
+        let mut settings = Settings::default();
+        settings.cluster.request_deadline_ms = request_deadline_ms;
+        let node = Node::new(settings);
+        node.store.record_effects(true);
+        node.store.control(slot_of(b"k"), |control| control.own(1, true, &[], times.unix_ms));
+        let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+        let serving = Serving::new(&node, node.clients.unlisted(addr, addr, 0));
+        Self { node, serving, times }
+    }
+
+    /// Advances both clocks.
+    fn pass(&mut self, ms: u64) {
+        self.times.unix_ms += ms;
+        self.times.boot_ms += ms;
+        clock::simulated::set(Some(self.times));
+    }
+
+    /// Sets the wall clock forward, as an administrator might.
+    fn step_wall_clock(&mut self, ms: u64) {
+        self.times.unix_ms += ms;
+        clock::simulated::set(Some(self.times));
+    }
+
+    /// Sends `INCR k` as another node would. `tried_ms_ago`: the age of the first attempt if this is a retry.
+    fn incr(&mut self, number: u64, tried_ms_ago: Option<u32>) -> (Status, String) {
+        let (mut payload, mut out) = (Vec::new(), Vec::new());
+        let mut encoder = ForwardEncoder::begin(&mut payload, 1, ORIGIN);
+        let manner =
+            Manner { is_retry: tried_ms_ago.is_some(), age_ms: tried_ms_ago.unwrap_or(0), ..Manner::default() };
+        encoder.request(&mut payload, manner, number, b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n");
+        encoder.finish(&mut payload);
+        let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
+        self.serving.take_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+        loop {
+            let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
+            if frame.kind == kind::REPLY {
+                let reply = Reply::decode(frame.payload).unwrap();
+                let (status, len) = reply.items().next().unwrap();
+                return (status, show_reply(&reply.bytes()[..len]));
+            }
+            out.drain(..len);
+        }
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        clock::simulated::set(None);
+    }
+}
+
+fn done(reply: &str) -> (Status, String) {
+    (Status::Done, reply.to_owned())
+}
+
+#[test]
+fn retry_does_not_run_twice_after_a_change_of_the_wall_clock() {
+    let mut owner = Owner::new(5000);
+    assert_eq!(owner.incr(1, None), done(":1|"));
+    owner.step_wall_clock(HOUR_MS);
+    assert_eq!(owner.incr(2, None), done(":2|"));
+    assert_eq!(owner.incr(1, Some(10)), done(":1|"));
+    assert_eq!(owner.incr(3, None), done(":3|"));
+}
+
+#[test]
+fn write_is_remembered_as_long_as_its_request_may_be_retried() {
+    let mut owner = Owner::new(60_000);
+    assert_eq!(owner.incr(1, None), done(":1|"));
+    owner.pass(59_000);
+    assert_eq!(owner.incr(2, None), done(":2|"));
+    assert_eq!(owner.incr(1, Some(59_000)), done(":1|"));
+}
+
+#[test]
+fn retry_after_its_write_may_be_forgotten_has_an_unknown_outcome() {
+    let mut owner = Owner::new(5000);
+    assert_eq!(owner.incr(1, None), done(":1|"));
+    owner.pass(HOUR_MS);
+    assert_eq!(owner.incr(2, None), done(":2|"));
+    assert_eq!(owner.incr(1, Some(HOUR_MS as u32)), (Status::Unknown, String::new()));
+    assert_eq!(owner.incr(3, None), done(":3|"));
+}

@@ -1,0 +1,259 @@
+//! The tasks behind a worker's links: one for the socket of each link, and one timer for all waiting batches.
+
+use std::{
+    io,
+    os::fd::AsFd,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::bus::{
+    forward::{Invalidation, kind},
+    frame::{self, Frame},
+};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{FRAME_LEN_MAX, links::Links};
+use crate::{
+    cluster::{bus::stream::BusStream, routing::PeerIndex},
+    net::worker::{Worker, with_worker},
+    node::Node,
+};
+
+/// Limit for connecting, the handshake included.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
+
+/// Reads in a row before other tasks of the worker run.
+const READS_MAX: usize = 8;
+
+/// Starts the tasks that the worker's links need.
+pub(crate) fn start_tasks(node: &Arc<Node>, worker: &mut Worker) {
+    for peer in worker.links.take_to_start() {
+        tokio::spawn(run(node.clone(), peer));
+    }
+    if !std::mem::replace(&mut worker.links.has_timer, true) {
+        tokio::spawn(run_timer(node.clone()));
+    }
+}
+
+/// Connects to a peer and sends the worker's queue to it until the connection ends. Requests without a reply then go
+/// back to their batches.
+async fn run(node: Arc<Node>, peer: PeerIndex) {
+    if let Err(error) = connect_and_serve(&node, peer).await {
+        tracing::debug!(%error, peer = peer.0, "a link to another node ended");
+    }
+    if with_worker(|worker| worker.links.lose(peer, Instant::now())) {
+        // Invalidations of the peer's keys may have been missed, whichever node owns these keys now.
+        node.hub.tracking.invalidate_after_gap();
+    }
+}
+
+async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> {
+    let known = node.cluster.routing.peer(peer).ok_or(io::ErrorKind::NotFound)?;
+    let dialled = node.cluster.forwarding.dialler().dial(known);
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, dialled).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    reset_on_close(stream.socket())?;
+    let mut socket = Socket { node: node.clone(), peer, stream, inbox: Inbox::default() };
+    std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await
+}
+
+/// Closes with RST, so that the kernel drops what the peer has not received. Otherwise it would retry for minutes, and
+/// after a partition has healed the peer would execute a request long after it was sent to another node.
+fn reset_on_close(stream: &impl AsFd) -> io::Result<()> {
+    SockRef::from(stream).set_linger(Some(Duration::ZERO))
+}
+
+struct Socket {
+    node: Arc<Node>,
+    peer: PeerIndex,
+    stream: BusStream,
+    inbox: Inbox,
+}
+
+impl Socket {
+    /// Handles received frames, then sends what is queued. Returns `Ready` only when the link must end.
+    fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
+        let (node, peer) = (&self.node, self.peer);
+        let mut reads = 0;
+        let mut now = None;
+        loop {
+            let (links, scratch) = (&mut worker.links, &mut worker.read_buf);
+            let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
+                take_frame(node, links, peer, frame, *now.get_or_insert_with(Instant::now))
+            });
+            match read {
+                Poll::Pending => break,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Ok(())) => node.hub.tracking.flush(),
+            }
+            reads += 1;
+            if reads == READS_MAX {
+                cx.waker().wake_by_ref();
+                break;
+            }
+        }
+        loop {
+            let queued = worker.links.queued(peer);
+            if queued.is_empty() {
+                break;
+            }
+            match Pin::new(&mut self.stream).poll_write(cx, queued) {
+                Poll::Pending => break,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(Ok(len)) => worker.links.sent(peer, len),
+            }
+        }
+        if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
+            return Poll::Ready(Err(error));
+        }
+        if worker.links.wait(peer, cx.waker()) {
+            Poll::Pending
+        } else {
+            Poll::Ready(Err(io::ErrorKind::HostUnreachable.into()))
+        }
+    }
+}
+
+/// Handles a frame from a peer.
+///
+/// # Errors
+/// The frame is invalid, and the link must end.
+pub(crate) fn take_frame(
+    node: &Arc<Node>,
+    links: &mut Links,
+    peer: PeerIndex,
+    frame: Frame<'_>,
+    now: Instant,
+) -> io::Result<()> {
+    match frame.kind {
+        kind::REPLY => links.take_reply(peer, frame.payload, now).map_err(io::Error::other),
+        kind::WRITTEN => links.take_written(frame.payload).map_err(io::Error::other),
+        kind::REWRITTEN => links.take_rewritten(peer, frame.payload).map_err(io::Error::other),
+        kind::INVALIDATE => {
+            let tracking = &node.hub.tracking;
+            match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
+                Invalidation::Key(key) => tracking.invalidate_elsewhere(None, key),
+                Invalidation::KeyBy(writer, key) => tracking.invalidate_elsewhere(Some(writer), key),
+                Invalidation::All => tracking.invalidate_all_elsewhere(),
+                // Keys that were read before this point may have changed before it.
+                Invalidation::Begun => tracking.invalidate_after_gap(),
+            }
+            Ok(())
+        }
+        // A newer peer may send frames that this version does not know.
+        _ => Ok(()),
+    }
+}
+
+/// A buffer for an incomplete frame that grew beyond this is freed.
+const PENDING_KEPT_MAX: usize = 256 * 1024;
+
+/// Bytes that are read at once after the start of an incomplete frame. They grow with what has arrived, not with the
+/// announced length, which a peer could invent.
+const STEP_MIN: usize = 64 * 1024;
+const STEP_MAX: usize = 1024 * 1024;
+
+/// The received part of an incomplete frame.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    pending: Vec<u8>,
+}
+
+impl Inbox {
+    /// Reads once and passes the complete frames to `each`. Most reads go into `scratch`, and bytes are copied only if
+    /// a frame is incomplete.
+    pub(super) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut BusStream,
+        scratch: &mut [u8],
+        each: impl FnMut(Frame<'_>) -> io::Result<()>,
+    ) -> Poll<io::Result<()>> {
+        if self.pending.is_empty() {
+            let len = ready!(poll_once(cx, stream, scratch))?;
+            let bytes = scratch.get(..len).unwrap_or_default();
+            let used = take_frames(bytes, each)?;
+            self.pending.extend_from_slice(bytes.get(used..).unwrap_or_default());
+            return Poll::Ready(Ok(()));
+        }
+        let before = self.pending.len();
+        self.pending.resize(before + before.clamp(STEP_MIN, STEP_MAX), 0);
+        let read = poll_once(cx, stream, self.pending.get_mut(before..).unwrap_or_default());
+        let len = if let Poll::Ready(Ok(len)) = &read { *len } else { 0 };
+        self.pending.truncate(before + len);
+        ready!(read)?;
+        let used = take_frames(&self.pending, each)?;
+        self.pending.drain(..used);
+        if self.pending.is_empty() {
+            self.pending.shrink_to(PENDING_KEPT_MAX);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn poll_once(cx: &mut Context<'_>, stream: &mut BusStream, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+    let mut buf = ReadBuf::new(buf);
+    ready!(Pin::new(stream).poll_read(cx, &mut buf))?;
+    let len = buf.filled().len();
+    Poll::Ready(if len == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(len) })
+}
+
+/// Passes the complete frames to `each`. Returns the number of their bytes.
+///
+/// # Errors
+/// The bytes are not a frame, or `each` rejects it.
+pub(crate) fn take_frames(bytes: &[u8], mut each: impl FnMut(Frame<'_>) -> io::Result<()>) -> io::Result<usize> {
+    let mut used = 0;
+    while let Some((frame, len)) =
+        frame::decode(bytes.get(used..).unwrap_or_default(), FRAME_LEN_MAX).map_err(io::Error::other)?
+    {
+        each(frame)?;
+        used += len;
+    }
+    Ok(used)
+}
+
+/// Wakes waiting batches at their deadlines, after their pauses, and when the routes of their slots have changed. Runs
+/// as long as its worker.
+async fn run_timer(node: Arc<Node>) {
+    let routing = &node.cluster.routing;
+    let earlier_tick = with_worker(|worker| worker.links.earlier_tick());
+    loop {
+        let seen = routing.changes();
+        let next_tick = with_worker(|worker| {
+            worker.links.tick(routing, Instant::now());
+            start_tasks(&node, worker);
+            worker.links.next_tick()
+        });
+        tokio::select! {
+            () = routing.wait_beyond(seen) => {}
+            () = earlier_tick.notified() => {}
+            () = tokio::time::sleep_until(next_tick.into()) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{ErrorKind, Read},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    #[test]
+    fn closed_link_drops_undelivered_bytes() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let link = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
+        let (mut peer, _) = listener.accept().expect("the same connection");
+        reset_on_close(&link).expect("a socket's option");
+        drop(link);
+        let end = peer.read(&mut [0]).expect_err("no orderly end, for which the kernel would go on trying");
+        assert_eq!(end.kind(), ErrorKind::ConnectionReset);
+    }
+}

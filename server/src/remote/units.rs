@@ -1,0 +1,372 @@
+//! Transactions over several slots. EXEC runs them as one atomic unit per slot, each at the slot's owner.
+//!
+//! The units run in three stages. A stage begins when all units before it have succeeded:
+//! 1. the unit of the watched slot, which decides whether the transaction runs at all;
+//! 2. all other units, at the same time;
+//! 3. units that feed consumers (lists, sorted sets, streams, PUBLISH). So a job is stored before its id is queued.
+//!
+//! Each unit is a remote request with a write id of its own, so a retry after a failover does not run it twice. The
+//! client gets the replies in the order of its commands. The commands of a unit that failed get the unit's error.
+
+use hashbrown::HashMap;
+use rondache_protocol::{
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
+    resp::{
+        value::split_value,
+        writer::{ReplyWriter, RespVersion},
+    },
+};
+
+use super::{
+    batch::{NO_SLOT, NewRequest, RemoteBatch, Target},
+    entry::{write_request, write_split},
+    error::ForwardFailure,
+    merge::{Gather, header, is_done, may_have_run},
+    place::{Slots, keys_by_slot, slots_of, split_of},
+};
+use crate::command::args::Args;
+
+/// The reply to commands whose stage was not started.
+const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
+
+/// When a unit runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Watched,
+    Usual,
+    Feeding,
+}
+
+/// The commands of one slot.
+#[derive(Debug)]
+struct Unit {
+    /// [`NO_SLOT`]: commands without keys, which run on the entry node.
+    slot: u16,
+    stage: Stage,
+    /// The commands as they are sent.
+    requests: Vec<u8>,
+    /// The number of commands.
+    len: u32,
+    /// The database that its next command would use.
+    db: usize,
+    is_write: bool,
+}
+
+/// Where a reply is: an element in the reply of a unit.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    unit: u32,
+    element: u32,
+}
+
+/// A command of the client, and where its reply is.
+#[derive(Debug)]
+struct Command {
+    parts: Vec<Part>,
+    /// How to merge the parts, if the command's keys are in several slots.
+    gather: Option<Gather>,
+    is_write: bool,
+}
+
+/// A transaction over several slots, and how far it has come. It is the only command of its [`RemoteBatch`], whose
+/// requests are its units.
+///
+/// Bound: the client's query buffer limit, which the queue of commands had.
+#[derive(Debug)]
+pub(crate) struct Units {
+    /// In the order of their stages. Those that were started are remote requests, and empty here.
+    units: Vec<Unit>,
+    commands: Vec<Command>,
+    new_request: NewRequest,
+    /// The client whose watch at the owner of the first unit decides. `Some(0)`: the entry node watches.
+    watch: Option<u64>,
+}
+
+impl Units {
+    /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot, with the
+    /// client's id at its owner (0: the entry node watches).
+    pub(crate) fn new(new_request: NewRequest, watched: Option<(u16, u64)>) -> Self {
+        let db = usize::from(new_request.manner.db);
+        let unit = |(slot, _)| Unit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
+        Self {
+            units: watched.map(unit).into_iter().collect(),
+            commands: Vec::new(),
+            new_request,
+            watch: watched.map(|(_, client)| client),
+        }
+    }
+
+    /// Divides the queued commands. `write` appends a command as the nodes get it.
+    pub(crate) fn fill<'q>(
+        &mut self,
+        queued: impl Iterator<Item = (&'static CommandSpec, Args<'q>)>,
+        write: impl Fn(&CommandSpec, &Args<'_>, &mut Vec<u8>),
+    ) {
+        let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
+        let begins_in = usize::from(self.new_request.manner.db);
+        let mut db = begins_in;
+        for (spec, args) in queued {
+            let selected = selected_db(spec, &args);
+            db = selected.unwrap_or(db);
+            let mut add = |slot: u16, write_to: &dyn Fn(&mut Vec<u8>)| {
+                let index = *by_slot.entry(slot).or_insert(self.units.len() as u32);
+                if index as usize == self.units.len() {
+                    let (stage, requests) = (Stage::Usual, Vec::new());
+                    self.units.push(Unit { slot, stage, requests, len: 0, db: begins_in, is_write: false });
+                }
+                let unit = &mut self.units[index as usize];
+                if unit.db != db && selected.is_none() {
+                    write_request([&b"SELECT"[..], db.to_string().as_bytes()].into_iter(), &mut unit.requests);
+                    unit.len += 1;
+                }
+                unit.db = db;
+                if feeds_consumers(spec) && unit.stage == Stage::Usual {
+                    unit.stage = Stage::Feeding;
+                }
+                unit.is_write |= spec.flags.contains(Flags::WRITE);
+                write_to(&mut unit.requests);
+                unit.len += 1;
+                Part { unit: index, element: unit.len - 1 }
+            };
+            let (mut parts, mut gather) = (Vec::new(), None);
+            match (slots_of(spec, &args, |_| {}), split_of(spec, args.len())) {
+                (Slots::Many, Some(split)) => {
+                    let keys = keys_by_slot(&args, split);
+                    for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
+                        let slot = of_slot.first().map_or(NO_SLOT, |(slot, _)| *slot);
+                        parts.push(add(slot, &|requests| write_split(&args, split, of_slot, requests)));
+                    }
+                    let places = if split.merge == Merge::Positions {
+                        keys.iter().map(|(_, key)| *key).collect()
+                    } else {
+                        Vec::new()
+                    };
+                    let is_resp3 = self.new_request.manner.is_resp3;
+                    gather = Some(Gather { merge: split.merge, parts: parts.len(), places, is_resp3 });
+                }
+                (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
+                // Commands that cannot be split are not queued with keys in several slots.
+                (Slots::None | Slots::Many, _) => {
+                    parts.push(add(NO_SLOT, &|requests| write(spec, &args, requests)));
+                }
+            }
+            self.commands.push(Command { parts, gather, is_write: spec.flags.contains(Flags::WRITE) });
+        }
+        self.sort();
+    }
+
+    /// Puts the units into the order of their stages.
+    fn sort(&mut self) {
+        let mut order: Vec<u32> = (0..self.units.len() as u32).collect();
+        order.sort_by_key(|index| self.units[*index as usize].stage);
+        let mut moved_to = vec![0; order.len()];
+        (0..).zip(&order).for_each(|(to, from)| moved_to[*from as usize] = to);
+        self.units.sort_by_key(|unit| unit.stage);
+        for part in self.commands.iter_mut().flat_map(|command| &mut command.parts) {
+            part.unit = moved_to[part.unit as usize];
+        }
+    }
+
+    /// The slots of all units.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
+        self.units.iter().map(|unit| unit.slot).filter(|slot| *slot != NO_SLOT)
+    }
+
+    /// Adds the requests of the next stage to `remote`, if the stages before it have succeeded. Returns whether it did.
+    pub(crate) fn start_stage(&mut self, remote: &mut RemoteBatch) -> bool {
+        let started = remote.items.len();
+        let Some(stage) = self.units.get(started).map(|unit| unit.stage) else { return false };
+        if !(0..started).all(|index| remote.reply(index).is_ok_and(is_complete)) {
+            return false;
+        }
+        for (index, unit) in self.units.iter_mut().enumerate().skip(started).take_while(|(_, unit)| unit.stage == stage)
+        {
+            let mut new_request = NewRequest { slot: unit.slot, is_write: unit.is_write, ..self.new_request };
+            new_request.target = if unit.slot == NO_SLOT { Target::Here } else { Target::Owner };
+            new_request.manner.is_unit = true;
+            if let Some(client) = self.watch.filter(|_| index == 0) {
+                new_request.manner.is_watched = true;
+                new_request.manner.client = if client == 0 { new_request.manner.client } else { client };
+            }
+            remote.push(new_request, None, |requests| {
+                write_request([&b"MULTI"[..]].into_iter(), requests);
+                requests.append(&mut unit.requests);
+                write_request([&b"EXEC"[..]].into_iter(), requests);
+            });
+        }
+        true
+    }
+
+    /// Appends the reply of EXEC.
+    pub(crate) fn write(&self, remote: &RemoteBatch, out: &mut Vec<u8>) {
+        let version = if self.new_request.manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        let mut reply = ReplyWriter::new(out, version);
+        let replies: Vec<_> = (0..remote.items.len()).map(|index| remote.reply(index)).collect();
+        match replies.first() {
+            // A watched key has changed.
+            Some(Ok(null)) if self.watch.is_some() && is_done(null) && !is_complete(null) => return reply.null_array(),
+            // Nothing was executed: EXEC itself returns the error.
+            Some(first) if !replies.iter().any(|reply| may_have_run(*reply)) => return write_part(*first, &mut reply),
+            _ => {}
+        }
+        let replies: Vec<_> = replies.into_iter().map(|reply| reply.map(elements)).collect();
+        let part = |part: &Part| match replies.get(part.unit as usize) {
+            Some(Ok(Ok(elements))) => {
+                elements.get(part.element as usize).copied().ok_or(ForwardFailure::OutcomeUnknown)
+            }
+            Some(Ok(Err(error))) => Ok(*error),
+            Some(Err(failure)) => Err(*failure),
+            None => Ok(NOT_STARTED),
+        };
+        reply.array(self.commands.len());
+        for command in &self.commands {
+            match (&command.gather, command.parts.first()) {
+                (Some(gather), _) => {
+                    let parts: Vec<_> = command.parts.iter().map(part).collect();
+                    gather.write_parts(&parts, command.is_write, reply.buf());
+                }
+                (None, Some(only)) => write_part(part(only), &mut reply),
+                // Not reached: each command has a part.
+                (None, None) => reply.null(),
+            }
+        }
+    }
+}
+
+/// Whether the reply shows that the unit was executed. Otherwise the reply is an error, or null because a watched key
+/// has changed.
+pub(super) fn is_complete(reply: &[u8]) -> bool {
+    reply.starts_with(b"*") && !reply.starts_with(b"*-")
+}
+
+fn write_part(part: Result<&[u8], ForwardFailure>, reply: &mut ReplyWriter<'_>) {
+    match part {
+        Ok(bytes) => reply.raw(bytes),
+        Err(failure) => reply.error(failure.to_string()),
+    }
+}
+
+/// The replies to a unit's commands, or the error that the unit got instead.
+fn elements(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
+    if !is_complete(reply) {
+        return Err(reply);
+    }
+    let Some((count, mut rest)) = header(reply) else { return Ok(Vec::new()) };
+    let mut elements = Vec::new();
+    for _ in 0..count {
+        let Some((element, behind)) = split_value(rest) else { break };
+        elements.push(element);
+        rest = behind;
+    }
+    Ok(elements)
+}
+
+/// Whether a consumer may be waiting for what the command writes.
+fn feeds_consumers(spec: &CommandSpec) -> bool {
+    let is_queue = matches!(spec.group, Group::List | Group::SortedSet | Group::Stream);
+    is_queue && spec.flags.contains(Flags::WRITE) || spec.group == Group::PubSub
+}
+
+/// The database that a queued command selects.
+pub(crate) fn selected_db(spec: &CommandSpec, args: &Args<'_>) -> Option<usize> {
+    let db =
+        std::str::from_utf8((spec.connection == ConnectionEffect::Selects).then(|| args.get(1))?).ok()?.parse().ok()?;
+    (db < rondache_store::DATABASES).then_some(db)
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::{bus::forward::Manner, command::lookup, slot::slot_of};
+
+    use super::*;
+    use crate::{
+        command::{args::OwnedArgs, registry},
+        remote::batch::State,
+    };
+
+    /// A transaction of these lines whose first stage has started.
+    fn started(lines: &[&str], watched: Option<&str>) -> RemoteBatch {
+        let words = |line: &&str| OwnedArgs::from_parts(line.split(' '));
+        let lines: Vec<OwnedArgs> = lines.iter().map(words).collect();
+        let new_request = NewRequest {
+            slot: NO_SLOT,
+            target: Target::Owner,
+            manner: Manner::default(),
+            is_write: true,
+            is_blocking: false,
+            is_silent: false,
+            lacks_copies: false,
+            at: 0,
+        };
+        let mut units = Units::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
+        let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
+        let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
+        units.fill(queued, |_, args, requests| write_request(args.from(0), requests));
+        let mut remote = RemoteBatch { units: Some(Box::new(units)), ..RemoteBatch::default() };
+        assert!(remote.start_stage());
+        remote
+    }
+
+    /// The keys that the requests from `from` on name, and replies to these requests.
+    fn answer(remote: &mut RemoteBatch, from: usize, replies: &[&str]) -> Vec<String> {
+        let requests: Vec<String> = remote.items[from..]
+            .iter()
+            .map(|item| String::from_utf8_lossy(&remote.requests[item.request.clone()]).replace("\r\n", " "))
+            .collect();
+        assert_eq!(requests.len(), replies.len(), "{requests:?}");
+        for (index, reply) in (from..).zip(replies) {
+            let at = remote.replies.len();
+            remote.replies.extend_from_slice(reply.as_bytes());
+            remote.resolve(index, State::Done { from: at, len: reply.len() });
+        }
+        requests
+    }
+
+    fn reply(remote: &RemoteBatch) -> String {
+        let mut out = Vec::new();
+        remote.assemble(&mut out);
+        String::from_utf8(out).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn unit_that_feeds_consumers_runs_after_all_others() {
+        let mut remote = started(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
+        let first = answer(&mut remote, 0, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
+        assert!(first.iter().all(|request| request.contains("SET")), "{first:?}");
+        assert!(remote.start_stage());
+        assert!(answer(&mut remote, 2, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
+        assert!(!remote.start_stage());
+        assert_eq!(reply(&remote), "*3 :1 +OK +OK ");
+    }
+
+    #[test]
+    fn nothing_is_fed_if_an_earlier_unit_fails() {
+        let mut remote = started(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
+        answer(&mut remote, 0, &["*1\r\n+OK\r\n", "-OOM full\r\n"]);
+        assert!(!remote.start_stage());
+        let text = "Not executed, because an earlier part of the transaction failed";
+        assert_eq!(reply(&remote), format!("*3 -EXECABORT {text} +OK -OOM full "));
+    }
+
+    #[test]
+    fn transaction_of_which_nothing_ran_returns_one_error() {
+        let mut remote = started(&["SET a 1", "SET b 1"], None);
+        answer(&mut remote, 0, &["-OOM full\r\n", "-OOM full\r\n"]);
+        assert_eq!(reply(&remote), "-OOM full ");
+    }
+
+    #[test]
+    fn unit_of_the_watched_slot_decides_for_all() {
+        let lines = ["SET a 1", "SET b 1"];
+        let mut remote = started(&lines, Some("w"));
+        assert_eq!((remote.items[0].slot, remote.items[0].manner.client), (slot_of(b"w"), 7));
+        answer(&mut remote, 0, &["*-1\r\n"]);
+        assert!(!remote.start_stage());
+        assert_eq!(reply(&remote), "*-1 ");
+        let mut remote = started(&lines, Some("w"));
+        answer(&mut remote, 0, &["*0\r\n"]);
+        assert!(remote.start_stage());
+        answer(&mut remote, 1, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
+        assert_eq!(reply(&remote), "*2 +OK +OK ");
+    }
+}

@@ -1,0 +1,90 @@
+//! WAIT: asks the owners repeatedly how many replicas have the connection's writes.
+
+use std::time::{Duration, Instant};
+
+use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
+
+use super::batch::{NewRequest, RemoteBatch};
+use crate::command::args::Args;
+
+/// The pause before the owners are asked again. It doubles each time, up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(16);
+
+/// A running WAIT.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitFor {
+    /// How many replicas the client wants.
+    wanted: i64,
+    /// The end of the wait. `None`: no limit.
+    until: Option<Instant>,
+    /// The properties of the requests to the owners.
+    pub(crate) new_request: NewRequest,
+    /// The last count.
+    counted: i64,
+    /// How many times the owners were asked.
+    counts: u32,
+}
+
+impl WaitFor {
+    /// Reads the command's arguments, which were validated before.
+    pub(crate) fn of(args: &Args<'_>, new_request: NewRequest, now: Instant) -> Option<Self> {
+        let (wanted, timeout_ms) = (args.integer(1).ok()?, u64::try_from(args.integer(2).ok()?).ok()?);
+        // A timeout beyond the clock's range is no limit.
+        let until = if timeout_ms == 0 { None } else { now.checked_add(Duration::from_millis(timeout_ms)) };
+        Some(Self { wanted, until, new_request, counted: 0, counts: 0 })
+    }
+
+    fn is_over(&self, now: Instant) -> bool {
+        self.until.is_some_and(|until| until <= now)
+    }
+
+    /// The deadline for the owners' replies to the current question.
+    pub(crate) fn deadline(&self, now: Instant, patience: Duration) -> Instant {
+        self.until.map_or(now + patience, |until| until.min(now + patience))
+    }
+}
+
+impl RemoteBatch {
+    /// Called when all owners have replied to a WAIT. Returns when to ask them again. `None` if the WAIT is complete,
+    /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
+    pub(crate) fn count_again(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
+        let mut wait = self.wait?;
+        wait.counted = self.gathers.first().map_or(0, |gather| gather.least(self, 0));
+        if wait.counted >= wait.wanted || is_alone || wait.is_over(now) {
+            self.wait = Some(wait);
+            self.end_wait(false);
+            return None;
+        }
+        let pause = PAUSE_MIN * 2_u32.saturating_pow(wait.counts.min(8));
+        wait.counts += 1;
+        self.wait = Some(wait);
+        let at = now + pause.min(PAUSE_MAX);
+        Some(wait.until.map_or(at, |until| until.min(at)))
+    }
+
+    /// Ends a WAIT whose time is over although an owner has not replied yet.
+    pub(crate) fn end_late_wait(&mut self, now: Instant) -> bool {
+        let is_late = self.wait.is_some_and(|wait| wait.is_over(now));
+        if is_late {
+            self.end_wait(false);
+        }
+        is_late
+    }
+
+    /// Ends a WAIT with the last count, or with an error (CLIENT UNBLOCK).
+    pub(crate) fn end_wait(&mut self, with_error: bool) {
+        let Some(wait) = self.wait.take() else { return };
+        self.items.clear();
+        self.gathers.clear();
+        self.unresolved = 0;
+        if wait.new_request.is_silent {
+            return;
+        }
+        let mut reply = ReplyWriter::new(&mut self.local, RespVersion::V2);
+        match with_error {
+            true => reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+            false => reply.integer(wait.counted),
+        }
+    }
+}

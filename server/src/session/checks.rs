@@ -1,0 +1,200 @@
+//! The checks before a command: the connection's state, the login and the user's permissions. Only the entry node
+//! checks permissions.
+
+use rondache_protocol::command::{CommandSpec, ConnectionEffect, Flags};
+
+use super::{
+    Session, blocking,
+    client::LastCommand,
+    execute::{Executor, Planned},
+    keys::named_subcommand,
+    transaction::{Executed, Transaction},
+};
+use crate::{
+    acl::{audit::Event, call::Call, log::Context},
+    command::{CommandError, CommandResult, args::Args, registry::Command, server::debug},
+    remote::place::Place,
+};
+
+/// Commands that CLIENT PAUSE … WRITE delays.
+const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
+
+/// The result of these checks.
+pub(crate) enum Gate {
+    /// The command may run.
+    Open,
+    /// It is complete.
+    Done,
+    /// It is delayed.
+    Paused,
+    /// It is an EXEC that runs at another node.
+    Elsewhere(Place),
+    /// It is a retry of a transaction, and it is unknown whether the first attempt was executed.
+    Unknown,
+}
+
+impl Executor<'_, '_> {
+    /// Decides whether a command runs, waits, or joins the open transaction.
+    #[cold]
+    pub(crate) fn check_mode(
+        &mut self,
+        session: &mut Session,
+        command: &Command,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Gate, CommandError> {
+        let spec = command.spec;
+        self.check_login(session, spec)?;
+        if let Some(refusal) = self.node.scripts.busy.refusal()
+            && !(spec.flags | named_subcommand(spec, args).flags).contains(Flags::ALLOW_BUSY)
+        {
+            return Err(refusal);
+        }
+        if session.is_listening_only() && !spec.connection.suits_subscribers() {
+            return Err(CommandError::err(format_args!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                spec.name
+            )));
+        }
+        if self.is_held_back(session, spec) {
+            return Ok(Gate::Paused);
+        }
+        if session.transaction.is_none() {
+            self.node.observe_command(session, spec, args);
+            return Ok(Gate::Open);
+        }
+        match spec.connection {
+            ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
+            effect if !effect.is_queued() => {
+                self.node.observe_command(session, spec, args);
+                Ok(Gate::Open)
+            }
+            _ => self.queue(session, spec, index, args, out),
+        }
+    }
+
+    fn run_exec(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Gate, CommandError> {
+        self.stats.count_call(index);
+        let reply_from = out.len();
+        let result = self.exec(session, out);
+        // MONITOR shows EXEC after the commands of the transaction.
+        self.node.observe_command(session, spec, args);
+        match result? {
+            Executed::Here => {}
+            Executed::Elsewhere(place) => return Ok(Gate::Elsewhere(place)),
+            Executed::Unknown => return Ok(Gate::Unknown),
+        }
+        self.apply_reply_mode(session, reply_from, out);
+        if self.ks.has_ready() {
+            blocking::serve_ready(self);
+        }
+        Ok(Gate::Done)
+    }
+
+    /// Adds a command to the open transaction.
+    fn queue(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Gate, CommandError> {
+        if spec.flags.contains(Flags::NO_MULTI) {
+            return Err(CommandError::err("Command not allowed inside a transaction"));
+        }
+        if spec.flags.contains(Flags::PROTECTED) {
+            // Checked here, because another node that runs the transaction would not know the client's address.
+            debug::check_allowed(self.settings, &session.client)?;
+        }
+        if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
+            return Err(CommandError::OutOfMemory);
+        }
+        if self.is_clustered && !session.is_redirecting {
+            self.check_queued(spec, args)?;
+        }
+        if session.is_redirecting {
+            self.check_redirect_queued(session, std::iter::once((spec, *args)))?;
+        }
+        let Some(transaction) = &mut session.transaction else { return Ok(Gate::Open) };
+        Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
+        {
+            let mut facts = session.client.facts.lock();
+            (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
+        }
+        let reply_from = out.len();
+        self.reply(session, out).simple("QUEUED");
+        self.apply_reply_mode(session, reply_from, out);
+        Ok(Gate::Done)
+    }
+
+    /// Whether CLIENT PAUSE delays the command.
+    fn is_held_back(&self, session: &Session, spec: &'static CommandSpec) -> bool {
+        let pause = &self.node.pause;
+        let queued = || session.transaction.as_ref().is_some_and(|transaction| transaction.has_any(REPLICATED));
+        let writes = || spec.flags.intersects(REPLICATED) || spec.connection == ConnectionEffect::Executes && queued();
+        pause.is_set() && pause.holds(writes(), self.ks.now_ms())
+    }
+}
+
+impl Executor<'_, '_> {
+    /// Refuses a command of a client that must log in first.
+    #[inline]
+    pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {
+        let must_log_in = !session.is_authenticated && !self.settings.users.default_user().is_open();
+        match must_log_in && !spec.flags.contains(Flags::NO_AUTH) {
+            true => Err(CommandError::NoAuth),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks a command of a user with restrictions, and any command that the audit log lists.
+    pub(crate) fn check_access(
+        &mut self,
+        session: &Session,
+        command: &'static Command,
+        args: &Args<'_>,
+    ) -> CommandResult {
+        self.check_login(session, command.spec)?;
+        let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
+        let call = Call::new(command, args, selected.unwrap_or(session.db));
+        if !call.spec().accepts(args.len()) {
+            // The permissions would look for keys that are missing.
+            return Err(CommandError::Arity(call.name()));
+        }
+        if let Some(user) = session.user.as_ref().filter(|_| session.is_restricted)
+            && let Err(denial) = user.check(&call)
+        {
+            let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
+            return Err(self.node.deny(&session.client, user, &call, denial, context));
+        }
+        self.is_audited = call.spec().flags.contains(Flags::AUDITED) && !self.is_serving;
+        Ok(())
+    }
+
+    /// Adds a command for operators to the audit log, after it has run or was sent to other nodes.
+    #[inline]
+    pub(crate) fn audit(&mut self, session: &Session, planned: &Planned<'_>) {
+        if self.is_audited {
+            self.is_audited = false;
+            self.add_to_audit(session, planned);
+        }
+    }
+
+    #[cold]
+    fn add_to_audit(&self, session: &Session, planned: &Planned<'_>) {
+        let audit = &self.node.records.audit;
+        if let Some(index) = planned.index.filter(|_| audit.is_on()) {
+            let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, &planned.args).name());
+            audit.add(&Event::Command { user: session.user_name(), client, command: &command });
+        }
+    }
+}
