@@ -1,6 +1,7 @@
-use super::{Cmd, Merge, Routing};
+use rondache_protocol::{command::Merge, slot::slot_of};
+
+use super::{Cmd, Routing};
 use crate::error::RequestError;
-use rondache_protocol::slot::slot_of;
 
 fn encoded(cmd: &Cmd) -> String {
     let mut out = Vec::new();

@@ -9,18 +9,7 @@ use std::{
 use socket2::Socket;
 
 use super::{tls::stream::TlsStream, transport::Transport};
-use crate::node::Node;
-
-/// The rules of a port for clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Any client, any key.
-    Main,
-    /// Redis Cluster's rules.
-    Redirect,
-    /// Redis Cluster's rules for replicas.
-    Replica,
-}
+use crate::{node::Node, session::caller::PortKind};
 
 /// An accepted connection.
 #[derive(Debug)]
@@ -28,7 +17,7 @@ pub struct Accepted {
     pub(crate) socket: Socket,
     /// The client's address. `None`: the client uses the Unix socket.
     pub(crate) peer: Option<SocketAddr>,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: PortKind,
     /// Whether the connection begins with a TLS handshake.
     pub(crate) uses_tls: bool,
 }

@@ -9,19 +9,15 @@ use std::{
         net::UnixStream,
     },
     path::Path,
-    sync::Arc,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::{
-    accepted::{Accepted, Purpose},
-    worker::Workers,
-};
-use crate::node::Node;
+use super::{accepted::Accepted, worker::Workers};
+use crate::{node::Node, session::caller::PortKind};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
 const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
@@ -77,7 +73,7 @@ pub(crate) fn bind_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<Sock
 #[derive(Debug)]
 pub(crate) struct Port {
     pub(crate) socket: Socket,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: PortKind,
     pub(crate) uses_tls: bool,
 }
 

@@ -23,7 +23,13 @@ use super::{
 use crate::{
     command::{args::Args, registry},
     node::Node,
-    session::{Session, batch::run_batch, caller::Away, client::Client, keys::named_subcommand},
+    session::{
+        Session,
+        batch::{Input, run_batch},
+        caller::BatchMode,
+        client::Client,
+        keys::named_subcommand,
+    },
 };
 
 /// The number of bytes that are read of a client's requests at a time.
@@ -108,7 +114,8 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     let mut parser = RequestParser::new(RequestLimits::default());
     WORKER.with_borrow_mut(|worker| {
         let worker = worker.get_or_insert_with(|| Worker::without_sockets(node));
-        run_batch(node, worker, &mut session, &mut parser, request, &mut 0, out, Away::Alone);
+        let input = Input { parser: &mut parser, buf: request, from: &mut 0 };
+        run_batch(node, worker, &mut session, input, out, BatchMode::Alone);
     });
     Answer::Given
 }

@@ -19,8 +19,8 @@ use crate::{
     net::worker::Worker,
     session::{
         Session,
-        batch::{BatchEnd, run_batch},
-        caller::Away,
+        batch::{BatchEnd, Input, run_batch},
+        caller::{BatchMode, Caller},
     },
 };
 
@@ -118,9 +118,7 @@ impl std::fmt::Debug for LocalNode {
 impl Seat {
     fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut session = Session::new(node.clients.unlisted(nowhere, nowhere, clock::unix_ms()), true);
-        // Refuse requests for other nodes' slots instead of forwarding them.
-        session.is_redirecting = true;
+        let mut session = Session::new(node.clients.unlisted(nowhere, nowhere, clock::unix_ms()), Caller::Embedding);
         session.resp = RespVersion::V3;
         let parser = RequestParser::new(RequestLimits::default());
         Self { worker: Worker::without_sockets(node), session, parser, reply: Vec::new() }
@@ -138,12 +136,14 @@ impl Seat {
         let (session, parser, reply, mut from) = (&mut self.session, &mut self.parser, &mut self.reply, 0);
         let (end, went_elsewhere) = if node.cluster.routing.is_clustered() {
             let mut remote = worker.links.lend();
-            let end = run_batch(node, worker, session, parser, request, &mut from, reply, Away::Collect(&mut remote));
+            let input = Input { parser, buf: request, from: &mut from };
+            let end = run_batch(node, worker, session, input, reply, BatchMode::Collect(&mut remote));
             let went_elsewhere = !remote.is_empty();
             worker.links.give_back(remote);
             (end, went_elsewhere)
         } else {
-            (run_batch(node, worker, session, parser, request, &mut from, reply, Away::Alone), false)
+            let input = Input { parser, buf: request, from: &mut from };
+            (run_batch(node, worker, session, input, reply, BatchMode::Alone), false)
         };
         node.hub.tracking.flush();
         let is_whole = from == request.len() && !went_elsewhere;

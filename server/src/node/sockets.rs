@@ -10,10 +10,8 @@ use super::start::StartError;
 use crate::{
     cluster::thread as cluster_thread,
     config::{ports::ClientPorts, settings::Settings},
-    net::{
-        accepted::Purpose,
-        listener::{self, Port},
-    },
+    net::listener::{self, Port},
+    session::caller::PortKind,
 };
 
 /// The sockets at which the control thread accepts connections.
@@ -38,9 +36,9 @@ impl Sockets {
                 clients.extend(sockets.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
                 Ok::<_, StartError>(addrs)
             };
-            let main = bind_port(ports.main, Purpose::Main)?;
-            let redirect = bind_port(ports.redirect, Purpose::Redirect)?;
-            Ok::<_, StartError>(ClientPorts { main, redirect, replica: bind_port(ports.replica, Purpose::Replica)? })
+            let main = bind_port(ports.main, PortKind::Main)?;
+            let redirect = bind_port(ports.redirect, PortKind::Redirect)?;
+            Ok::<_, StartError>(ClientPorts { main, redirect, replica: bind_port(ports.replica, PortKind::Replica)? })
         };
         let plain = bind_clients(plain, false)?;
         let tls = bind_clients(tls, true)?;
@@ -65,13 +63,13 @@ impl Sockets {
 }
 
 /// The error for a client port on which the node cannot listen.
-fn refused(addr: SocketAddr, purpose: Purpose, uses_tls: bool, source: io::Error) -> StartError {
+fn refused(addr: SocketAddr, purpose: PortKind, uses_tls: bool, source: io::Error) -> StartError {
     let (purpose, flag) = match (purpose, uses_tls) {
-        (Purpose::Main, _) => return StartError::Bind { addr, source },
-        (Purpose::Redirect, false) => ("cluster clients", "redirect-listen"),
-        (Purpose::Redirect, true) => ("cluster clients with TLS", "tls-redirect-listen"),
-        (Purpose::Replica, false) => ("reads from replicas", "replica-listen"),
-        (Purpose::Replica, true) => ("reads from replicas with TLS", "tls-replica-listen"),
+        (PortKind::Main, _) => return StartError::Bind { addr, source },
+        (PortKind::Redirect, false) => ("cluster clients", "redirect-listen"),
+        (PortKind::Redirect, true) => ("cluster clients with TLS", "tls-redirect-listen"),
+        (PortKind::Replica, false) => ("reads from replicas", "replica-listen"),
+        (PortKind::Replica, true) => ("reads from replicas with TLS", "tls-replica-listen"),
     };
     StartError::BindBeside { addr, purpose, flag, source }
 }
@@ -100,7 +98,7 @@ fn bind_unix(settings: &Settings) -> Result<Option<Port>, StartError> {
     }
     let socket = listener::bind_unix(Path::new(path), settings.unix_socket_mode, settings.tcp_backlog)
         .map_err(|source| StartError::BindUnix { path: path.clone(), source })?;
-    Ok(Some(Port { socket, purpose: Purpose::Main, uses_tls: false }))
+    Ok(Some(Port { socket, purpose: PortKind::Main, uses_tls: false }))
 }
 
 /// Listens for other nodes. Only the first address is used.

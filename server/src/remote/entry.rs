@@ -42,9 +42,9 @@ use crate::{
     node::{Node, clock},
     session::{
         Session, Watch,
-        batch::{BatchEnd, keep_last_reply, run_batch},
+        batch::{BatchEnd, Ended, Input, keep_last_reply, run_batch},
         blocking::{Blocked, with_timeout},
-        caller::{Away, Served, take_silence},
+        caller::{BatchMode, Caller, Served, take_silence},
         execute::{Executor, Planned},
         transaction,
         written::describe,
@@ -91,7 +91,8 @@ impl<'e> Entry<'e> {
         worker.refused.clear();
         worker.withheld.clear();
         let mut remote = worker.links.lend();
-        let end = run_batch(self.node, worker, self.session, parser, buf, from, out, Away::Collect(&mut remote));
+        let input = Input { parser, buf, from };
+        let end = run_batch(self.node, worker, self.session, input, out, BatchMode::Collect(&mut remote));
         remote.withheld.append(&mut worker.withheld);
         if remote.is_empty() && remote.withheld.is_empty() {
             worker.links.give_back(remote);
@@ -228,24 +229,20 @@ impl<'e> Entry<'e> {
                 may_wait: manner.may_wait,
                 waited_ms: if manner.may_wait { age_ms } else { 0 },
             },
-            shares_session: false,
             age_ms,
             full_at: usize::MAX,
         };
         // Use a separate session, because the client's own may already have another database or an open transaction.
-        let mut session = Session::new(self.session.client.clone(), true);
+        let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Its scripts run with the client's permissions. The calls themselves were checked before.
         session.user.clone_from(&self.session.user);
-        (session.db, session.no_touch) = (usize::from(manner.db), manner.no_touch);
-        session.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        session.take_manner(&manner);
         session.tracking = self.session.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
         // The watched keys belong to another node now, so the transaction must abort, unless an earlier owner has
         // already executed it.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
-        // Messages must not be written between parts of a reply. They follow after all replies.
-        session.is_remote = true;
         session.refresh_mode();
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut replies = std::mem::take(&mut remote.replies);
@@ -253,8 +250,9 @@ impl<'e> Entry<'e> {
         let requests = remote.requests.get(range).unwrap_or_default();
         worker.withheld.clear();
         worker.written.clear();
-        let away = Away::Serve(&mut served);
-        let end = run_batch(self.node, worker, &mut session, &mut parser, requests, &mut 0, &mut replies, away);
+        let mode = BatchMode::Serve(&mut served);
+        let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
+        let end = run_batch(self.node, worker, &mut session, input, &mut replies, mode);
         self.session.tracking = session.tracking.take();
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
@@ -313,18 +311,8 @@ fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     }
 }
 
-/// The result of adding a request.
-pub(crate) enum Joined {
-    /// The next request may be added, too.
-    Next,
-    /// This must be the last request. The following ones must see its effects.
-    Last,
-    /// It was not added, because it must be the only request. It will be added when the present ones have their
-    /// replies.
-    NotYet,
-}
-
-/// Adds a request to those for other nodes. `raw` contains the request's bytes if it came as an array.
+/// Adds a request to those for other nodes. `raw` contains the request's bytes if it came as an array. A request
+/// that must be alone in its batch is added when the present ones have their replies.
 pub(crate) fn join(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
@@ -333,7 +321,7 @@ pub(crate) fn join(
     raw: Option<&[u8]>,
     at: usize,
     remote: &mut RemoteBatch,
-) -> Joined {
+) -> Ended {
     let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
     let is_count = matches!(place, Place::Everywhere(Merge::Replicas));
     let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
@@ -344,7 +332,7 @@ pub(crate) fn join(
     let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
     let is_last = is_blocking || keeps_watch || selects || matches!(place, Place::Everywhere(_) | Place::Units);
     if is_last && !remote.is_empty() {
-        return Joined::NotYet;
+        return Ended::Before(BatchEnd::Flush);
     }
     // The owner checks only the commands of scripts. In a transaction, further commands depend on the user.
     let runs_more = flags.contains(Flags::RUNS_COMMANDS) || matches!(place, Place::Unit(_) | Place::Units);
@@ -398,7 +386,7 @@ pub(crate) fn join(
             push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, remote);
         }
     }
-    if is_last { Joined::Last } else { Joined::Next }
+    if is_last { Ended::Batch(BatchEnd::Flush) } else { Ended::Next }
 }
 
 /// Names the client that reads a protected key. If it has sent only this request, and no reply is pending, it can wait

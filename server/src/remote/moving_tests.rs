@@ -163,7 +163,7 @@ impl EntryNode {
         let identity = Identity { id: NodeId(7), generation: 1 };
         assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, is_dead: false }), Some(PEER));
         node.cluster.routing.set_clustered(true);
-        let session = Session::new(node.clients.admit(addr(), addr(), -1, 0), true);
+        let session = Session::logged_in(node.clients.admit(addr(), addr(), -1, 0));
         let worker = Worker::without_sockets(&node);
         Self { node, session, worker, now: Instant::now() }
     }
@@ -244,7 +244,7 @@ impl EntryNode {
     /// Runs a command of another client of this node.
     fn run(&self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let mut session = Session::new(self.node.clients.admit(addr(), addr(), -1, 0), true);
+        let mut session = Session::logged_in(self.node.clients.admit(addr(), addr(), -1, 0));
         show_reply(&run_on(&self.node, &mut session, &mut Tools::new(1), &words, |_| {}))
     }
 }

@@ -14,10 +14,7 @@ use rondache_protocol::{
         forward::{self, ChannelKind, Forward, Group, Invalidation, Manner, Publish, ReplyEncoder, Status, kind},
         frame::{self, Frame},
     },
-    resp::{
-        request::{RequestLimits, RequestParser},
-        writer::RespVersion,
-    },
+    resp::request::{RequestLimits, RequestParser},
 };
 use rondache_store::keyspace::{Circumstances, Keyspace};
 use socket2::{SockRef, TcpKeepalive};
@@ -35,9 +32,9 @@ use crate::{
     node::{Node, clock},
     session::{
         Session, Watch,
-        batch::{BatchEnd, REPLY_BYTES_MAX, keep_last_reply, run_batch},
+        batch::{BatchEnd, Input, REPLY_BYTES_MAX, keep_last_reply, run_batch},
         blocking::Blocked,
-        caller::{Away, Served, reader_id},
+        caller::{BatchMode, Caller, Served, reader_id},
         client::Client,
         transaction,
     },
@@ -164,7 +161,7 @@ impl Serving {
     pub(crate) fn new(node: &Arc<Node>, client: Arc<Client>) -> Self {
         Self {
             node: node.clone(),
-            session: Session::new(client, true),
+            session: Session::new(client, Caller::Link),
             clients: HashMap::new(),
             blocked: None,
             waiting: HashMap::new(),
@@ -318,13 +315,11 @@ impl Serving {
             self.clients.remove(&manner.client).unwrap_or_else(|| {
                 let of = &self.session.client;
                 let client = self.node.clients.unlisted(of.addr, of.local_addr, of.created_ms);
-                Box::new(Session { is_remote: true, ..Session::new(client, true) })
+                Box::new(Session::new(client, Caller::Node))
             })
         });
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
-        session.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
-        session.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
-        session.no_touch = manner.no_touch;
+        session.take_manner(manner);
         session.user = user;
         // The link on which the client watched its keys is gone, or the slot belonged to another node meanwhile. So the
         // transaction is aborted, unless it is a retry of one that was executed before.
@@ -341,8 +336,9 @@ impl Serving {
         let start = out.len();
         let withheld_before = worker.withheld.len();
         self.parser.restart();
-        let away = Away::Serve(&mut served);
-        let end = run_batch(&self.node, worker, session, &mut self.parser, group.requests, &mut from, out, away);
+        let mode = BatchMode::Serve(&mut served);
+        let input = Input { parser: &mut self.parser, buf: group.requests, from: &mut from };
+        let end = run_batch(&self.node, worker, session, input, out, mode);
         let mut ends = served.ends;
         let whole = match end {
             Some(BatchEnd::Drained) => from == group.requests.len(),

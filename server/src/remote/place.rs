@@ -150,7 +150,7 @@ impl Executor<'_, '_> {
     /// Places commands that use keys which they do not name. `None`: place the command by its keys.
     fn place_walk(&self, spec: &'static CommandSpec, args: &Args<'_>) -> Result<Option<Place>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
-            Spread::AllNodes(_) if self.is_serving => Place::Here,
+            Spread::AllNodes(_) if self.caller.is_node() => Place::Here,
             Spread::AllNodes(Merge::Replicas) => generic::wait::place_wait(self.node, args)?,
             Spread::AllNodes(Merge::Keyspace) if !keyspace::is_asked_for(args) => Place::Here,
             Spread::AllNodes(merge) => Place::Everywhere(merge),
@@ -176,7 +176,7 @@ impl Executor<'_, '_> {
     pub(crate) fn place_unit(&self, slots: Slots, watched: Slots) -> Result<Place, CommandError> {
         match slots {
             // One unit decides for all whether watched keys have changed.
-            Slots::Many if watched == Slots::Many || self.is_serving => Err(CROSS_SLOT),
+            Slots::Many if watched == Slots::Many || self.caller.is_node() => Err(CROSS_SLOT),
             Slots::Many => Ok(Place::Units),
             Slots::One(slot) if !self.runs(slot) => Ok(Place::Unit(slot)),
             _ => Ok(Place::Here),

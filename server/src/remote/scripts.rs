@@ -35,7 +35,7 @@ use crate::{
     net::worker::with_worker,
     node::{Node, clock},
     script,
-    session::Session,
+    session::{Session, caller::Caller},
 };
 
 /// The time between two comparisons.
@@ -47,8 +47,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Compares with one node after the other, until the worker ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let mut session = Session::new(node.clients.unlisted(nowhere, nowhere, clock::unix_ms()), true);
-    session.is_remote = true;
+    let mut session = Session::new(node.clients.unlisted(nowhere, nowhere, clock::unix_ms()), Caller::Node);
     let mut turn = 0_usize;
     loop {
         tokio::time::sleep(INTERVAL).await;

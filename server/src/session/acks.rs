@@ -82,7 +82,7 @@ impl Executor<'_, '_> {
         match lacking.is_empty() {
             true => Ok(None),
             // The entry node has sent the command to every owner, and will retry it.
-            false if self.is_serving && awaited.possible() >= wanted => Ok(Some(Place::Here)),
+            false if self.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
             false => Err(too_few(fewest, wanted)),
         }
     }

@@ -20,9 +20,9 @@ use rondache_store::{
 
 use super::{
     Session, blocking,
-    caller::Away,
+    caller::BatchMode,
     client::LastCommand,
-    execute::{Executor, Flow, Planned},
+    execute::{Executor, Outcome, Planned},
     foreign,
     timing::BatchTimer,
 };
@@ -35,12 +35,7 @@ use crate::{
     },
     net::worker::Worker,
     node::{Node, clock},
-    remote::{
-        batch::RemoteBatch,
-        entry::{self, Joined},
-        error::ForwardFailure,
-        place::Place,
-    },
+    remote::{batch::RemoteBatch, entry, error::ForwardFailure, place::Place},
 };
 
 /// The largest number of requests in a batch.
@@ -61,16 +56,22 @@ pub const REPLY_BYTES_MAX: usize = 256 * 1024;
 pub enum BatchEnd {
     /// All complete requests were executed. More bytes are needed.
     Drained,
-    /// The replies must be sent before the next requests.
+    /// The replies, also those of other nodes, must be sent before the next requests.
     Flush,
-    /// The replies of other nodes must arrive before the next requests.
-    Away,
     /// A command is blocked.
     Blocked(blocking::Blocked),
     /// CLIENT PAUSE delays the next command.
     Paused,
     /// The connection must be closed after the replies.
     Close,
+}
+
+/// Received requests, and how far they are executed.
+pub(crate) struct Input<'i> {
+    pub(crate) parser: &'i mut RequestParser,
+    pub(crate) buf: &'i [u8],
+    /// The offset of the first request that was not executed.
+    pub(crate) from: &'i mut usize,
 }
 
 /// A parsed request.
@@ -107,27 +108,24 @@ pub struct Batch {
 impl Batch {
     /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. Moves `*from` after the last
     /// executed request.
-    #[expect(clippy::too_many_arguments, reason = "each is borrowed from another part of the connection")]
     pub(crate) fn run(
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
-        parser: &mut RequestParser,
-        buf: &[u8],
-        from: &mut usize,
+        Input { parser, buf, from }: Input<'_>,
         out: &mut Vec<u8>,
-        away: &mut Away<'_>,
+        mode: &mut BatchMode<'_>,
     ) -> BatchEnd {
         loop {
             let stop = self.parse(executor, parser, buf, *from);
             self.prefetch_entries(executor);
-            if let Some(end) = self.execute(executor, session, parser, buf, from, out, away) {
+            if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
                 return end;
             }
             match stop {
                 Stop::Full => {}
                 Stop::Incomplete => return BatchEnd::Drained,
-                Stop::Inline(args, end) => match run_inline(executor, session, &args, out, away) {
+                Stop::Inline(args, end) => match run_inline(executor, session, &args, out, mode) {
                     Some(held @ (BatchEnd::Paused | BatchEnd::Flush)) => {
                         parser.restart();
                         return held;
@@ -149,7 +147,7 @@ impl Batch {
                     return BatchEnd::Close;
                 }
             }
-            if executor.reply_bytes(out) >= away.full_at() {
+            if executor.reply_bytes(out) >= mode.full_at() {
                 return BatchEnd::Flush;
             }
         }
@@ -213,18 +211,15 @@ impl Batch {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "each is borrowed from another part of the connection")]
     fn execute(
         &self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
-        parser: &mut RequestParser,
-        buf: &[u8],
-        from: &mut usize,
+        Input { parser, buf, from }: Input<'_>,
         out: &mut Vec<u8>,
-        away: &mut Away<'_>,
+        mode: &mut BatchMode<'_>,
     ) -> Option<BatchEnd> {
-        let full_at = away.full_at();
+        let full_at = mode.full_at();
         let mut ran = Ran::default();
         for request in &self.requests {
             let begin = std::mem::replace(from, request.end as usize);
@@ -244,12 +239,12 @@ impl Batch {
                     all: &self.keys[request.keys_from as usize..request.keys_to as usize],
                 },
             };
-            if executor.ks.is_shielding() && !executor.is_serving {
+            if executor.ks.is_shielding() && !executor.caller.is_node() {
                 executor.note_reader(session, request.end as usize == buf.len());
             }
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
-            let flow = run_one(executor, session, &planned, raw, out, away);
-            let end = match flow {
+            let outcome = run_one(executor, session, &planned, raw, out, mode);
+            let end = match outcome {
                 Ended::Next if session.closes => Some(BatchEnd::Close),
                 Ended::Next if executor.reply_bytes(out) >= full_at => Some(BatchEnd::Flush),
                 Ended::Next => None,
@@ -276,7 +271,7 @@ impl Batch {
 }
 
 /// How a batch continues after a request.
-enum Ended {
+pub(crate) enum Ended {
     /// With the next request.
     Next,
     /// It ends after the request.
@@ -293,27 +288,23 @@ fn run_one(
     planned: &Planned<'_>,
     raw: Option<&[u8]>,
     out: &mut Vec<u8>,
-    away: &mut Away<'_>,
+    mode: &mut BatchMode<'_>,
 ) -> Ended {
-    if let Away::Serve(served) = away {
+    if let BatchMode::Serve(served) = mode {
         executor.serve(served);
     }
     match executor.run(session, planned, out) {
-        Flow::Next => {
-            if let Away::Serve(served) = away {
+        Outcome::Done => {
+            if let BatchMode::Serve(served) = mode {
                 served.ends.push((Status::Done, out.len()));
             }
             Ended::Next
         }
-        Flow::Blocked(blocked) => Ended::Batch(BatchEnd::Blocked(blocked)),
-        Flow::Paused => Ended::Before(BatchEnd::Paused),
-        Flow::Elsewhere(place) => match away {
-            Away::Collect(remote) => match join(executor, session, planned, place, raw, out, remote) {
-                Joined::Next => Ended::Next,
-                Joined::Last => Ended::Batch(BatchEnd::Away),
-                Joined::NotYet => Ended::Before(BatchEnd::Flush),
-            },
-            Away::Serve(served) => {
+        Outcome::Blocked(blocked) => Ended::Batch(BatchEnd::Blocked(blocked)),
+        Outcome::Paused => Ended::Before(BatchEnd::Paused),
+        Outcome::Remote(place) => match mode {
+            BatchMode::Collect(remote) => join(executor, session, planned, place, raw, out, remote),
+            BatchMode::Serve(served) => {
                 executor.refuse(place);
                 let lacks_copies = std::mem::take(&mut executor.lacks_copies);
                 let status = if lacks_copies { Status::TooFewCopies } else { Status::NotMine };
@@ -321,14 +312,14 @@ fn run_one(
                 Ended::Next
             }
             // A single node owns every slot. This happens only at the moment when another node joins.
-            Away::Alone => {
+            BatchMode::Alone => {
                 let failure = CommandError::from(ForwardFailure::BetweenOwners);
                 executor.reply(session, out).error(failure.to_string());
                 Ended::Next
             }
         },
-        Flow::Unknown => {
-            if let Away::Serve(served) = away {
+        Outcome::Unknown => {
+            if let BatchMode::Serve(served) = mode {
                 served.ends.push((Status::Unknown, out.len()));
             }
             Ended::Next
@@ -345,7 +336,7 @@ fn join(
     raw: Option<&[u8]>,
     out: &mut Vec<u8>,
     remote: &mut RemoteBatch,
-) -> Joined {
+) -> Ended {
     if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
         long.copy_into(out);
     }
@@ -419,7 +410,7 @@ fn run_inline(
     session: &mut Session,
     args: &OwnedArgs,
     out: &mut Vec<u8>,
-    away: &mut Away<'_>,
+    mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
     let args = args.as_args();
     if args.len() == 0 {
@@ -434,7 +425,7 @@ fn run_inline(
     }
     let index = rondache_protocol::command::lookup(args.get(0));
     let planned = Planned { args, index, hashed: HashedKeys::default() };
-    let ended = run_one(executor, session, &planned, None, out, away);
+    let ended = run_one(executor, session, &planned, None, out, mode);
     if !matches!(ended, Ended::Before(_)) {
         let mut ran = Ran::default();
         ran.add(&planned);
@@ -449,16 +440,13 @@ fn run_inline(
 
 /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. `None`: a command has panicked,
 /// and its connection must be closed.
-#[expect(clippy::too_many_arguments, reason = "they are the buffers that the caller lends")]
 pub(crate) fn run_batch(
     node: &Node,
     worker: &mut Worker,
     session: &mut Session,
-    parser: &mut RequestParser,
-    buf: &[u8],
-    from: &mut usize,
+    input: Input<'_>,
     out: &mut Vec<u8>,
-    mut away: Away<'_>,
+    mut mode: BatchMode<'_>,
 ) -> Option<BatchEnd> {
     let now_ms = clock::unix_ms();
     let circumstances =
@@ -467,7 +455,7 @@ pub(crate) fn run_batch(
     ks.random.set(worker.rng.u64(..));
     ks.access_policy = worker.settings.access_policy();
     ks.set_rules(&worker.settings.shield);
-    if away.is_serving() {
+    if session.caller.is_node() {
         ks.retention = worker.settings.cluster.retention(clock::boot_ms());
     }
     if node.pause.holds_writes(now_ms) {
@@ -483,24 +471,23 @@ pub(crate) fn run_batch(
         rng: &mut worker.rng,
         stats: &worker.stats,
         timer: BatchTimer::start(&worker.settings, &mut worker.shared_runs),
-        is_clustered: away.is_clustered(),
-        is_serving: away.is_serving(),
-        shares_session: away.shares_session(),
+        is_clustered: mode.is_clustered(),
+        caller: session.caller,
         retry: None,
         refused: &mut worker.refused,
         guards_writes,
         withheld: &mut worker.withheld,
         written: &mut worker.written,
-        reads_copies: away.reads_copies(worker.settings.cluster.read_from),
+        reads_copies: mode.reads_copies(worker.settings.cluster.read_from),
         reads_copy: false,
         lacks_copies: false,
-        long: if away.is_serving() || guards_writes { None } else { worker.long.as_mut() },
+        long: if session.caller.is_node() || guards_writes { None } else { worker.long.as_mut() },
         nth: None,
         is_audited: false,
     };
     let batch = &mut worker.batch;
     // A bug in a command must affect only its own client.
-    let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, parser, buf, from, out, &mut away)));
+    let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
     executor.timer.finish(&worker.stats);
     ks.release();
     node.store.age_newcomers();

@@ -40,6 +40,7 @@ use tokio::sync::oneshot;
 
 use super::{
     ReplyMode, Session,
+    caller::Caller,
     client::Client,
     execute::{Executor, Tools},
 };
@@ -321,7 +322,7 @@ pub(super) fn enroll(
     let blocked = &executor.node.blocked;
     let ticket = blocked.next_ticket.fetch_add(1, Ordering::Relaxed);
     let (sender, reply) = oneshot::channel();
-    let client = match executor.shares_session {
+    let client = match executor.caller == Caller::Link {
         // The reader needs a client of its own, by which its wait can be ended.
         true => executor.node.clients.standing_in(executor.ks.reader.id, &session.client),
         false => session.client.clone(),
@@ -458,7 +459,7 @@ const fn awaited_kind(group: Group) -> Option<Kind> {
 }
 
 fn call_again(executor: &mut Executor<'_, '_>, waiting: &Waiting, command: &Command, args: &Args<'_>) -> Served {
-    let mut session = Session::new(waiting.client.clone(), true);
+    let mut session = Session::new(waiting.client.clone(), Caller::Node);
     (session.db, session.resp) = (waiting.db, waiting.resp);
     let mut reply = Vec::new();
     executor.ks.forget_written();

@@ -9,8 +9,56 @@ use rondache_store::keyspace::shielded::ReadingClient;
 use super::{ReplyMode, Session};
 use crate::{config::cluster::ReadFrom, remote::batch::RemoteBatch};
 
-/// The sender of a batch. It decides what happens to requests for other nodes.
-pub(crate) enum Away<'a> {
+/// Where a session's requests come from. Its rights and its routing follow from that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A client at one of the node's ports. Only this caller has to log in.
+    Client(PortKind),
+    /// The service that embeds this node. It sends requests for other nodes' slots there itself.
+    Embedding,
+    /// A node on behalf of one client. The client's own session has checked the request, and delivers messages.
+    Node,
+    /// Another node on behalf of all its clients that have no state here.
+    Link,
+    /// The owner of a slot that this node replicates.
+    Replication,
+}
+
+/// The kinds of ports for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortKind {
+    /// Serves every key.
+    Main,
+    /// Has the rules of Redis Cluster.
+    Redirect,
+    /// The same for reads from replicas. It accepts no writes.
+    Replica,
+}
+
+impl Caller {
+    /// Whether an entry node has done everything except the execution.
+    #[inline]
+    #[must_use]
+    pub const fn is_node(self) -> bool {
+        matches!(self, Self::Node | Self::Link)
+    }
+
+    /// Whether requests for slots of other nodes get `MOVED`.
+    #[inline]
+    #[must_use]
+    pub const fn is_redirected(self) -> bool {
+        matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
+    }
+
+    /// Whether this node appears as a replica.
+    #[must_use]
+    pub const fn is_on_replica_port(self) -> bool {
+        matches!(self, Self::Client(PortKind::Replica))
+    }
+}
+
+/// The treatment of a batch's requests for other nodes.
+pub(crate) enum BatchMode<'a> {
     /// A client's, on a single node: it executes all of them.
     Alone,
     /// A client's: requests for other nodes are collected in a [`RemoteBatch`].
@@ -19,17 +67,11 @@ pub(crate) enum Away<'a> {
     Serve(&'a mut Served),
 }
 
-impl Away<'_> {
+impl BatchMode<'_> {
     /// Whether the node has ever had other members, so that slots have owners.
     #[inline]
     pub(crate) fn is_clustered(&self) -> bool {
         !matches!(self, Self::Alone)
-    }
-
-    /// Whether the requests come from another node. That entry node has done everything except the execution.
-    #[inline]
-    pub(crate) fn is_serving(&self) -> bool {
-        matches!(self, Self::Serve(_))
     }
 
     /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, for another
@@ -40,11 +82,6 @@ impl Away<'_> {
             Self::Collect(_) => read_from != ReadFrom::Owner,
             Self::Serve(served) => served.reads_copy,
         }
-    }
-
-    /// Whether the session stands for all readers of another node.
-    pub(crate) fn shares_session(&self) -> bool {
-        matches!(self, Self::Serve(served) if served.shares_session)
     }
 
     /// The length of replies at which the batch stops.
@@ -72,8 +109,6 @@ pub(crate) struct Served {
     pub(crate) reads_copy: bool,
     /// The client that reads, for the shield.
     pub(crate) reader: ReadingClient,
-    /// Whether the session belongs to the link, and stands for all readers of the other node.
-    pub(crate) shares_session: bool,
     /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
     /// again.
     pub(crate) full_at: usize,
@@ -92,7 +127,6 @@ impl Served {
             age_ms: manner.age_ms,
             reads_copy: manner.reads_copy,
             reader: ReadingClient { id, may_wait: manner.may_wait, waited_ms: manner.age_ms },
-            shares_session: manner.client == 0,
             full_at,
         }
     }

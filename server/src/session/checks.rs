@@ -6,35 +6,20 @@ use rondache_protocol::command::{CommandSpec, ConnectionEffect, Flags};
 use super::{
     Session, blocking,
     client::LastCommand,
-    execute::{Executor, Planned},
+    execute::{Executor, Outcome, Planned},
     keys::named_subcommand,
-    transaction::{Executed, Transaction},
+    transaction::Transaction,
 };
 use crate::{
     acl::{audit::Event, call::Call, log::Context},
     command::{CommandError, CommandResult, args::Args, registry::Command, server::debug},
-    remote::place::Place,
 };
 
 /// Commands that CLIENT PAUSE … WRITE delays.
 const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
 
-/// The result of these checks.
-pub(crate) enum Gate {
-    /// The command may run.
-    Open,
-    /// It is complete.
-    Done,
-    /// It is delayed.
-    Paused,
-    /// It is an EXEC that runs at another node.
-    Elsewhere(Place),
-    /// It is a retry of a transaction, and it is unknown whether the first attempt was executed.
-    Unknown,
-}
-
 impl Executor<'_, '_> {
-    /// Decides whether a command runs, waits, or joins the open transaction.
+    /// Decides whether a command runs, waits, or joins the open transaction. `None`: it runs.
     #[cold]
     pub(crate) fn check_mode(
         &mut self,
@@ -43,7 +28,7 @@ impl Executor<'_, '_> {
         index: u16,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<Gate, CommandError> {
+    ) -> Result<Option<Outcome>, CommandError> {
         let spec = command.spec;
         self.check_login(session, spec)?;
         if let Some(refusal) = self.node.scripts.busy.refusal()
@@ -58,17 +43,17 @@ impl Executor<'_, '_> {
             )));
         }
         if self.is_held_back(session, spec) {
-            return Ok(Gate::Paused);
+            return Ok(Some(Outcome::Paused));
         }
         if session.transaction.is_none() {
             self.node.observe_command(session, spec, args);
-            return Ok(Gate::Open);
+            return Ok(None);
         }
         match spec.connection {
             ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
             effect if !effect.is_queued() => {
                 self.node.observe_command(session, spec, args);
-                Ok(Gate::Open)
+                Ok(None)
             }
             _ => self.queue(session, spec, index, args, out),
         }
@@ -81,22 +66,21 @@ impl Executor<'_, '_> {
         index: u16,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<Gate, CommandError> {
+    ) -> Result<Option<Outcome>, CommandError> {
         self.stats.count_call(index);
         let reply_from = out.len();
         let result = self.exec(session, out);
         // MONITOR shows EXEC after the commands of the transaction.
         self.node.observe_command(session, spec, args);
-        match result? {
-            Executed::Here => {}
-            Executed::Elsewhere(place) => return Ok(Gate::Elsewhere(place)),
-            Executed::Unknown => return Ok(Gate::Unknown),
+        let outcome = result?;
+        if !matches!(outcome, Outcome::Done) {
+            return Ok(Some(outcome));
         }
         self.apply_reply_mode(session, reply_from, out);
         if self.ks.has_ready() {
             blocking::serve_ready(self);
         }
-        Ok(Gate::Done)
+        Ok(Some(Outcome::Done))
     }
 
     /// Adds a command to the open transaction.
@@ -107,7 +91,7 @@ impl Executor<'_, '_> {
         index: u16,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<Gate, CommandError> {
+    ) -> Result<Option<Outcome>, CommandError> {
         if spec.flags.contains(Flags::NO_MULTI) {
             return Err(CommandError::err("Command not allowed inside a transaction"));
         }
@@ -118,13 +102,13 @@ impl Executor<'_, '_> {
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
             return Err(CommandError::OutOfMemory);
         }
-        if self.is_clustered && !session.is_redirecting {
+        if self.is_clustered && !session.caller.is_redirected() {
             self.check_queued(spec, args)?;
         }
-        if session.is_redirecting {
+        if session.caller.is_redirected() {
             self.check_redirect_queued(session, std::iter::once((spec, *args)))?;
         }
-        let Some(transaction) = &mut session.transaction else { return Ok(Gate::Open) };
+        let Some(transaction) = &mut session.transaction else { return Ok(None) };
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
             let mut facts = session.client.facts.lock();
@@ -133,7 +117,7 @@ impl Executor<'_, '_> {
         let reply_from = out.len();
         self.reply(session, out).simple("QUEUED");
         self.apply_reply_mode(session, reply_from, out);
-        Ok(Gate::Done)
+        Ok(Some(Outcome::Done))
     }
 
     /// Whether CLIENT PAUSE delays the command.
@@ -176,7 +160,7 @@ impl Executor<'_, '_> {
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
             return Err(self.node.deny(&session.client, user, &call, denial, context));
         }
-        self.is_audited = call.spec().flags.contains(Flags::AUDITED) && !self.is_serving;
+        self.is_audited = call.spec().flags.contains(Flags::AUDITED) && !self.caller.is_node();
         Ok(())
     }
 

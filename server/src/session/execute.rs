@@ -11,13 +11,11 @@ use rondache_store::{
 
 use super::{
     ReplyMode, Session, blocking,
-    caller::{Served, take_silence},
-    checks::Gate,
+    caller::{Caller, Served, take_silence},
     foreign,
     keys::{expire_keys_of, first_slot_of, named_subcommand},
     long_replies::{LongReplies, StringReplies},
     timing::{self, BatchTimer, SharedRuns},
-    transaction::Executed,
 };
 use crate::{
     cluster::replication::withheld::Withheld,
@@ -35,15 +33,15 @@ use crate::{
 
 /// The result of a command.
 #[derive(Debug)]
-pub(crate) enum Flow {
+pub(crate) enum Outcome {
     /// Its reply is written. The next command may run.
-    Next,
+    Done,
     /// It is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
     Blocked(blocking::Blocked),
     /// It was not executed, because CLIENT PAUSE delays it.
     Paused,
     /// It was not executed, because it belongs to other nodes.
-    Elsewhere(Place),
+    Remote(Place),
     /// It is a retry of a write, and it is unknown whether the first attempt was executed.
     Unknown,
 }
@@ -60,10 +58,8 @@ pub(crate) struct Executor<'e, 's> {
     pub(crate) timer: BatchTimer<'e>,
     /// Whether the node has ever had other members, so that each slot has an owner.
     pub(crate) is_clustered: bool,
-    /// Whether the requests come from another node.
-    pub(crate) is_serving: bool,
-    /// Whether the session stands for all readers of that node.
-    pub(crate) shares_session: bool,
+    /// Where the requests come from.
+    pub(crate) caller: Caller,
     /// Set while a retry runs that an owner may have executed before: the age of the request in ms.
     pub(crate) retry: Option<u32>,
     /// Slots for which an earlier request of the batch waits for another node.
@@ -98,20 +94,20 @@ pub(crate) struct Planned<'a> {
 
 impl<'e, 's> Executor<'e, 's> {
     /// Executes a command and appends its reply to `out`. Messages for the client may precede and follow it.
-    pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Flow {
-        let flow = self.run_command(session, planned, out);
-        if !session.is_plain && !matches!(flow, Flow::Paused) {
-            let goes_elsewhere = matches!(flow, Flow::Elsewhere(_));
+    pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
+        let outcome = self.run_command(session, planned, out);
+        if !session.is_plain && !matches!(outcome, Outcome::Paused) {
+            let goes_elsewhere = matches!(outcome, Outcome::Remote(_));
             if goes_elsewhere {
                 self.remember_elsewhere(session, planned);
             }
             settle(session, planned, goes_elsewhere, out);
         }
-        flow
+        outcome
     }
 
     #[inline]
-    fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Flow {
+    fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
         self.reads_copy = false;
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
@@ -131,21 +127,18 @@ impl<'e, 's> Executor<'e, 's> {
         }
         if !session.is_plain || self.node.watches_commands() {
             match self.check_mode(session, command, index, args, out) {
-                Ok(Gate::Open) => {}
-                Ok(Gate::Done) => return Flow::Next,
-                Ok(Gate::Paused) => return Flow::Paused,
-                Ok(Gate::Elsewhere(place)) => return Flow::Elsewhere(place),
-                Ok(Gate::Unknown) => return Flow::Unknown,
+                Ok(None) => {}
+                Ok(Some(outcome)) => return outcome,
                 Err(error) => return self.fail(session, Some(index), error, out),
             }
         }
         let role = self.ks.expiry_role;
         match self.admit(session, spec, planned, out) {
             Ok(None) => {}
-            Ok(Some(flow)) => return flow,
+            Ok(Some(outcome)) => return outcome,
             // The error would mean that nothing was executed. But the first attempt may have been, by this node or
             // another.
-            Err(_) if self.retry.is_some() && spec.flags.contains(Flags::WRITE) => return Flow::Unknown,
+            Err(_) if self.retry.is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
             Err(error) => return self.fail(session, Some(index), error, out),
         }
         let reply_from = out.len();
@@ -157,16 +150,16 @@ impl<'e, 's> Executor<'e, 's> {
             return self.send_to_owner(session, index, planned, reply_from, out);
         }
         self.stats.count_call(timing::slot_of(index, spec, args));
-        let flow = match (result, blocked) {
+        let outcome = match (result, blocked) {
             (Err(error), _) => {
                 self.take_back(reply_from, out);
                 return self.fail_executed(session, index, error, out);
             }
-            (Ok(()), Some(spec)) => Flow::Blocked(blocking::enroll(self, session, args, index, spec)),
-            (Ok(()), None) => Flow::Next,
+            (Ok(()), Some(spec)) => Outcome::Blocked(blocking::enroll(self, session, args, index, spec)),
+            (Ok(()), None) => Outcome::Done,
         };
         self.follow_up(session, spec, reply_from, out);
-        flow
+        outcome
     }
 
     /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not. If
@@ -178,15 +171,15 @@ impl<'e, 's> Executor<'e, 's> {
         spec: &'static CommandSpec,
         planned: &Planned<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Flow>, CommandError> {
+    ) -> Result<Option<Outcome>, CommandError> {
         self.reads_copy = self.reads_copies && reads_only(spec) && may_read_copies(session);
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
-        let is_routed = !session.is_redirecting || spec.waits_for_replicas();
+        let is_routed = !session.caller.is_redirected() || spec.waits_for_replicas();
         let counts_here = session.adds_up_nodes && session.counts_one_node(spec);
         if self.is_clustered && is_routed && session.transaction.is_none() && !counts_here {
             match self.place(spec, planned)? {
                 Place::Here => {}
-                place => return Ok(Some(Flow::Elsewhere(place))),
+                place => return Ok(Some(Outcome::Remote(place))),
             }
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
@@ -197,7 +190,7 @@ impl<'e, 's> Executor<'e, 's> {
         {
             return Err(CommandError::OutOfMemory);
         }
-        if !session.is_plain && !session.is_remote && session.client.mailbox.is_filled() {
+        if !session.is_plain && !session.caller.is_node() && session.client.mailbox.is_filled() {
             // Invalidations of keys that were evicted for this command must precede its reply.
             session.client.mailbox.take(out);
         }
@@ -207,28 +200,29 @@ impl<'e, 's> Executor<'e, 's> {
         if self.ks.has_given_up && self.ks.take_given_up() {
             return Err(self.node.scripts.busy.refusal_of_shard());
         }
-        if session.is_redirecting {
+        if session.caller.is_redirected() {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
-                return Ok(Some(Flow::Elsewhere(Place::Owner(slot))));
+                return Ok(Some(Outcome::Remote(Place::Owner(slot))));
             }
         } else if self.is_clustered && session.transaction.is_none() && !counts_here {
             // Routes change only while their shards are locked, so the result stays valid from here on.
             match self.place(spec, planned)? {
                 Place::Here if self.reads_copy => self.ks.expiry_role = ExpiryRole::Copy,
                 Place::Here => {}
-                place => return Ok(Some(Flow::Elsewhere(place))),
+                place => return Ok(Some(Outcome::Remote(place))),
             }
             if self.retry.is_some()
                 && spec.flags.contains(Flags::WRITE)
-                && let Some(flow) = self.recall(session, spec, &planned.args, out)
+                && let Some(slot) = first_slot_of(spec, &planned.args, &planned.hashed)
+                && let Some(outcome) = self.recall(session, slot, out)
             {
-                return Ok(Some(flow));
+                return Ok(Some(outcome));
             }
         }
         if self.guards_writes && spec.flags.contains(Flags::WRITE) {
             let waits_at = self.check_write(spec, &planned.args)?;
             self.lacks_copies = waits_at.is_some();
-            return Ok(waits_at.map(Flow::Elsewhere));
+            return Ok(waits_at.map(Outcome::Remote));
         }
         Ok(None)
     }
@@ -242,7 +236,7 @@ impl<'e, 's> Executor<'e, 's> {
         planned: &Planned<'_>,
         reply_from: usize,
         out: &mut Vec<u8>,
-    ) -> Flow {
+    ) -> Outcome {
         self.take_back(reply_from, out);
         self.reads_copy = false;
         let place = match registry::by_index(index).map(|command| self.place(command.spec, planned)) {
@@ -250,7 +244,7 @@ impl<'e, 's> Executor<'e, 's> {
             Some(Err(error)) => return self.fail(session, Some(index), error, out),
             None => Place::Here,
         };
-        Flow::Elsewhere(place)
+        Outcome::Remote(place)
     }
 
     /// The steps after a command that was executed. Its reply starts at `reply_from`.
@@ -308,22 +302,21 @@ impl<'e, 's> Executor<'e, 's> {
         let blocked = ctx.blocked.take();
         // Keys that a read has found expired do not count here. Their deletion is a separate effect.
         let is_write = command.spec.flags.contains(Flags::WRITE);
-        let changed = is_write && result.is_ok() && self.ks.counts.changes != changes_before;
+        let changed = is_write && result.is_ok() && ctx.ks.counts.changes != changes_before;
         let slot = timing::slot_of(command.index, command.spec, args);
         // A blocked command has no reply yet. So a retry of it must not find the id of what it has changed already.
-        let forwarded = if blocked.is_some() { self.ks.forwarded.take() } else { None };
+        let forwarded = if blocked.is_some() { ctx.ks.forwarded.take() } else { None };
         match began {
             Some(began) => {
                 let ns = self.timer.end(self.stats, slot, began);
                 // A blocked command has not been executed yet. It is reported when it is served.
                 if blocked.is_none() {
-                    timing::tell(self.node, self.settings, session, command.spec, args, ns);
+                    timing::tell(self.node, self.settings, ctx.session, command.spec, args, ns);
                 }
             }
             None => self.timer.share(slot),
         }
-        let reply = out.get(reply_from..).unwrap_or_default();
-        conclude(self.node, self.ks, session, command.spec, args, &hashed, changed, reply);
+        ctx.conclude(args, changed, reply_from);
         self.ks.forwarded = forwarded.or(self.ks.forwarded);
         (result, blocked)
     }
@@ -332,7 +325,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// node's connection remembers them.
     #[inline]
     pub(super) fn note_written(&mut self, session: &mut Session) {
-        match self.is_serving {
+        match self.caller.is_node() {
             true => self.written.extend_from_slice(self.ks.written()),
             false => session.note_written(self.ks.written()),
         }
@@ -397,29 +390,21 @@ impl<'e, 's> Executor<'e, 's> {
     }
 }
 
-/// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired, remembers
-/// the keys that a tracking client has read, and records the effects for the replicas.
-#[inline]
-#[expect(clippy::too_many_arguments, reason = "each is borrowed from another part of the executor")]
-pub(super) fn conclude(
-    node: &Node,
-    ks: &mut Keyspace<'_>,
-    session: &Session,
-    spec: &'static CommandSpec,
-    args: &Args<'_>,
-    hashed: &HashedKeys<'_>,
-    changed: bool,
-    reply: &[u8],
-) {
-    if ks.has_met_expired() {
-        expire_keys_of(ks, spec, args);
-    }
-    if !session.is_plain {
-        remember_keys(node, session, spec, args);
-    }
-    if ks.records_effects() {
-        let verbatim = || Some((first_slot_of(spec, args, hashed)?, args.from(0)));
-        ks.commit_effects(changed, verbatim, reply);
+impl Ctx<'_, '_> {
+    /// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired,
+    /// remembers the keys that a tracking client has read, and records the effects for the replicas.
+    #[inline]
+    pub(super) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
+        if self.ks.has_met_expired() {
+            expire_keys_of(self.ks, self.spec, args);
+        }
+        if !self.session.is_plain {
+            remember_keys(self.node, self.session, self.spec, args);
+        }
+        if self.ks.records_effects() {
+            let verbatim = || Some((first_slot_of(self.spec, args, &self.hashed)?, args.from(0)));
+            self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
+        }
     }
 }
 
@@ -435,7 +420,7 @@ fn may_read_copies(session: &Session) -> bool {
     session.tracking.is_none()
         && session.watch.is_none()
         && session.watched_elsewhere == Slots::None
-        && !session.is_redirecting
+        && !session.caller.is_redirected()
 }
 
 /// The steps after a command of a connection with special state.
@@ -452,7 +437,7 @@ fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, ou
     }
     // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
     // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
-    if !goes_elsewhere && !session.is_remote && session.client.mailbox.is_filled() {
+    if !goes_elsewhere && !session.caller.is_node() && session.client.mailbox.is_filled() {
         session.client.mailbox.take(out);
     }
 }
@@ -461,15 +446,15 @@ impl Executor<'_, '_> {
     /// Closes the connection of a client that uses another protocol, without a reply: see
     /// [`foreign`](super::foreign).
     #[cold]
-    pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Flow {
+    pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Outcome {
         self.node.incidents.foreign_request(session.client.addr);
         session.closes = true;
-        Flow::Next
+        Outcome::Done
     }
 
     /// Writes an error from before the handler ran.
     #[cold]
-    fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Flow {
+    fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
             transaction.is_broken = true;
         }
@@ -479,7 +464,7 @@ impl Executor<'_, '_> {
 
     /// Writes an error of the handler.
     #[cold]
-    fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Flow {
+    fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
             // MULTI or WATCH inside of MULTI is a bug of the client, so EXEC must fail.
             transaction.is_broken = true;
@@ -488,11 +473,11 @@ impl Executor<'_, '_> {
         self.write_error(session, &error, out)
     }
 
-    fn write_error(&mut self, session: &mut Session, error: &CommandError, out: &mut Vec<u8>) -> Flow {
+    fn write_error(&mut self, session: &mut Session, error: &CommandError, out: &mut Vec<u8>) -> Outcome {
         let reply_from = out.len();
         self.reply(session, out).error(error.to_string());
         self.apply_reply_mode(session, reply_from, out);
-        Flow::Next
+        Outcome::Done
     }
 
     /// Removes everything from `reply_from` on.
@@ -525,36 +510,15 @@ impl Executor<'_, '_> {
     /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
     /// `None` if the write was never executed.
     #[cold]
-    fn recall(
-        &mut self,
-        session: &mut Session,
-        spec: &'static CommandSpec,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> Option<Flow> {
-        let (id, age_ms) = (self.ks.forwarded?, self.retry?);
-        let slot = first_slot_of(spec, args, &HashedKeys::default())?;
-        match self.ks.retried(slot, id, age_ms) {
-            Retried::NotExecuted => None,
-            Retried::Done(reply) => {
-                self.recalled(session, slot, &reply, out);
-                Some(Flow::Next)
-            }
-            Retried::ReplyTooLarge | Retried::Forgotten => Some(Flow::Unknown),
-        }
-    }
-
-    /// As [`Executor::recall`], for a whole transaction.
-    #[cold]
-    pub(crate) fn recall_unit(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Executed> {
+    pub(super) fn recall(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
         let (id, age_ms) = (self.ks.forwarded?, self.retry?);
         match self.ks.retried(slot, id, age_ms) {
             Retried::NotExecuted => None,
             Retried::Done(reply) => {
                 self.recalled(session, slot, &reply, out);
-                Some(Executed::Here)
+                Some(Outcome::Done)
             }
-            Retried::ReplyTooLarge | Retried::Forgotten => Some(Executed::Unknown),
+            Retried::ReplyTooLarge | Retried::Forgotten => Some(Outcome::Unknown),
         }
     }
 }
@@ -632,8 +596,7 @@ impl<'e, 's> Executor<'e, 's> {
             shards: Vec::new(),
             timer: BatchTimer::start(settings, &mut tools.shared_runs),
             is_clustered: false,
-            is_serving: false,
-            shares_session: false,
+            caller: Caller::Replication,
             retry: None,
             refused: &mut tools.refused,
             guards_writes: false,

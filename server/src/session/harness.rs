@@ -16,8 +16,8 @@ use rondache_store::{
 
 use super::{
     Session,
-    batch::{Batch, BatchEnd},
-    caller::Away,
+    batch::{Batch, BatchEnd, Input},
+    caller::{BatchMode, Caller, PortKind},
     execute::{Executor, Tools},
 };
 use crate::{
@@ -49,20 +49,20 @@ impl Harness {
         let node = Node::new(settings);
         let tap = EffectTap::new(&node.store);
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let session = Session::new(node.clients.admit(addr, addr, -1, NOW_MS), true);
+        let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
         Self { node, session, tools: Tools::new(1), tap, now_ms: NOW_MS, role: ExpiryRole::Owner }
     }
 
     /// A node whose connection is at the redirect port.
     pub(crate) fn redirecting() -> Self {
         let mut harness = Self::new(Settings::default());
-        harness.session.is_redirecting = true;
+        harness.session.caller = Caller::Client(PortKind::Redirect);
         harness
     }
 
     /// Moves the client to the replica port.
     pub(crate) fn on_replica_port(mut self) -> Self {
-        (self.session.is_redirecting, self.session.is_on_replica_port) = (true, true);
+        self.session.caller = Caller::Client(PortKind::Replica);
         self
     }
 
@@ -85,7 +85,7 @@ impl Harness {
     /// Runs the next commands as another client.
     pub(crate) fn switch_client(&mut self) {
         let addr = self.session.client.addr;
-        self.session = Session::new(self.node.clients.admit(addr, addr, -1, NOW_MS), true);
+        self.session = Session::logged_in(self.node.clients.admit(addr, addr, -1, NOW_MS));
     }
 
     /// Changes the client to RESP3.
@@ -203,7 +203,13 @@ pub(crate) fn run_on(
     executor.reads_copies = settings.cluster.read_from != ReadFrom::Owner;
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
-    let end = Batch::default().run(&mut executor, session, &mut parser, &request, &mut 0, &mut out, &mut Away::Alone);
+    let end = Batch::default().run(
+        &mut executor,
+        session,
+        Input { parser: &mut parser, buf: &request, from: &mut 0 },
+        &mut out,
+        &mut BatchMode::Alone,
+    );
     if matches!(end, BatchEnd::Blocked(_)) {
         return b"(blocked)".to_vec();
     }

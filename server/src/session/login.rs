@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Session, client::Client};
+use super::{
+    Session,
+    caller::{Caller, PortKind},
+    client::Client,
+};
 use crate::acl::{
     user::{DEFAULT_USER, User},
     users::Users,
@@ -11,18 +15,24 @@ use crate::acl::{
 impl Session {
     /// The state of a client that has just connected. Its user is the default one, until it logs in.
     #[must_use]
-    pub fn connected(client: Arc<Client>, users: &Users) -> Self {
-        let mut session = Self::new(client, false);
+    pub fn connected(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
+        let mut session = Self::new(client, Caller::Client(port));
         session.log_out(users);
         session
+    }
+
+    /// The state of a client at the main port that may do everything.
+    #[cfg(test)]
+    pub(crate) fn logged_in(client: Arc<Client>) -> Self {
+        Self { is_authenticated: true, is_plain: true, ..Self::new(client, Caller::Client(PortKind::Main)) }
     }
 
     /// A second session for a client that is logged in, with the same permissions.
     #[must_use]
     pub(crate) fn beside(client: Arc<Client>, users: &Users) -> Self {
         let name = client.facts.lock().user.clone();
-        let mut session = Self::new(client, true);
-        session.set_user(&find(users, name.as_deref().unwrap_or(users.default_user().name())));
+        let mut session = Self::new(client, Caller::Client(PortKind::Main));
+        session.log_in(&find(users, name.as_deref().unwrap_or(users.default_user().name())), users);
         session
     }
 

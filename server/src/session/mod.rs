@@ -7,7 +7,7 @@
 pub(crate) mod acks;
 pub mod batch;
 pub mod blocking;
-pub(crate) mod caller;
+pub mod caller;
 mod checks;
 pub mod client;
 pub mod describe;
@@ -28,13 +28,14 @@ pub(crate) mod written;
 use std::sync::{Arc, atomic::Ordering};
 
 use rondache_protocol::{
+    bus::forward::Manner,
     command::{CommandSpec, Merge, Spread},
     resp::{request::RequestLimits, writer::RespVersion},
     slot::slot_of,
 };
 use rondache_store::{keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
 
-use self::{client::Client, transaction::Transaction, written::WrittenSlots};
+use self::{caller::Caller, client::Client, transaction::Transaction, written::WrittenSlots};
 use crate::{
     acl::user::User,
     config::settings::Settings,
@@ -50,6 +51,8 @@ use crate::{
 pub struct Session {
     /// The part that other threads can access.
     pub client: Arc<Client>,
+    /// Where the requests come from.
+    pub caller: Caller,
     /// The selected database.
     pub db: usize,
     /// The protocol version for replies.
@@ -72,10 +75,6 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// CLIENT NO-TOUCH
     pub no_touch: bool,
-    /// Whether the connection uses the redirect port or the replica port, which have the rules of Redis Cluster.
-    pub is_redirecting: bool,
-    /// Whether the connection uses the replica port, which never accepts writes.
-    pub is_on_replica_port: bool,
     /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
     pub reads_copies: bool,
     /// The slots of keys that are watched at other nodes.
@@ -86,8 +85,6 @@ pub struct Session {
     pub(crate) acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub(crate) is_held_elsewhere: bool,
-    /// Whether this represents a client of another node. That node delivers its messages.
-    pub(crate) is_remote: bool,
     /// How long the next command has waited already for another client's load, until its key moved to another node (ms).
     pub(crate) waited_ms: u32,
     /// Whether the connection closes after the present reply (QUIT, protocol errors).
@@ -133,11 +130,13 @@ pub enum ReplyMode {
 }
 
 impl Session {
-    /// A new connection's state.
+    /// A new session. That of a client needs a user, too: see [`Session::connected`].
     #[must_use]
-    pub fn new(client: Arc<Client>, is_authenticated: bool) -> Self {
+    pub fn new(client: Arc<Client>, caller: Caller) -> Self {
+        let is_authenticated = !matches!(caller, Caller::Client(_));
         Self {
             client,
+            caller,
             db: 0,
             resp: RespVersion::V2,
             is_authenticated,
@@ -149,14 +148,11 @@ impl Session {
             adds_up_nodes: false,
             reply_mode: ReplyMode::On,
             no_touch: false,
-            is_redirecting: false,
-            is_on_replica_port: false,
             reads_copies: false,
             watched_elsewhere: Slots::None,
             written: None,
             acknowledged: 0,
             is_held_elsewhere: false,
-            is_remote: false,
             waited_ms: 0,
             closes: false,
             subscriptions: None,
@@ -182,7 +178,7 @@ impl Session {
             && self.subscriptions.is_none()
             && self.tracking.is_none();
         // One that stands for a client only shares its facts.
-        if !self.is_remote {
+        if !self.caller.is_node() {
             self.client.is_plain.store(self.is_plain, Ordering::Relaxed);
         }
     }
@@ -230,6 +226,13 @@ impl Session {
         }
         self.client.is_subscribed.store(self.subscriptions.is_some(), Ordering::Relaxed);
         self.refresh_mode();
+    }
+
+    /// Takes the state that a client had when it sent a remote request.
+    pub(crate) fn take_manner(&mut self, manner: &Manner) {
+        self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
+        self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        self.no_touch = manner.no_touch;
     }
 
     /// Sets the protocol version for further replies.

@@ -5,7 +5,7 @@ use rondache_protocol::{
     resp::writer::{ReplyWriter, RespVersion},
 };
 
-use super::{execute::conclude, long_replies::StringReplies, timing};
+use super::{long_replies::StringReplies, timing};
 use crate::command::{
     CommandResult,
     args::Args,
@@ -50,9 +50,8 @@ impl Ctx<'_, '_> {
             self.stats.add_time(counted_as, began.elapsed().as_nanos() as u64, 1, self.settings.latency_tracking);
         }
         self.stats.count_call(counted_as);
-        let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.counts.changes != changes_before;
-        let reply = out.get(reply_from..).unwrap_or_default();
-        conclude(self.node, self.ks, self.session, spec, args, &hashed, changed, reply);
+        let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
+        nested.conclude(args, changed, reply_from);
         if let Err(error) = &result {
             out.truncate(reply_from);
             self.stats.count_failure(counted_as, error);

@@ -51,7 +51,7 @@ pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16, 
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
-        Route::Mine if session.is_on_replica_port && !reads => {
+        Route::Mine if session.caller.is_on_replica_port() && !reads => {
             return Place::Refused(moved_to_own_port(node, session, slot));
         }
         Route::Mine => return Place::Here,
@@ -59,7 +59,7 @@ pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16, 
         Route::Peer(_) if !session.reads_copies || !reads => {}
         // Only the owner wakes clients that wait for a key.
         Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Place::OnCopy,
-        Route::Peer(_) if session.is_on_replica_port => return Place::Proxied(slot),
+        Route::Peer(_) if session.caller.is_on_replica_port() => return Place::Proxied(slot),
         Route::Peer(_) => {}
     }
     moved(node, session, slot, now_ms).map_or(Place::Proxied(slot), Place::Refused)

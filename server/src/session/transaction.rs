@@ -6,7 +6,7 @@ use rondache_store::{keyspace::Keyspace, waiters::KeyOf};
 use super::{
     Session, Watch,
     client::LastCommand,
-    execute::Executor,
+    execute::{Executor, Outcome},
     keys::{lock_keys, named_subcommand},
 };
 use crate::{
@@ -180,17 +180,6 @@ pub(crate) fn end_queue(session: &mut Session) {
     (facts.queued, facts.queued_bytes) = (None, 0);
 }
 
-/// The result of a transaction.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Executed {
-    /// It is complete, and its reply is written.
-    Here,
-    /// It is still queued, and must run at another node.
-    Elsewhere(Place),
-    /// It is a retry, and it is unknown whether the first attempt was executed.
-    Unknown,
-}
-
 impl Transaction {
     /// Adds the slots of its commands' keys.
     fn slots(&self, slots: &mut Slots) {
@@ -242,7 +231,7 @@ impl Queued<'_> {
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
-        if !self.is_clustered || session.is_redirecting {
+        if !self.is_clustered || session.caller.is_redirected() {
             return Ok(Place::Here);
         }
         let watched = session.watched_slots();
@@ -259,7 +248,7 @@ impl Executor<'_, '_> {
     }
 
     /// `EXEC`: executes the queue with all of its shards locked. If another node must execute it, leaves it queued.
-    pub(super) fn exec(&mut self, session: &mut Session, out: &mut Vec<u8>) -> Result<Executed, CommandError> {
+    pub(super) fn exec(&mut self, session: &mut Session, out: &mut Vec<u8>) -> Result<Outcome, CommandError> {
         let Some(transaction) = session.transaction.take() else {
             return Err(CommandError::err("EXEC without MULTI"));
         };
@@ -269,11 +258,11 @@ impl Executor<'_, '_> {
         self.ks.expiry_role = role;
         let executed = match result {
             // The first attempt may have been executed.
-            Err(_) if self.retry.is_some() && !transaction.is_broken => Ok(Executed::Unknown),
+            Err(_) if self.retry.is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
             executed => executed,
         };
         self.ks.release();
-        if let Ok(Executed::Elsewhere(_)) = executed {
+        if let Ok(Outcome::Remote(_)) = executed {
             session.transaction = Some(transaction);
             session.refresh_mode();
         } else {
@@ -287,7 +276,7 @@ impl Executor<'_, '_> {
         session: &mut Session,
         transaction: &Transaction,
         out: &mut Vec<u8>,
-    ) -> Result<Executed, CommandError> {
+    ) -> Result<Outcome, CommandError> {
         if transaction.is_broken {
             return Err(CommandError::ExecAbort);
         }
@@ -296,7 +285,7 @@ impl Executor<'_, '_> {
         }
         match self.place_transaction(session, transaction)? {
             Place::Here => {}
-            place => return Ok(Executed::Elsewhere(place)),
+            place => return Ok(Outcome::Remote(place)),
         }
         let commands = transaction.looked_up();
         if commands.iter().any(|queued| queued.has(Flags::DENYOOM)) && !self.make_room() {
@@ -319,16 +308,16 @@ impl Executor<'_, '_> {
             // Routes change only while their shards are locked, so the result stays valid from here on.
             match self.place_transaction(session, transaction)? {
                 Place::Here => {}
-                place => return Ok(Executed::Elsewhere(place)),
+                place => return Ok(Outcome::Remote(place)),
             }
             if self.retry.is_some()
                 && let Some(slot) = first_only_slot(&commands)
-                && let Some(executed) = self.recall_unit(session, slot, out)
+                && let Some(executed) = self.recall(session, slot, out)
             {
                 return Ok(executed);
             }
         }
-        if session.is_redirecting {
+        if session.caller.is_redirected() {
             let queued = commands.iter().map(|queued| (queued.command.spec, queued.args));
             self.ks.expiry_role = self.check_redirect_queued(session, queued)?;
         }
@@ -337,7 +326,7 @@ impl Executor<'_, '_> {
             || session.watch.as_ref().is_some_and(|watch| watch.flag.is_raised() || self.any_expired(watch));
         if is_stale {
             self.reply(session, out).null_array();
-            return Ok(Executed::Here);
+            return Ok(Outcome::Done);
         }
         self.run_all(session, &commands, out)
     }
@@ -372,11 +361,11 @@ impl Executor<'_, '_> {
         session: &mut Session,
         commands: &[Queued<'_>],
         out: &mut Vec<u8>,
-    ) -> Result<Executed, CommandError> {
+    ) -> Result<Outcome, CommandError> {
         let is_guarded = self.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
         if is_guarded && let Some(place) = self.check_writes(commands)? {
             self.lacks_copies = true;
-            return Ok(Executed::Elsewhere(place));
+            return Ok(Outcome::Remote(place));
         }
         let reply_from = out.len();
         self.ks.forget_written();
@@ -393,7 +382,7 @@ impl Executor<'_, '_> {
         if is_guarded || invalidates {
             self.withhold(reply_from..out.len(), invalidates);
         }
-        Ok(Executed::Here)
+        Ok(Outcome::Done)
     }
 
     /// As [`Executor::check_write`], for a whole transaction.

@@ -46,6 +46,7 @@ use crate::{
     node::{Node, clock},
     session::{
         Session,
+        caller::Caller,
         execute::{Executor, Tools},
     },
 };
@@ -135,7 +136,7 @@ impl Applier {
             replication: replication.clone(),
             from,
             inbound,
-            session: Session::new(client, true),
+            session: Session::new(client, Caller::Replication),
             // The owner has replaced random choices by their results, so the seed does not matter.
             tools: Tools::new(0),
             scratch: Scratch::default(),

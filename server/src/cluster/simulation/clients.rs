@@ -80,7 +80,7 @@ impl Client {
 
     pub(super) fn connect(&mut self, host: usize, node: &SimNode) {
         let client = node.node.clients.admit(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
-        let session = Session::new(client, true);
+        let session = Session::logged_in(client);
         self.connection = Some(Connection { host, life: node.identity, session });
     }
 

@@ -52,7 +52,7 @@ fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)
     let describe = |(place, owner): (u16, u16)| {
         let (member, master) = (status.member(place)?, status.member(owner)?);
         let addr = endpoint::replica(ctx, status, place, member);
-        let is_myself = place == status.myself && ctx.session.is_on_replica_port;
+        let is_myself = place == status.myself && ctx.session.caller.is_on_replica_port();
         let role = Role { id: &replicas::id(member), addr, master: Some(&master.id), is_myself };
         Some((owner, line(status, member, &role)))
     };

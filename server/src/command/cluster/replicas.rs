@@ -45,7 +45,7 @@ pub(super) fn complete(status: &ClusterStatus) -> Vec<(u16, u16)> {
 /// For a client at the replica port: the master that `CLUSTER NODES` shows for this node. `None`: this node is shown as
 /// a master.
 pub(in crate::command) fn master_of(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Option<SocketAddr> {
-    if !ctx.session.is_on_replica_port {
+    if !ctx.session.caller.is_on_replica_port() {
         return None;
     }
     let (_, owner) = complete(status).into_iter().find(|(place, _)| *place == status.myself)?;

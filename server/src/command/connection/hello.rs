@@ -66,9 +66,9 @@ fn protocol_version(arg: &[u8]) -> Result<RespVersion, CommandError> {
 fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
     let is_resp3 = ctx.reply.is_resp3();
     let id = i64::try_from(ctx.session.client.id).unwrap_or(i64::MAX);
-    let is_replica = ctx.session.is_on_replica_port && master_of(ctx, &ctx.node.cluster_status()).is_some();
+    let is_replica = ctx.session.caller.is_on_replica_port() && master_of(ctx, &ctx.node.cluster_status()).is_some();
     let role = if is_replica { "replica" } else { "master" };
-    let mode = if ctx.session.is_redirecting { "cluster" } else { "standalone" };
+    let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
     let reply = &mut ctx.reply;
     reply.map(7);
     reply.bulk(b"server");

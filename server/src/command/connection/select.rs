@@ -5,7 +5,7 @@ use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx, generic::d
 /// `SELECT index`
 pub(super) fn select(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let db = database(args, 1)?;
-    if ctx.session.is_redirecting && db != 0 {
+    if ctx.session.caller.is_redirected() && db != 0 {
         return Err(CommandError::err("SELECT is not allowed in cluster mode; on the main port it is"));
     }
     ctx.session.db = db;

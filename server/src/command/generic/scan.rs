@@ -49,7 +49,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let next = if ctx.is_clustered() {
         let routing = &ctx.node.cluster.routing;
         // At the redirect port a client scans each node separately.
-        let foreign = if ctx.session.is_redirecting { Foreign::Skip } else { Foreign::Stop };
+        let foreign = if ctx.session.caller.is_redirected() { Foreign::Skip } else { Foreign::Stop };
         let from = SlotCursor::parse(args.get(1));
         ctx.ks.scan_slots(from, options.count, foreign, |slot| routing.is_mine(slot), &mut visit)
     } else {

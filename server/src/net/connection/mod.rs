@@ -30,7 +30,7 @@ use self::{
     waiting::READ_WHILE_BLOCKED_MAX,
 };
 use super::{
-    accepted::{Accepted, Purpose},
+    accepted::Accepted,
     client_memory, standin,
     transport::Transport,
     unsent::Unsent,
@@ -54,9 +54,9 @@ use crate::{
     },
     session::{
         Session,
-        batch::{BatchEnd, run_batch},
+        batch::{BatchEnd, Input, run_batch},
         blocking::Blocked,
-        caller::Away,
+        caller::BatchMode,
         client::Client,
         mailbox::CloseReason,
         transaction,
@@ -93,7 +93,7 @@ pub(crate) struct Connection {
     /// Whether the node is shutting down. Then only replies are still sent.
     is_draining: bool,
     /// The next step when the remote requests that the connection waits for have their replies.
-    after_wave: Turn,
+    after_remote: Turn,
 }
 
 /// The next step after a turn.
@@ -105,7 +105,7 @@ enum Turn {
     Pause,
     /// Wait, because the process was frozen. The node must first find out whether it still owns its slots.
     Frozen,
-    /// Wait for the replies of other nodes. Then do what [`Connection::after_wave`] says.
+    /// Wait for the replies of other nodes. Then do what [`Connection::after_remote`] says.
     Elsewhere(RemoteBatchKey),
     End,
 }
@@ -123,11 +123,8 @@ impl Connection {
         }
         // A client of the Unix socket learns the ports that exist.
         client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
-        let mut session = Session::connected(client, &settings.users);
-        session.is_on_replica_port = purpose == Purpose::Replica;
-        session.is_redirecting = purpose != Purpose::Main;
-        session.client.is_redirecting.store(session.is_redirecting, Ordering::Relaxed);
-        session.refresh_mode();
+        let session = Session::connected(client, purpose, &settings.users);
+        session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);
         Ok(Self {
             node: node.clone(),
             transport,
@@ -141,7 +138,7 @@ impl Connection {
             has_more: false,
             counted_bytes: 0,
             is_draining: false,
-            after_wave: Turn::Wait,
+            after_remote: Turn::Wait,
         })
     }
 
@@ -160,7 +157,7 @@ impl Connection {
                 if !self.wait_elsewhere(remote).await {
                     break;
                 }
-                turn = std::mem::replace(&mut self.after_wave, Turn::Wait);
+                turn = std::mem::replace(&mut self.after_remote, Turn::Wait);
             }
             match turn {
                 Turn::Wait | Turn::Elsewhere(_) => {}
@@ -338,14 +335,15 @@ impl Connection {
         if self.node.cluster.routing.is_clustered() {
             return self.execute_clustered(worker, buf, from, out);
         }
-        let end = run_batch(&self.node, worker, &mut self.session, &mut self.parser, buf, from, out, Away::Alone);
+        let input = Input { parser: &mut self.parser, buf, from };
+        let end = run_batch(&self.node, worker, &mut self.session, input, out, BatchMode::Alone);
         self.turn_after(end)
     }
 
     fn turn_after(&mut self, end: Option<BatchEnd>) -> Turn {
-        self.has_more = matches!(end, Some(BatchEnd::Flush | BatchEnd::Away | BatchEnd::Blocked(_) | BatchEnd::Paused));
+        self.has_more = matches!(end, Some(BatchEnd::Flush | BatchEnd::Blocked(_) | BatchEnd::Paused));
         match end {
-            Some(BatchEnd::Drained | BatchEnd::Flush | BatchEnd::Away) => Turn::Wait,
+            Some(BatchEnd::Drained | BatchEnd::Flush) => Turn::Wait,
             Some(BatchEnd::Blocked(blocked)) => Turn::Block(blocked),
             Some(BatchEnd::Paused) => Turn::Pause,
             Some(BatchEnd::Close) | None => Turn::End,
@@ -508,7 +506,7 @@ impl Connection {
     fn execute_clustered(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
         if !self.node.cluster.guard.may_run(clock::boot_ms()) {
             // The process was frozen. The node must first find out whether it still owns its slots.
-            (self.has_more, self.after_wave) = (true, Turn::Wait);
+            (self.has_more, self.after_remote) = (true, Turn::Wait);
             self.parser.restart();
             return Turn::Frozen;
         }
@@ -519,7 +517,7 @@ impl Connection {
             self.release_if_done(worker);
             return turn;
         };
-        self.after_wave = turn;
+        self.after_remote = turn;
         Turn::Elsewhere(remote)
     }
 
@@ -617,7 +615,7 @@ impl Connection {
         let mut entry = Entry::new(&node, &mut self.session, worker);
         let progress = entry.go_on(key, Instant::now());
         if let Some(blocked) = entry.came_home.take() {
-            self.after_wave = Turn::Block(blocked);
+            self.after_remote = Turn::Block(blocked);
         }
         start_tasks(&node, worker);
         match progress {
@@ -690,7 +688,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::settings::Settings;
+    use crate::{config::settings::Settings, session::caller::PortKind};
 
     #[tokio::test]
     async fn connection_is_unregistered_after_a_panic() {
@@ -699,7 +697,7 @@ mod tests {
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.set_nonblocking(true).unwrap();
         let peer = client.local_addr().ok();
-        let accepted = Accepted { socket: client.into(), peer, purpose: Purpose::Main, uses_tls: false };
+        let accepted = Accepted { socket: client.into(), peer, purpose: PortKind::Main, uses_tls: false };
         let connection = Connection::new(accepted, &node).unwrap();
         assert_eq!(node.clients.len(), 1);
         let task = tokio::spawn(async move {

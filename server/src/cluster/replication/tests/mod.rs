@@ -66,7 +66,7 @@ impl TestNode {
         node.cluster.routing.set_clustered(true);
         let (replication, outlets) = Replication::new(node.clone(), 2);
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
-        let session = Session::new(node.clients.admit(addr, addr, -1, NOW_MS), true);
+        let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
         Self {
             plane: Plane::with_clock(replication.clone(), || NOW_MS),
             mover: Mover::new(replication.clone(), NOW_MS),

@@ -256,7 +256,7 @@ impl World {
             let (_, owner) = self.nodes().find(|(_, node)| node.executes(slot)).expect("a settled cluster");
             let client =
                 owner.node.clients.unlisted(owner.membership.me().addrs.bus, owner.membership.me().addrs.bus, 0);
-            let mut session = Session::new(client, true);
+            let mut session = Session::logged_in(client);
             // A time before all deadlines, so that reading the keys does not expire them.
             let mut run = |words: &[&[u8]]| {
                 let mut tools = Tools::new(0);

@@ -20,7 +20,7 @@ pub(super) fn server(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("redis_git_dirty", 0);
     report.field("redis_build_id", 0);
     // Clients at the main port need no cluster support. Those at the redirect port do.
-    let mode = if ctx.session.is_redirecting { "cluster" } else { "standalone" };
+    let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
     report.field("redis_mode", mode);
     report.field("server_mode", mode);
     report.field("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));

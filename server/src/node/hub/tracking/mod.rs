@@ -125,7 +125,7 @@ impl Tracking {
             facts.redirect = redirect.as_ref().map_or(0, |redirect| redirect.id);
         }
         client.has_broken_redirect.store(false, Ordering::Relaxed);
-        let gets_local_changes_only = options.broadcast && session.is_redirecting;
+        let gets_local_changes_only = options.broadcast && session.caller.is_redirected();
         let tracker = Arc::new(Tracker { client, redirect, options, gets_local_changes_only });
         let mut all = session.tracking.take().map_or_else(BTreeSet::new, |state| state.prefixes);
         all.extend(prefixes.map(Box::from));
