@@ -135,10 +135,10 @@ fn batches(criterion: &mut Criterion) {
 }
 
 fn prefetch(store: &Store, batch: &[String]) {
-    batch.iter().for_each(|key| store.prefetch_bucket(&store.key(key.as_bytes())));
+    batch.iter().for_each(|key| store.prefetch_bucket(&store.key(0, key.as_bytes())));
     let pinned = crossbeam_epoch::pin();
     for key in batch {
-        let key = store.key(key.as_bytes());
+        let key = store.key(0, key.as_bytes());
         store.prefetch_entry(key.hash, key.shard(), &pinned);
     }
 }

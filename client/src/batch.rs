@@ -84,7 +84,7 @@ impl Inner {
         if cmd.is_blocking() {
             return Ok(None);
         }
-        Ok(match cmd.routing()? {
+        Ok(match cmd.routing(self.database())? {
             Routing::Slot(slot) => Some(Some(slot)),
             Routing::Any => Some(None),
             Routing::Split => None,

@@ -5,7 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_protocol::{command::Merge, resp::value::Value};
+use rondache_protocol::{
+    command::Merge,
+    resp::value::Value,
+    slot::{Database, WholeDatabases},
+};
 use tokio::time::timeout_at;
 
 use crate::{
@@ -33,7 +37,7 @@ impl Inner {
         if cmd.is_blocking() {
             return self.execute_blocking(cmd, started, deadline).await;
         }
-        let routing = cmd.routing()?;
+        let routing = cmd.routing(self.database())?;
         if matches!(routing, Routing::Slot(_))
             && let Some(value) = self.execute_locally(cmd)
         {
@@ -49,6 +53,12 @@ impl Inner {
             // Boxed to keep the future of a usual call small.
             Routing::Split => Box::pin(self.execute_split(cmd, started, deadline)).await,
         }
+    }
+
+    /// The client's database. In a cluster, its connections can select only database 0 and whole databases.
+    #[inline]
+    pub(crate) fn database(&self) -> Database {
+        WholeDatabases::ALL.database(self.config.link.db as usize)
     }
 
     /// Executes a command whose keys are in one slot, or that has no keys.

@@ -44,7 +44,8 @@ impl Inner {
     /// command.
     pub(crate) fn execute_locally(&self, cmd: &Cmd) -> Option<Value> {
         let local = self.config.local.as_ref()?;
-        if self.is_closed() {
+        // An executor has database 0 selected.
+        if self.is_closed() || self.config.link.db != 0 {
             return None;
         }
         let mut request = Vec::new();

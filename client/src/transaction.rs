@@ -143,7 +143,7 @@ impl Inner {
         for cmd in cmds {
             self.check_len(cmd)?;
             cmd.check_shareable()?;
-            slots = match (cmd.routing()?, slots) {
+            slots = match (cmd.routing(self.database())?, slots) {
                 (Routing::Any, slots) => slots,
                 (Routing::Slot(slot), KeySlots::None) => KeySlots::One(slot),
                 (Routing::Slot(slot), KeySlots::One(known)) if slot == known => slots,

@@ -63,7 +63,7 @@ impl Client {
         let started = Instant::now();
         let deadline = started + self.deadline;
         self.inner.ready(deadline).await?;
-        let Routing::Slot(slot) = cmd.routing()? else {
+        let Routing::Slot(slot) = cmd.routing(self.inner.database())? else {
             return Err(RequestError::Arguments("WATCH".into()).into());
         };
         loop {

@@ -3,7 +3,7 @@
 /// The number of slots.
 pub const SLOTS: u16 = 16384;
 
-/// The slot of a key: CRC16 of the key, or of its hash tag if it has one, modulo [`SLOTS`].
+/// The slot of a key in database 0: CRC16 of the key, or of its hash tag if it has one, modulo [`SLOTS`].
 ///
 /// The hash tag is the text between the first `{` and the next `}`, unless it is empty. Keys with the same tag share a
 /// slot: `{user1000}.followers` and `{user1000}.following`.
@@ -13,6 +13,75 @@ pub fn slot_of(key: &[u8]) -> u16 {
     let (crc, has_brace) = crc16_and_brace(key);
     let crc = if has_brace { crc16(hashed_part(key)) } else { crc };
     crc & (SLOTS - 1)
+}
+
+/// The databases that each live whole in one slot, so that a command may use any of their keys. Database 0 never does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "links", derive(serde::Serialize, serde::Deserialize))]
+pub struct WholeDatabases(u16);
+
+impl WholeDatabases {
+    /// All but database 0.
+    pub const ALL: Self = Self::from_bits(u16::MAX);
+
+    /// The set with one bit for each database.
+    #[inline]
+    #[must_use]
+    pub const fn from_bits(bits: u16) -> Self {
+        Self(bits & !1)
+    }
+
+    /// One bit for each database.
+    #[must_use]
+    pub const fn bits(self) -> u16 {
+        self.0
+    }
+
+    /// The database with this number.
+    #[inline]
+    #[must_use]
+    pub const fn database(self, number: usize) -> Database {
+        /// [`SLOTS`] divided by the golden ratio. Its multiples are far apart, so they tend to have different owners.
+        const STEP: usize = 10_126;
+        let is_whole = number != 0 && number < u16::BITS as usize && self.0 >> number & 1 == 1;
+        Database { whole: self, slot: if is_whole { Some((number * STEP % SLOTS as usize) as u16) } else { None } }
+    }
+}
+
+impl Default for WholeDatabases {
+    /// Databases 8 to 15.
+    fn default() -> Self {
+        Self(0xff00)
+    }
+}
+
+/// A database, as far as the slots of its keys depend on it. The default is database 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Database {
+    whole: WholeDatabases,
+    slot: Option<u16>,
+}
+
+impl Database {
+    /// The slot of one of its keys.
+    #[inline]
+    #[must_use]
+    pub fn slot_of(self, key: &[u8]) -> u16 {
+        self.slot.unwrap_or_else(|| slot_of(key))
+    }
+
+    /// The slot of all its keys. `None`: they are spread over all slots.
+    #[inline]
+    #[must_use]
+    pub const fn whole_slot(self) -> Option<u16> {
+        self.slot
+    }
+
+    /// Another database of the same cluster.
+    #[must_use]
+    pub const fn other(self, number: usize) -> Self {
+        self.whole.database(number)
+    }
 }
 
 /// The part of a key that decides its slot: the hash tag, or the whole key.

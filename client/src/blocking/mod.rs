@@ -110,7 +110,7 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> Result<Value, ClientError> {
-        let slot = match cmd.routing()? {
+        let slot = match cmd.routing(self.database())? {
             Routing::Slot(slot) => Some(slot),
             Routing::Any | Routing::Split => None,
         };

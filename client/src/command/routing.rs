@@ -2,7 +2,7 @@
 
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Merge, Spread, for_each_key},
-    slot::slot_of,
+    slot::{Database, slot_of},
 };
 
 use super::Cmd;
@@ -28,36 +28,37 @@ pub(crate) struct Split {
 }
 
 impl Cmd {
-    /// Returns the slot of the command's keys. Returns `None` if it has no keys, or keys in several slots.
+    /// Returns the slot of the command's keys in database 0. Returns `None` if it has no keys, or keys in several
+    /// slots.
     #[must_use]
     pub fn slot(&self) -> Option<u16> {
-        match self.routing() {
+        match self.routing(Database::default()) {
             Ok(Routing::Slot(slot)) => Some(slot),
             _ => None,
         }
     }
 
     #[inline]
-    pub(crate) fn routing(&self) -> Result<Routing, RequestError> {
+    pub(crate) fn routing(&self, db: Database) -> Result<Routing, RequestError> {
         let Some(spec) = self.parent_spec() else {
             return Ok(Routing::Any);
         };
         // The most frequent case: a command with one key at a fixed index.
         if spec.single_key && spec.first_key > 0 {
             let key = self.get(usize::try_from(spec.first_key).unwrap_or(0));
-            return key.map(|key| Routing::Slot(slot_of(key))).ok_or_else(|| self.wrong_arguments());
+            return key.map(|key| Routing::Slot(db.slot_of(key))).ok_or_else(|| self.wrong_arguments());
         }
-        self.routing_of_many(spec)
+        self.routing_of_many(db, spec)
     }
 
-    fn routing_of_many(&self, spec: &'static CommandSpec) -> Result<Routing, RequestError> {
+    fn routing_of_many(&self, db: Database, spec: &'static CommandSpec) -> Result<Routing, RequestError> {
         let args: Vec<&[u8]> = self.iter().collect();
         // The key indexes of a subcommand count from the command's name.
         let spec = args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec, |(_, sub)| sub);
         let (mut slot, mut differ) = (None, false);
         let arg = |index: usize| args.get(index).copied().unwrap_or_default();
         for_each_key(spec, args.len(), arg, |key| {
-            let found = slot_of(arg(key.index));
+            let found = db.slot_of(arg(key.index));
             differ |= *slot.get_or_insert(found) != found;
         })
         .map_err(|_| self.wrong_arguments())?;
@@ -65,6 +66,7 @@ impl Cmd {
             None => Ok(Routing::Any),
             Some(slot) if !differ => Ok(Routing::Slot(slot)),
             Some(_) if merge_of(spec).is_some() => Ok(Routing::Split),
+            Some(_) if spec.spread == Spread::FirstReady => Ok(Routing::Any),
             Some(_) => Err(RequestError::CrossSlot(String::from_utf8_lossy(self.name()).into_owned())),
         }
     }

@@ -28,26 +28,32 @@ fn long_arguments_have_their_length_in_front() {
 
 #[test]
 fn a_single_key_decides_the_slot() {
-    assert_eq!(Cmd::new("GET").arg("foo").routing(), Ok(Routing::Slot(12182)));
-    assert_eq!(Cmd::new("PING").routing(), Ok(Routing::Any));
-    assert_eq!(Cmd::new("NOSUCHCOMMAND").arg("x").routing(), Ok(Routing::Any));
-    assert!(matches!(Cmd::new("GET").routing(), Err(RequestError::Arguments(_))));
+    assert_eq!(Cmd::new("GET").arg("foo").routing(Default::default()), Ok(Routing::Slot(12182)));
+    assert_eq!(Cmd::new("PING").routing(Default::default()), Ok(Routing::Any));
+    assert_eq!(Cmd::new("NOSUCHCOMMAND").arg("x").routing(Default::default()), Ok(Routing::Any));
+    assert!(matches!(Cmd::new("GET").routing(Default::default()), Err(RequestError::Arguments(_))));
 }
 
 #[test]
 fn keys_behind_a_count_are_found() {
     let cmd = Cmd::new("ZUNION").arg(2).arg("{a}1").arg("{a}2").arg("WITHSCORES");
-    assert_eq!(cmd.routing(), Ok(Routing::Slot(slot_of(b"a"))));
+    assert_eq!(cmd.routing(Default::default()), Ok(Routing::Slot(slot_of(b"a"))));
     let cmd = Cmd::new("OBJECT").arg("ENCODING").arg("a");
-    assert_eq!(cmd.routing(), Ok(Routing::Slot(slot_of(b"a"))));
+    assert_eq!(cmd.routing(Default::default()), Ok(Routing::Slot(slot_of(b"a"))));
 }
 
 #[test]
 fn keys_in_different_slots_split_or_are_refused() {
-    assert_eq!(Cmd::new("MGET").arg("a").arg("b").routing(), Ok(Routing::Split));
-    assert_eq!(Cmd::new("MGET").arg("a{x}").arg("b{x}").routing(), Ok(Routing::Slot(slot_of(b"x"))));
-    assert!(matches!(Cmd::new("RENAME").arg("a").arg("b").routing(), Err(RequestError::CrossSlot(_))));
-    assert!(matches!(Cmd::new("MSETNX").args(["a", "1", "b", "2"]).routing(), Err(RequestError::CrossSlot(_))));
+    assert_eq!(Cmd::new("MGET").arg("a").arg("b").routing(Default::default()), Ok(Routing::Split));
+    assert_eq!(Cmd::new("MGET").arg("a{x}").arg("b{x}").routing(Default::default()), Ok(Routing::Slot(slot_of(b"x"))));
+    assert!(matches!(
+        Cmd::new("RENAME").arg("a").arg("b").routing(Default::default()),
+        Err(RequestError::CrossSlot(_))
+    ));
+    assert!(matches!(
+        Cmd::new("MSETNX").args(["a", "1", "b", "2"]).routing(Default::default()),
+        Err(RequestError::CrossSlot(_))
+    ));
 }
 
 #[test]

@@ -7,10 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rondache_protocol::{
-    resp::value::Value,
-    slot::{SLOTS, slot_of},
-};
+use rondache_protocol::{resp::value::Value, slot::SLOTS};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::source::{Fetched, Route, Source};
@@ -30,7 +27,7 @@ impl Source for Client {
     type Route = Arc<Link>;
 
     fn route(&self, key: &[u8]) -> Option<Arc<Link>> {
-        self.inner.with_topology(|topology| topology.owner(slot_of(key)).cloned())
+        self.inner.with_topology(|topology| topology.owner(self.inner.database().slot_of(key)).cloned())
     }
 
     async fn fetch(&self, route: &Arc<Link>, key: &Bytes) -> Option<Fetched> {

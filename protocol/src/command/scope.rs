@@ -1,6 +1,10 @@
 //! The pub/sub channels and databases that a call uses. Permissions of users depend on them.
 
-use super::{flags::Flags, keys::KeyAccess, spec::CommandSpec};
+use super::{
+    flags::{Flags, Group},
+    keys::KeyAccess,
+    spec::CommandSpec,
+};
 
 /// Which arguments are pub/sub channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +70,13 @@ impl CommandSpec {
             DatabaseArgs::At(_) | DatabaseArgs::Option => self.names_keys(),
             DatabaseArgs::All => false,
         }
+    }
+
+    /// Whether the command may use keys of the selected database that it does not name.
+    #[must_use]
+    pub const fn reaches_whole_database(&self) -> bool {
+        let walks = self.flags.contains(Flags::WHOLE_KEYSPACE) && !matches!(self.group, Group::Scripting);
+        self.flags.contains(Flags::RUNS_COMMANDS) || walks && self.uses_selected_database()
     }
 
     /// Whether any argument is a key. Shard channels are not.

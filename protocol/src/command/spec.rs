@@ -201,9 +201,11 @@ impl CommandSpec {
         self
     }
 
-    /// Sets the databases, if they are not just the selected one.
+    /// Sets the databases, if they are not just the selected one. Call it after [`keys`](Self::keys).
     pub(crate) const fn databases(mut self, databases: DatabaseArgs) -> Self {
         self.databases = databases;
+        // The same name may have another slot in the other database.
+        self.single_key = false;
         self
     }
 
@@ -305,6 +307,7 @@ impl CommandSpec {
     pub const fn has_plain_keys(&self) -> bool {
         self.legacy_keys.first > 0
             && matches!(self.finder, KeyFinder::Specs)
+            && matches!(self.databases, DatabaseArgs::Selected)
             && !self.flags.contains(Flags::MOVABLEKEYS)
             && !self.flags.contains(Flags::WHOLE_KEYSPACE)
     }

@@ -9,6 +9,8 @@ pub enum Spread {
     /// It handles each key independently, so it runs as one part per slot. All of its arguments are keys, or keys with
     /// their values.
     Split(Merge),
+    /// It waits until one of its keys has an element, and takes that. Its last argument is the timeout.
+    FirstReady,
     /// It runs on the entry node and on every owner.
     AllNodes(Merge),
     /// It runs at the owner of the slot in its cursor, the first argument.

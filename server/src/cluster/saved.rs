@@ -178,16 +178,17 @@ pub(super) async fn keep(
 
 #[cfg(test)]
 mod tests {
-    use rondache_protocol::bus::identity::ClusterId;
-
-    use super::*;
     use rondache_cluster::{
         member::{Health, Member},
         simulation::info,
     };
+    use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
+
+    use super::*;
 
     fn saved(members: &[u128]) -> SavedCluster {
-        let facts = ClusterFacts { id: ClusterId(u128::MAX - 1), hash_seed: u64::MAX };
+        let facts =
+            ClusterFacts { id: ClusterId(u128::MAX - 1), hash_seed: u64::MAX, whole_databases: WholeDatabases::ALL };
         let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
         SavedCluster { name: "shop".to_owned(), facts, members }
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rondache_cluster::member::WEIGHT_ONE;
-use rondache_protocol::bus::hello::Refusal;
+use rondache_protocol::{bus::hello::Refusal, slot::WholeDatabases};
 use rondache_store::replicate::recent::Retention;
 
 use super::{secret_file::SecretFile, settings::Settings};
@@ -59,6 +59,8 @@ pub struct ClusterSettings {
     pub join: Vec<String>,
     /// `new-cluster`: whether the node forgets the cluster that it was in before.
     pub is_new: bool,
+    /// `whole-databases`. The node that starts a cluster chooses them.
+    pub whole_databases: WholeDatabases,
     /// Whether the node saves its cluster's members in a file in `dir`. Only a node with its own process does.
     pub is_saved: bool,
     /// `node-name`
@@ -114,6 +116,7 @@ impl Default for ClusterSettings {
             advertised_ip: None,
             join: Vec::new(),
             is_new: false,
+            whole_databases: WholeDatabases::default(),
             is_saved: false,
             node_name: String::new(),
             name: "rondache".to_owned(),

@@ -114,8 +114,15 @@ impl Node {
         let started_ms = clock::unix_ms();
         let records = Records::new(&settings);
         let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
+        let store = Store::new(secret_u64());
+        let whole = settings.load().cluster.whole_databases;
+        if store.database(0) != whole.database(0) {
+            store.reseed(store.seed(), whole);
+        }
+        let freeing = memory.clone();
+        store.set_disposer(Box::new(move |keys| freeing.free_in_background(keys)));
         Arc::new(Self {
-            store: Store::new(secret_u64()),
+            store,
             cluster,
             settings,
             tls: CurrentTls::default(),

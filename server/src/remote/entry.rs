@@ -25,6 +25,7 @@ use rondache_store::keyspace::shielded::ReadingClient;
 use super::{
     batch::{NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, State, Target},
     error::ForwardFailure,
+    first_ready::FirstReady,
     links::RemoteBatchKey,
     merge::Gather,
     place::{Place, Slots, Split, hold_back, keys_by_slot},
@@ -123,6 +124,10 @@ impl<'e> Entry<'e> {
                     self.count_again(key, now);
                     continue;
                 }
+                if let Some(at) = remote.take_probe(now) {
+                    self.probe_again(key, at);
+                    continue;
+                }
                 if remote.start_stage() {
                     continue;
                 }
@@ -179,6 +184,15 @@ impl<'e> Entry<'e> {
         if let Some(wait) = remote.wait {
             push_count(&self.node.cluster.routing, self.session, wait.new_request, remote);
             remote.deadline = Some(wait.deadline(now, patience));
+        }
+    }
+
+    /// Lets a command that waits for keys of several slots try its next key at the time `at`.
+    fn probe_again(&mut self, key: RemoteBatchKey, at: Instant) {
+        let patience = Duration::from_millis(self.worker.settings.cluster.request_deadline_ms);
+        if let Some(remote) = self.worker.links.ask_anew(key, at) {
+            (remote.began, remote.deadline) = (at, Some(at + patience));
+            remote.push_probe();
         }
     }
 
@@ -323,14 +337,17 @@ pub(crate) fn join(
     remote: &mut RemoteBatch,
 ) -> Ended {
     let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
-    let is_count = matches!(place, Place::Everywhere(Merge::Replicas));
+    let asks_repeatedly = matches!(place, Place::Everywhere(Merge::Replicas) | Place::FirstReady);
     let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
-    let is_blocking = !is_count && spec.is_some_and(|spec| block_args::may_wait(spec, &planned.args));
+    let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| block_args::may_wait(spec, &planned.args));
     let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
     // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
     let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
     let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
-    let is_last = is_blocking || keeps_watch || selects || matches!(place, Place::Everywhere(_) | Place::Units);
+    let is_last = is_blocking
+        || keeps_watch
+        || selects
+        || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
     if is_last && !remote.is_empty() {
         return Ended::Before(BatchEnd::Flush);
     }
@@ -372,6 +389,12 @@ pub(crate) fn join(
             push_unit(executor, session, NewRequest { slot, ..new_request }, remote);
         }
         Place::Units => push_units(executor, session, new_request, remote),
+        Place::FirstReady => {
+            let timeout = spec.and_then(|spec| block_args::timeout(spec, &planned.args));
+            remote.first_ready =
+                Some(Box::new(FirstReady::new(executor.ks.database(), &planned.args, timeout, new_request)));
+            remote.push_probe();
+        }
         Place::Split(split) => {
             push_split(executor, &planned.args, split, new_request, remote);
         }
@@ -463,13 +486,15 @@ fn push_units(
     remote: &mut RemoteBatch,
 ) {
     let Some(queued) = session.transaction.take() else { return };
-    let watched = match session.watched_slots() {
+    let watched = match session.watched_slots(&executor.node.store) {
         Slots::One(slot) if session.watched_elsewhere == Slots::None => Some((slot, 0)),
         Slots::One(slot) => Some((slot, session.client.id)),
         Slots::None | Slots::Many => None,
     };
     let mut units = Units::new(new_request, watched);
-    units.fill(queued.specs(), |spec, args, requests| write_queued(session, spec, args, requests));
+    units.fill(executor.ks.database(), queued.specs(), |spec, args, requests| {
+        write_queued(session, spec, args, requests)
+    });
     units.slots().for_each(|slot| executor.refused.insert(slot));
     units.start_stage(remote);
     (remote.units, remote.selects) = (Some(Box::new(units)), queued.selected_db());
@@ -544,7 +569,7 @@ fn push_split(
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
-    let keys = keys_by_slot(args, split);
+    let keys = keys_by_slot(executor.ks.database(), args, split);
     let gather = remote.gathers.len() as u16;
     let mut parts = 0;
     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {

@@ -15,6 +15,7 @@
 //! | `socket` | the tasks that move a link's bytes |
 //! | `merge` | the reply of a command that was split over slots or nodes |
 //! | `units` | transactions over several slots |
+//! | `first_ready` | BLPOP and its kin over several slots |
 //! | `wait` | WAIT, which asks the owners repeatedly |
 //! | `owner` | the other end: runs the requests that arrive |
 //! | `late` | replies and invalidations that are sent later |
@@ -43,6 +44,7 @@ pub mod broadcast;
 pub mod dial;
 pub(crate) mod entry;
 pub mod error;
+mod first_ready;
 pub(crate) mod late;
 pub(crate) mod links;
 pub(crate) mod merge;

@@ -2,8 +2,8 @@
 //! several nodes.
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, Group, KeyAccess, Merge, Spread, for_each_key},
-    slot::{SLOTS, slot_of},
+    command::{CommandSpec, Flags, Group, Merge, Spread},
+    slot::{Database, SLOTS},
 };
 use rondache_store::scan::SlotCursor;
 
@@ -11,17 +11,14 @@ use crate::{
     command::{CommandError, args::Args, generic, server::info::keyspace},
     session::{
         execute::{Executor, Planned},
-        keys::named_subcommand,
+        keys::{for_each_slot, named_subcommand, slot_of_database, uses_all_slots},
     },
 };
 
-/// The text of Redis Cluster, which clients check.
-const CROSS_SLOT: CommandError = CommandError::coded("CROSSSLOT Keys in request don't hash to the same slot");
-
-/// The same for scripts, whose keys a hash tag can bring together.
-const CROSS_SLOT_SCRIPT: CommandError = CommandError::coded(
-    "CROSSSLOT Keys of a script must be in one slot in a cluster: give them a common hash tag, such as {user:1}, or run it on a node \
-     that is alone",
+/// Begins with the text of Redis Cluster, which clients check.
+pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
+    "CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {user:1}, or use a \
+     whole database (by default 8 to 15), where any keys go together",
 );
 
 /// Where a command runs.
@@ -37,6 +34,8 @@ pub(crate) enum Place {
     Units,
     /// In one part per slot.
     Split(Split),
+    /// At the owner of the first key that has an element.
+    FirstReady,
     /// On every node.
     Everywhere(Merge),
 }
@@ -79,23 +78,13 @@ impl Slots {
 }
 
 /// The slots of a call's keys. Shard channels do not count, because every node gets their messages.
-pub(crate) fn slots_of(spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) -> Slots {
-    let spec = named_subcommand(spec, args);
+pub(crate) fn slots_of(db: Database, spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) -> Slots {
     let mut slots = Slots::None;
-    if spec.has_keys() && spec.group != Group::PubSub {
-        // If the keys cannot be found, the handler returns the error.
-        let _ = for_each_key(
-            spec,
-            args.len(),
-            |index| args.get(index),
-            |key| {
-                if !key.access.contains(KeyAccess::NOT_KEY) {
-                    let slot = slot_of(args.get(key.index));
-                    visit(slot);
-                    slots.add(slot);
-                }
-            },
-        );
+    if spec.group != Group::PubSub {
+        for_each_slot(db, spec, args, |slot| {
+            visit(slot);
+            slots.add(slot);
+        });
     }
     slots
 }
@@ -127,19 +116,19 @@ impl Executor<'_, '_> {
     }
 
     fn place_rarer(&self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<Place, CommandError> {
-        let args = &planned.args;
-        if let Some(place) = self.place_walk(spec, args)? {
+        let (db, args) = (self.ks.database(), &planned.args);
+        if let Some(place) = self.place_walk(db, spec, args)? {
             return Ok(place);
         }
         let mut runs_here = true;
-        match slots_of(spec, args, |slot| runs_here &= self.runs(slot)) {
+        match slots_of(db, spec, args, |slot| runs_here &= self.runs(slot)) {
             Slots::None => Ok(Place::Here),
             Slots::One(_) if runs_here => Ok(Place::Here),
             Slots::One(slot) => Ok(Place::Owner(slot)),
             Slots::Many => match split_of(spec, args.len()) {
                 Some(_) if runs_here => Ok(Place::Here),
                 Some(split) => Ok(Place::Split(split)),
-                None if spec.flags.contains(Flags::RUNS_COMMANDS) => Err(CROSS_SLOT_SCRIPT),
+                None if spec.spread == Spread::FirstReady => Ok(Place::FirstReady),
                 // The handler returns the error about the number of arguments before it accesses any key.
                 None if spec.lacks_last_value(args.len()) => Ok(Place::Here),
                 None => Err(CROSS_SLOT),
@@ -148,8 +137,14 @@ impl Executor<'_, '_> {
     }
 
     /// Places commands that use keys which they do not name. `None`: place the command by its keys.
-    fn place_walk(&self, spec: &'static CommandSpec, args: &Args<'_>) -> Result<Option<Place>, CommandError> {
+    fn place_walk(
+        &self,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<Option<Place>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
+            _ if slot_of_database(db, spec).is_some() => return Ok(None),
             Spread::AllNodes(_) if self.caller.is_node() => Place::Here,
             Spread::AllNodes(Merge::Replicas) => generic::wait::place_wait(self.node, args)?,
             Spread::AllNodes(Merge::Keyspace) if !keyspace::is_asked_for(args) => Place::Here,
@@ -161,9 +156,10 @@ impl Executor<'_, '_> {
                     spec.name.to_ascii_uppercase()
                 )));
             }
-            _ if spec.has_keys() && spec.flags.contains(Flags::WHOLE_KEYSPACE) && generic::reads_unnamed_keys(args) => {
+            _ if spec.has_keys() && uses_all_slots(db, spec, args) => {
                 return Err(CommandError::err(
-                    "SORT with BY or GET patterns is not allowed in a cluster: the keys that they name may be on other nodes",
+                    "SORT with BY or GET patterns is not allowed in a cluster: the keys that they name may be on other \
+                     nodes. Use a whole database",
                 ));
             }
             _ => return Ok(None),
@@ -185,13 +181,18 @@ impl Executor<'_, '_> {
 
     /// Checks that a command may be part of a transaction: all of its keys must be in one slot, unless it can be split,
     /// and it must not concern all nodes.
-    pub(crate) fn check_queued(&self, spec: &'static CommandSpec, args: &Args<'_>) -> Result<(), CommandError> {
-        if slots_of(spec, args, |_| {}) == Slots::Many && split_of(spec, args.len()).is_none() {
+    pub(crate) fn check_queued(
+        &self,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<(), CommandError> {
+        if slots_of(db, spec, args, |_| {}) == Slots::Many && split_of(spec, args.len()).is_none() {
             return Err(CROSS_SLOT);
         }
         // In a transaction, INFO reports on the node that executes it.
         let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
-        if may_walk && self.place_walk(spec, args)?.is_some() {
+        if may_walk && self.place_walk(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a transaction in a cluster: it concerns every node",
                 spec.name.to_ascii_uppercase()
@@ -202,9 +203,9 @@ impl Executor<'_, '_> {
 }
 
 /// The keys of a command that is to be divided: the slot of each and its index among the keys, sorted by slot.
-pub(crate) fn keys_by_slot(args: &Args<'_>, split: Split) -> Vec<(u16, u32)> {
+pub(crate) fn keys_by_slot(db: Database, args: &Args<'_>, split: Split) -> Vec<(u16, u32)> {
     let count = (args.len() - 1) / split.step;
-    let mut keys: Vec<_> = (0..count).map(|at| (slot_of(args.get(1 + at * split.step)), at as u32)).collect();
+    let mut keys: Vec<_> = (0..count).map(|at| (db.slot_of(args.get(1 + at * split.step)), at as u32)).collect();
     keys.sort_unstable();
     keys
 }

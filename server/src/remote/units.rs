@@ -15,6 +15,7 @@ use rondache_protocol::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
     },
+    slot::Database,
 };
 
 use super::{
@@ -99,6 +100,7 @@ impl Units {
     /// Divides the queued commands. `write` appends a command as the nodes get it.
     pub(crate) fn fill<'q>(
         &mut self,
+        database: Database,
         queued: impl Iterator<Item = (&'static CommandSpec, Args<'q>)>,
         write: impl Fn(&CommandSpec, &Args<'_>, &mut Vec<u8>),
     ) {
@@ -129,9 +131,9 @@ impl Units {
                 Part { unit: index, element: unit.len - 1 }
             };
             let (mut parts, mut gather) = (Vec::new(), None);
-            match (slots_of(spec, &args, |_| {}), split_of(spec, args.len())) {
+            match (slots_of(database.other(db), spec, &args, |_| {}), split_of(spec, args.len())) {
                 (Slots::Many, Some(split)) => {
-                    let keys = keys_by_slot(&args, split);
+                    let keys = keys_by_slot(database.other(db), &args, split);
                     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
                         let slot = of_slot.first().map_or(NO_SLOT, |(slot, _)| *slot);
                         parts.push(add(slot, &|requests| write_split(&args, split, of_slot, requests)));
@@ -301,7 +303,7 @@ mod tests {
         let mut units = Units::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
-        units.fill(queued, |_, args, requests| write_request(args.from(0), requests));
+        units.fill(Database::default(), queued, |_, args, requests| write_request(args.from(0), requests));
         let mut remote = RemoteBatch { units: Some(Box::new(units)), ..RemoteBatch::default() };
         assert!(remote.start_stage());
         remote

@@ -18,9 +18,8 @@ use std::{
 
 use mlua::Value;
 use rondache_protocol::{
-    command::{CommandSpec, Flags, KeyAccess, for_each_key},
+    command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyWriter, RespVersion},
-    slot::slot_of,
 };
 use rondache_store::{SHARDS, util::number};
 
@@ -39,11 +38,13 @@ use crate::{
         CommandError, CommandResult,
         args::Args,
         ctx::{Ctx, HashedKey, HashedKeys},
-        generic,
         registry::{self, Command},
     },
     node::Node,
-    session::{client::LastCommand, keys::named_subcommand},
+    session::{
+        client::LastCommand,
+        keys::{for_each_slot, named_subcommand, uses_all_slots},
+    },
 };
 
 /// How long a script that has already written waits for the shard of an undeclared key.
@@ -287,7 +288,8 @@ fn run(
     mut work: impl FnMut(&Engine) -> Ended,
 ) -> CommandResult {
     may.check(ctx)?;
-    let keys = || (3..3 + numkeys).map(|index| slot_of(args.get(index)));
+    let database = ctx.ks.database();
+    let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
     let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
     let is_clustered = ctx.is_clustered();
@@ -501,27 +503,26 @@ impl Run<'_, '_, '_> {
         named: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<HashedKeys<'static>, CommandError> {
-        let walks = (spec.flags | named.flags).contains(Flags::WHOLE_KEYSPACE)
-            && (!named.has_keys() || generic::reads_unnamed_keys(args));
-        if walks {
+        let db = self.ctx.node.store.database(self.ctx.session.db);
+        if uses_all_slots(db, spec, args) {
             return self.hold_all(named).map(|()| HashedKeys::default());
         }
-        if !named.has_keys() {
+        if named.group == Group::PubSub {
             return Ok(HashedKeys::default());
         }
-        let mut first = None;
+        if named.single_key {
+            let index = named.first_key as usize;
+            let key = self.ctx.node.store.key(self.ctx.session.db, args.get(index));
+            self.hold_slot(key.slot)?;
+            return Ok(HashedKeys { first: Some(HashedKey { index, hash: key.hash, slot: key.slot }), all: &[] });
+        }
         let mut outcome = Ok(());
-        let visit = |key: rondache_protocol::command::KeyAt| {
-            if outcome.is_err() || key.access.contains(KeyAccess::NOT_KEY) {
-                return;
+        for_each_slot(db, spec, args, |slot| {
+            if outcome.is_ok() {
+                outcome = self.hold_slot(slot);
             }
-            let hashed = self.ctx.ks.key(args.get(key.index));
-            first.get_or_insert(HashedKey { index: key.index, hash: hashed.hash, slot: hashed.slot });
-            outcome = self.hold_slot(hashed.slot);
-        };
-        // If the keys cannot be determined, the command's handler rejects the arguments before it accesses any key.
-        let _ = for_each_key(named, args.len(), |index| args.get(index), visit);
-        outcome.map(|()| HashedKeys { first, all: &[] })
+        });
+        outcome.map(|()| HashedKeys::default())
     }
 
     fn hold_slot(&mut self, slot: u16) -> CommandResult {
@@ -547,8 +548,9 @@ impl Run<'_, '_, '_> {
     fn hold_all(&mut self, spec: &'static CommandSpec) -> CommandResult {
         if self.is_clustered {
             return Err(CommandError::err(format_args!(
-                "{} is not allowed in a script in a cluster: it concerns every node",
-                spec.name.to_ascii_uppercase()
+                "{} is not allowed in a script in a cluster: it concerns every node{}",
+                spec.name.to_ascii_uppercase(),
+                if spec.reaches_whole_database() { ". Use a whole database (by default 8 to 15)" } else { "" }
             )));
         }
         self.went_beyond = true;
@@ -579,10 +581,10 @@ impl Run<'_, '_, '_> {
 const SERVE_INTERVAL: Duration = Duration::from_millis(10);
 
 const OTHER_SLOT: &str = "CROSSSLOT A script in a cluster can only use keys of the slot that its declared keys are in. Give them a common \
-                          hash tag, such as {user:1}, or run it on a node that is alone";
+                          hash tag, such as {user:1}, or use a whole database (by default 8 to 15)";
 
 const UNDECLARED: &str = "ERR A script in a cluster can only use keys of the slot that its declared keys are in, and it declares none. Declare \
-                          them, or run it on a node that is alone";
+                          them, or use a whole database (by default 8 to 15)";
 
 impl Host for Run<'_, '_, '_> {
     fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>) {

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use rondache_protocol::command::CommandSpec;
+use rondache_protocol::{command::CommandSpec, slot::Database};
 use rondache_store::keyspace::Written;
 
-use super::{Session, execute::Executor};
+use super::{Session, execute::Executor, keys::slot_of_database};
 use crate::{
     cluster::replication::withheld::Withheld,
     command::{CommandError, args::Args},
@@ -33,6 +33,7 @@ impl Executor<'_, '_> {
     #[cold]
     pub(super) fn check_write(
         &mut self,
+        db: Database,
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<Option<Place>, CommandError> {
@@ -41,11 +42,11 @@ impl Executor<'_, '_> {
         }
         let awaited = &self.node.cluster.awaited;
         let wanted = self.settings.cluster.write_acks;
-        if spec.is_flush() {
+        if spec.is_flush() && slot_of_database(db, spec).is_none() {
             return self.check_flush(wanted);
         }
         let mut fewest = wanted;
-        let slots = slots_of(spec, args, |slot| {
+        let slots = slots_of(db, spec, args, |slot| {
             if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
                 let copies = self.ks.listed_replicas(slot);
                 if copies < wanted {
@@ -85,6 +86,11 @@ impl Executor<'_, '_> {
             false if self.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
             false => Err(too_few(fewest, wanted)),
         }
+    }
+
+    /// Whether the running command empties all slots of this node.
+    pub(super) fn empties_all_slots(&self, spec: &CommandSpec) -> bool {
+        spec.is_flush() && slot_of_database(self.ks.database(), spec).is_none()
     }
 
     /// Makes the reply of FLUSHALL or FLUSHDB wait for the acknowledgements of all slots.

@@ -117,6 +117,7 @@ impl Batch {
         mode: &mut BatchMode<'_>,
     ) -> BatchEnd {
         loop {
+            executor.ks.circumstances.db = session.db;
             let stop = self.parse(executor, parser, buf, *from);
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
@@ -220,6 +221,7 @@ impl Batch {
         mode: &mut BatchMode<'_>,
     ) -> Option<BatchEnd> {
         let full_at = mode.full_at();
+        let hashed_in = session.db;
         let mut ran = Ran::default();
         for request in &self.requests {
             let begin = std::mem::replace(from, request.end as usize);
@@ -227,7 +229,7 @@ impl Batch {
                 continue;
             }
             let long = self.long.as_ref().filter(|_| begin == 0);
-            let planned = Planned {
+            let mut planned = Planned {
                 args: Args::new(buf, &self.args[request.args_from as usize..request.args_to as usize]).with_long(long),
                 index: (request.command != UNKNOWN).then_some(request.command),
                 hashed: HashedKeys {
@@ -239,6 +241,10 @@ impl Batch {
                     all: &self.keys[request.keys_from as usize..request.keys_to as usize],
                 },
             };
+            if session.db != hashed_in {
+                // The slots of the keys may differ after a SELECT.
+                planned.hashed = HashedKeys::default();
+            }
             if executor.ks.is_shielding() && !executor.caller.is_node() {
                 executor.note_reader(session, request.end as usize == buf.len());
             }
@@ -379,7 +385,7 @@ fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys:
     let Some(command) = registry::by_index(index) else { return };
     let key_index = command.spec.first_key;
     if key_index > 0 && args.len() > key_index as usize {
-        let key = executor.node.store.key(args.get(key_index as usize));
+        let key = executor.ks.key(args.get(key_index as usize));
         (parsed.key_index, parsed.hash, parsed.slot) = (key_index as u16, key.hash, key.slot);
         executor.node.store.prefetch_bucket(&key);
         if command.spec.flags.contains(Flags::WRITE) {
@@ -397,7 +403,7 @@ fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys:
 fn plan_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
     let store = &executor.node.store;
     for index in spec.legacy_keys.indexes(args.len()) {
-        let key = store.key(args.get(index));
+        let key = executor.ks.key(args.get(index));
         if keys.len() < PREFETCHED_KEYS_MAX {
             store.prefetch_bucket(&key);
         }

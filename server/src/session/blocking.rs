@@ -28,7 +28,6 @@ use rondache_protocol::{
         request::{RequestLimits, RequestParser, Step},
         writer::{ReplyWriter, RespVersion},
     },
-    slot::slot_of,
 };
 use rondache_store::{
     keyspace::{Keyspace, Written, shielded::ReadingClient},
@@ -243,7 +242,8 @@ impl Blocked {
     #[must_use]
     pub fn is_here(&self, node: &Node) -> bool {
         let routing = &node.cluster.routing;
-        !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(slot_of(key)))
+        let db = node.store.database(self.waiting.db);
+        !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
     }
 
     /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a
@@ -280,7 +280,7 @@ impl Blocked {
     /// Leaves the queues of the keys. Called after the reply.
     pub fn leave(&self, node: &Node) {
         for bytes in &self.waiting.keys {
-            let mut shard = node.store.lock(node.store.key(bytes).shard());
+            let mut shard = node.store.lock(node.store.key(self.waiting.db, bytes).shard());
             if let Some(waiters) = &mut shard.waiters {
                 waiters.leave(self.waiting.db, bytes, self.ticket);
                 if waiters.is_empty() {
@@ -385,7 +385,7 @@ pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
 }
 
 fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
-    let shard = executor.ks.key(bytes).shard();
+    let shard = executor.node.store.key(db, bytes).shard();
     let line = executor
         .ks
         .with_shard(shard, |shard| shard.waiters.as_ref().map(|waiters| waiters.line(db, bytes)))
@@ -425,15 +425,15 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &Waiting, bytes: &[u8]) -
     let Some(command) = registry::by_index(waiting.command) else { return Served::WaitsOn };
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
-    // Cannot fail: the keys were already found when the command blocked.
-    super::keys::lock_keys(executor.ks, command.spec, &args, &mut shards);
+    let db = executor.node.store.database(waiting.db);
+    super::keys::add_shards(db, command.spec, &args, &mut shards);
     executor.ks.hold_many(&mut shards);
     let circumstances = executor.ks.circumstances;
     executor.ks.circumstances.db = waiting.db;
     executor.ks.circumstances.client_id = waiting.client.id;
     let reader = std::mem::replace(&mut executor.ks.reader, waiting.reader);
     // The slot may have moved to another owner since the change.
-    let is_here = !executor.is_clustered || executor.node.cluster.routing.is_mine(slot_of(bytes));
+    let is_here = !executor.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
         _ if !is_here => Served::WaitsOn,
         _ if waiting.needs_keys => call_again(executor, waiting, command, &args),

@@ -102,11 +102,12 @@ impl Executor<'_, '_> {
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
             return Err(CommandError::OutOfMemory);
         }
-        if self.is_clustered && !session.caller.is_redirected() {
-            self.check_queued(spec, args)?;
+        let db = self.node.store.database(session.queueing_db());
+        if self.is_clustered && !session.is_redirected() {
+            self.check_queued(db, spec, args)?;
         }
-        if session.caller.is_redirected() {
-            self.check_redirect_queued(session, std::iter::once((spec, *args)))?;
+        if session.is_redirected() {
+            self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
@@ -148,8 +149,7 @@ impl Executor<'_, '_> {
         args: &Args<'_>,
     ) -> CommandResult {
         self.check_login(session, command.spec)?;
-        let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
-        let call = Call::new(command, args, selected.unwrap_or(session.db));
+        let call = Call::new(command, args, session.queueing_db());
         if !call.spec().accepts(args.len()) {
             // The permissions would look for keys that are missing.
             return Err(CommandError::Arity(call.name()));

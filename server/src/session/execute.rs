@@ -110,6 +110,7 @@ impl<'e, 's> Executor<'e, 's> {
     fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
         self.reads_copy = false;
+        self.ks.circumstances.db = session.db;
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
                 return self.end_foreign(session);
@@ -174,7 +175,7 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> Result<Option<Outcome>, CommandError> {
         self.reads_copy = self.reads_copies && reads_only(spec) && may_read_copies(session);
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
-        let is_routed = !session.caller.is_redirected() || spec.waits_for_replicas();
+        let is_routed = !session.is_redirected() || spec.waits_for_replicas();
         let counts_here = session.adds_up_nodes && session.counts_one_node(spec);
         if self.is_clustered && is_routed && session.transaction.is_none() && !counts_here {
             match self.place(spec, planned)? {
@@ -200,7 +201,7 @@ impl<'e, 's> Executor<'e, 's> {
         if self.ks.has_given_up && self.ks.take_given_up() {
             return Err(self.node.scripts.busy.refusal_of_shard());
         }
-        if session.caller.is_redirected() {
+        if session.is_redirected() {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
                 return Ok(Some(Outcome::Remote(Place::Owner(slot))));
             }
@@ -213,14 +214,14 @@ impl<'e, 's> Executor<'e, 's> {
             }
             if self.retry.is_some()
                 && spec.flags.contains(Flags::WRITE)
-                && let Some(slot) = first_slot_of(spec, &planned.args, &planned.hashed)
+                && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
                 && let Some(outcome) = self.recall(session, slot, out)
             {
                 return Ok(Some(outcome));
             }
         }
         if self.guards_writes && spec.flags.contains(Flags::WRITE) {
-            let waits_at = self.check_write(spec, &planned.args)?;
+            let waits_at = self.check_write(self.ks.database(), spec, &planned.args)?;
             self.lacks_copies = waits_at.is_some();
             return Ok(waits_at.map(Outcome::Remote));
         }
@@ -259,7 +260,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
             let invalidates = self.invalidates(out);
             if self.guards_writes || invalidates {
-                match spec.is_flush() {
+                match self.empties_all_slots(spec) {
                     true => self.withhold_flush(reply_from..out.len()),
                     false => self.withhold(reply_from..out.len(), invalidates),
                 }
@@ -402,7 +403,8 @@ impl Ctx<'_, '_> {
             remember_keys(self.node, self.session, self.spec, args);
         }
         if self.ks.records_effects() {
-            let verbatim = || Some((first_slot_of(self.spec, args, &self.hashed)?, args.from(0)));
+            let db = self.ks.database();
+            let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
             self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
         }
     }
@@ -420,7 +422,7 @@ fn may_read_copies(session: &Session) -> bool {
     session.tracking.is_none()
         && session.watch.is_none()
         && session.watched_elsewhere == Slots::None
-        && !session.caller.is_redirected()
+        && !session.is_redirected()
 }
 
 /// The steps after a command of a connection with special state.

@@ -31,9 +31,8 @@ use rondache_protocol::{
     bus::forward::Manner,
     command::{CommandSpec, Merge, Spread},
     resp::{request::RequestLimits, writer::RespVersion},
-    slot::slot_of,
 };
-use rondache_store::{keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
+use rondache_store::{Store, keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
 
 use self::{caller::Caller, client::Client, transaction::Transaction, written::WrittenSlots};
 use crate::{
@@ -162,12 +161,24 @@ impl Session {
     }
 
     /// The slots of all keys that the client watches, at this node and at others.
-    pub(crate) fn watched_slots(&self) -> Slots {
+    pub(crate) fn watched_slots(&self, store: &Store) -> Slots {
         let mut slots = self.watched_elsewhere;
-        for (_, key) in self.watch.iter().flat_map(|watch| watch.keys.keys()) {
-            slots.add(slot_of(key));
+        for (db, key) in self.watch.iter().flat_map(|watch| watch.keys.keys()) {
+            slots.add(store.database(*db).slot_of(key));
         }
         slots
+    }
+
+    /// Whether the rules of Redis Cluster apply. A whole database is served through every port, because cluster clients
+    /// would compute the wrong slots for its keys.
+    #[inline]
+    pub(crate) fn is_redirected(&self) -> bool {
+        self.caller.is_redirected() && self.db == 0
+    }
+
+    /// The database of the next command, after a SELECT that the open transaction may have queued.
+    pub(crate) fn queueing_db(&self) -> usize {
+        self.transaction.as_ref().and_then(|transaction| transaction.selected_db()).unwrap_or(self.db)
     }
 
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.

@@ -12,15 +12,15 @@
 use std::net::SocketAddr;
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, keys_of},
-    slot::slot_of,
+    command::{CommandSpec, Flags},
+    slot::Database,
 };
 use rondache_store::keyspace::ExpiryRole;
 
 use super::{
     Session,
     execute::{Executor, Planned},
-    keys::named_subcommand,
+    keys::{for_each_slot, named_subcommand},
 };
 use crate::{
     cluster::routing::Route,
@@ -91,6 +91,7 @@ fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
 /// # Errors
 /// The keys are in several slots.
 pub(crate) fn only_slot(
+    db: Database,
     spec: &'static CommandSpec,
     args: &Args<'_>,
     hashed: &HashedKeys<'_>,
@@ -103,13 +104,9 @@ pub(crate) fn only_slot(
     if !hashed.all.is_empty() {
         return same(hashed.all.iter().map(|key| key.slot));
     }
-    let spec = named_subcommand(spec, args);
-    if spec.keys.is_empty() {
-        return Ok(None);
-    }
-    // If the keys cannot be found, the handler returns the error.
-    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
-    same(found.iter().map(|key| slot_of(args.get(key.index))))
+    let mut slots = Vec::new();
+    for_each_slot(db, spec, args, |slot| slots.push(slot));
+    same(slots.into_iter())
 }
 
 fn same(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
@@ -127,7 +124,7 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         planned: &Planned<'_>,
     ) -> Result<Option<u16>, CommandError> {
-        let Some(slot) = only_slot(spec, &planned.args, &planned.hashed)? else { return Ok(None) };
+        let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
         match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot, self.ks.now_ms()) {
             // An earlier request of the batch waits for the slot's owner, and must be executed first.
             Place::Here | Place::OnCopy if self.refused.contains(slot) => Ok(Some(slot)),
@@ -146,11 +143,11 @@ impl Executor<'_, '_> {
     pub(super) fn check_redirect_queued<'a>(
         &self,
         session: &Session,
-        commands: impl Iterator<Item = (&'static CommandSpec, Args<'a>)>,
+        commands: impl Iterator<Item = (Database, &'static CommandSpec, Args<'a>)>,
     ) -> Result<ExpiryRole, CommandError> {
         let (mut only, mut writes) = (None, false);
-        for (spec, args) in commands {
-            let Some(slot) = only_slot(spec, &args, &HashedKeys::default())? else { continue };
+        for (db, spec, args) in commands {
+            let Some(slot) = only_slot(db, spec, &args, &HashedKeys::default())? else { continue };
             if *only.get_or_insert(slot) != slot {
                 return Err(CommandError::coded(CROSS_SLOT));
             }

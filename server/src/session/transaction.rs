@@ -1,13 +1,16 @@
 //! MULTI, EXEC, DISCARD, WATCH: see [Transactions](https://valkey.io/topics/transactions/).
 
-use rondache_protocol::command::{CommandSpec, Flags, index_of};
+use rondache_protocol::{
+    command::{CommandSpec, Flags, index_of},
+    slot::Database,
+};
 use rondache_store::{keyspace::Keyspace, waiters::KeyOf};
 
 use super::{
     Session, Watch,
     client::LastCommand,
     execute::{Executor, Outcome},
-    keys::{lock_keys, named_subcommand},
+    keys::{add_shards, uses_all_slots},
 };
 use crate::{
     acl::{call::Call, log::Context},
@@ -150,7 +153,7 @@ pub(crate) fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
     let keys = watch.keys;
     drop(watch.flag);
     for (id, _) in keys {
-        let key = ks.key(&id.1);
+        let key = ks.store().key(id.0, &id.1);
         ks.with_shard(key.shard(), |shard| {
             let Some(watchers) = &mut shard.watchers else { return };
             if let Some(flags) = watchers.get_mut(&id) {
@@ -181,22 +184,13 @@ pub(crate) fn end_queue(session: &mut Session) {
 }
 
 impl Transaction {
-    /// Adds the slots of its commands' keys.
-    fn slots(&self, slots: &mut Slots) {
-        for (index, args) in &self.queued {
-            if let Some(command) = registry::by_index(*index) {
-                slots_of(command.spec, &args.as_args(), |slot| slots.add(slot));
-            }
-        }
-    }
-
-    fn looked_up(&self) -> Vec<Queued<'_>> {
-        let commands = self.queued.iter();
-        commands
-            .filter_map(|(index, args)| {
-                Some(Queued { command: registry::by_index(*index)?, index: *index, args: args.as_args() })
-            })
-            .collect()
+    /// The queued commands of a transaction that begins in `db`.
+    fn looked_up(&self, mut db: Database) -> impl Iterator<Item = Queued<'_>> {
+        self.queued.iter().filter_map(move |(index, args)| {
+            let (command, args) = (registry::by_index(*index)?, args.as_args());
+            db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
+            Some(Queued { command, index: *index, args, db })
+        })
     }
 
     /// The queued commands as the client has sent them.
@@ -211,7 +205,7 @@ impl Transaction {
 
     /// The queued commands with their entries in the command table.
     pub(crate) fn specs(&self) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
-        self.looked_up().into_iter().map(|queued| (queued.command.spec, queued.args))
+        self.queued.iter().map(|(index, args)| (rondache_protocol::command::spec(*index), args.as_args()))
     }
 }
 
@@ -220,6 +214,7 @@ struct Queued<'q> {
     command: &'static Command,
     index: u16,
     args: Args<'q>,
+    db: Database,
 }
 
 impl Queued<'_> {
@@ -231,17 +226,19 @@ impl Queued<'_> {
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
-        if !self.is_clustered || session.caller.is_redirected() {
+        if !self.is_clustered || session.is_redirected() {
             return Ok(Place::Here);
         }
-        let watched = session.watched_slots();
+        let watched = session.watched_slots(&self.node.store);
         let mut slots = watched;
-        transaction.slots(&mut slots);
+        for queued in transaction.looked_up(self.node.store.database(session.db)) {
+            slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
+        }
         let place = self.place_unit(slots, watched)?;
         if place == Place::Units {
             // They were checked when they were queued, but the node may have been alone then.
-            for queued in transaction.looked_up() {
-                self.check_queued(queued.command.spec, &queued.args)?;
+            for queued in transaction.looked_up(self.node.store.database(session.db)) {
+                self.check_queued(queued.db, queued.command.spec, &queued.args)?;
             }
         }
         Ok(place)
@@ -287,7 +284,8 @@ impl Executor<'_, '_> {
             Place::Here => {}
             place => return Ok(Outcome::Remote(place)),
         }
-        let commands = transaction.looked_up();
+        let mut commands = Vec::with_capacity(transaction.len());
+        commands.extend(transaction.looked_up(self.node.store.database(session.db)));
         if commands.iter().any(|queued| queued.has(Flags::DENYOOM)) && !self.make_room() {
             return Err(CommandError::coded(
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
@@ -317,8 +315,8 @@ impl Executor<'_, '_> {
                 return Ok(executed);
             }
         }
-        if session.caller.is_redirected() {
-            let queued = commands.iter().map(|queued| (queued.command.spec, queued.args));
+        if session.is_redirected() {
+            let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
             self.ks.expiry_role = self.check_redirect_queued(session, queued)?;
         }
         // Keys that are watched at a node that no longer owns them may have changed unnoticed.
@@ -336,7 +334,7 @@ impl Executor<'_, '_> {
     fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
         let Some(user) = &session.user else { return Ok(()) };
         let mut db = session.db;
-        for queued in transaction.looked_up() {
+        for queued in transaction.looked_up(self.node.store.database(session.db)) {
             let call = Call::new(queued.command, &queued.args, db);
             if let Err(denial) = user.check(&call) {
                 let exec = LastCommand { index: const { index_of("exec") }, subcommand: None };
@@ -388,7 +386,7 @@ impl Executor<'_, '_> {
     /// As [`Executor::check_write`], for a whole transaction.
     fn check_writes(&mut self, commands: &[Queued<'_>]) -> Result<Option<Place>, CommandError> {
         for queued in commands.iter().filter(|queued| queued.has(Flags::WRITE)) {
-            if let Some(Place::Owner(slot)) = self.check_write(queued.command.spec, &queued.args)? {
+            if let Some(Place::Owner(slot)) = self.check_write(queued.db, queued.command.spec, &queued.args)? {
                 return Ok(Some(Place::Unit(slot)));
             }
         }
@@ -400,15 +398,15 @@ impl Executor<'_, '_> {
     fn hold_for(&mut self, session: &Session, commands: &[Queued<'_>]) {
         let mut shards = Vec::new();
         for queued in commands {
-            let named = named_subcommand(queued.command.spec, &queued.args);
-            let flags = queued.command.spec.flags | named.flags;
-            if flags.contains(Flags::WHOLE_KEYSPACE) || flags.contains(Flags::RUNS_COMMANDS) && !self.is_clustered {
+            if uses_all_slots(queued.db, queued.command.spec, &queued.args)
+                || queued.has(Flags::RUNS_COMMANDS) && !self.is_clustered
+            {
                 return self.ks.hold_all();
             }
-            lock_keys(self.ks, queued.command.spec, &queued.args, &mut shards);
+            add_shards(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
-        for (_, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
-            shards.push(self.ks.key(key).shard());
+        for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
+            shards.push(self.node.store.key(*db, key).shard());
         }
         self.ks.hold_many(&mut shards);
     }
@@ -425,7 +423,7 @@ impl Executor<'_, '_> {
 
 /// The slot of the first command whose keys are all in one slot.
 fn first_only_slot(commands: &[Queued<'_>]) -> Option<u16> {
-    commands.iter().find_map(|queued| match slots_of(queued.command.spec, &queued.args, |_| {}) {
+    commands.iter().find_map(|queued| match slots_of(queued.db, queued.command.spec, &queued.args, |_| {}) {
         Slots::One(slot) => Some(slot),
         _ => None,
     })

@@ -26,6 +26,10 @@ const CHUNK_HASHES: usize = 4;
 /// The largest number of fields of one hash that one chunk removes.
 const CHUNK_FIELDS: usize = 32;
 
+/// The largest number of chunks of one shard in a round. A whole database may have expired keys at all times, and must
+/// not keep the sweep from the other shards.
+const TURN_CHUNKS_MAX: usize = 2048;
+
 /// The result of one chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
@@ -43,6 +47,8 @@ pub struct Swept {
 #[derive(Debug, Default)]
 pub struct Sweeper {
     shard: usize,
+    /// The chunks that were swept in this shard during the present round.
+    chunks: usize,
     /// The expired keys of a chunk: their concatenated names, and their lengths.
     due: (Vec<u8>, Vec<usize>),
 }
@@ -54,7 +60,9 @@ impl Sweeper {
         // sweeping thread.
         let mut swept = if ks.try_hold_one(self.shard) { self.sweep_shard(ks) } else { Swept::default() };
         ks.release();
-        if !swept.has_more {
+        self.chunks += 1;
+        if !swept.has_more || self.chunks == TURN_CHUNKS_MAX {
+            self.chunks = 0;
             self.shard = (self.shard + 1) % SHARDS;
             swept.ends_round = self.shard == 0;
         }
@@ -108,7 +116,7 @@ impl Sweeper {
             let Some(position) = next else { break };
             next = database.table.scan(position, |entry| {
                 swept.visited += 1;
-                if !owned.has_key(entry.key()) {
+                if !owned.has_key(database.database, entry.key()) {
                     return;
                 }
                 match entry.deadline_ms() {
@@ -149,11 +157,13 @@ impl Sweeper {
     fn sweep_fields(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut Swept) {
         let now_ms = ks.now_ms();
         let owned = ks.shard(self.shard).owned_slots();
+        let database = ks.database();
         let Some(noted) = &mut ks.shard_mut(self.shard).db_mut(db).field_deadlines else { return };
         if noted.min_ms > now_ms {
             return;
         }
-        let due = noted.by_key.iter().filter(|(key, deadline_ms)| **deadline_ms <= now_ms && owned.has_key(key));
+        let due =
+            noted.by_key.iter().filter(|(key, deadline_ms)| **deadline_ms <= now_ms && owned.has_key(database, key));
         let due: Vec<Box<[u8]>> = due.map(|(key, _)| key.clone()).take(CHUNK_HASHES).collect();
         if due.len() < CHUNK_HASHES {
             noted.min_ms =

@@ -1,6 +1,6 @@
 //! A key with its hash and slot.
 
-use rondache_protocol::slot::slot_of;
+use rondache_protocol::slot::Database;
 
 use super::{SHARDS, table::hash_key};
 
@@ -11,7 +11,7 @@ pub struct Key<'a> {
     pub bytes: &'a [u8],
     /// XXH3 under the store's seed. It determines the position in the shard's table.
     pub hash: u64,
-    /// The slot: CRC16 of the key or its hash tag, modulo 16384.
+    /// The slot: CRC16 of the key or its hash tag, modulo 16384, or the slot of its whole database.
     pub slot: u16,
 }
 
@@ -19,8 +19,8 @@ impl<'a> Key<'a> {
     /// Computes hash and slot of `bytes`.
     #[inline]
     #[must_use]
-    pub fn new(bytes: &'a [u8], seed: u64) -> Self {
-        Self { bytes, hash: hash_key(bytes, seed), slot: slot_of(bytes) }
+    pub fn new(database: Database, bytes: &'a [u8], seed: u64) -> Self {
+        Self { bytes, hash: hash_key(bytes, seed), slot: database.slot_of(bytes) }
     }
 
     /// The shard that holds the key's slot. Neighbouring slots are in different shards, because a node owns runs of

@@ -17,9 +17,12 @@ mod reporting;
 pub mod shielded;
 mod string;
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, ops::Range, sync::Arc};
 
-use rondache_protocol::bus::{identity::WriteId, replicate::SlotPosition};
+use rondache_protocol::{
+    bus::{identity::WriteId, replicate::SlotPosition},
+    slot::Database,
+};
 
 use self::shielded::ReadingClient;
 use super::{
@@ -233,11 +236,24 @@ impl<'s> Keyspace<'s> {
         self.store
     }
 
-    /// Computes hash and slot of a key.
+    /// Computes hash and slot of a key in the selected database.
     #[inline]
     #[must_use]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        self.store.key(bytes)
+        self.store.key(self.circumstances.db, bytes)
+    }
+
+    /// The selected database.
+    #[inline]
+    #[must_use]
+    pub fn database(&self) -> Database {
+        self.store.database(self.circumstances.db)
+    }
+
+    /// The shards that may hold keys of a database.
+    pub(crate) fn shards_of(&self, db: usize) -> Range<usize> {
+        let only = self.store.database(db).whole_slot().map(|slot| usize::from(slot) % SHARDS);
+        only.map_or(0..SHARDS, |shard| shard..shard + 1)
     }
 
     /// The time of the running command (Unix time in ms).
@@ -288,7 +304,7 @@ impl<'s> Keyspace<'s> {
             Some(content) => content.table.entry(place).key().into(),
             None => return 0,
         };
-        let key = self.store.key(&bytes);
+        let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.circumstances.db, db);
         let entry = self.take_at(&key, place);
         self.discard(entry);

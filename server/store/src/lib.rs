@@ -12,6 +12,7 @@
 //! Unsafe code is limited to `entry`, `table`, `incoming` and `prefetch`.
 
 pub(crate) mod bucket;
+pub mod databases;
 pub mod entry;
 pub mod evict;
 pub mod expire;
@@ -35,11 +36,16 @@ pub(crate) mod table;
 pub mod types;
 pub mod util;
 pub mod waiters;
-pub mod whole;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering},
+};
+
+use rondache_protocol::slot::{Database, WholeDatabases};
 
 use self::{
+    databases::Flushed,
     key::Key,
     shard::{ShardCell, ShardGuard},
 };
@@ -51,11 +57,17 @@ pub const SLOTS_PER_SHARD: usize = rondache_protocol::slot::SLOTS as usize / SHA
 /// The number of databases that SELECT accepts.
 pub const DATABASES: usize = 16;
 
+/// Frees keys where no client waits for it.
+pub type Disposer = Box<dyn Fn(Flushed) + Send + Sync>;
+
 /// All keys of a node.
 pub struct Store {
     shards: Box<[ShardCell]>,
     /// Changes only while the store is empty and no command is running: see [`Store::reseed`].
     seed: AtomicU64,
+    /// The bits of [`WholeDatabases`]. They change together with the seed.
+    whole: AtomicU16,
+    disposer: OnceLock<Disposer>,
     records_effects: AtomicBool,
     /// Whether a script holds shards for too long.
     is_overdue: AtomicBool,
@@ -76,6 +88,8 @@ impl Store {
         Self {
             shards,
             seed: AtomicU64::new(seed),
+            whole: AtomicU16::new(WholeDatabases::default().bits()),
+            disposer: OnceLock::new(),
             records_effects: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             has_tokens: AtomicBool::new(false),
@@ -88,8 +102,20 @@ impl Store {
     /// Computes hash and slot of a key.
     #[inline]
     #[must_use]
-    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        Key::new(bytes, self.seed())
+    pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Key<'a> {
+        Key::new(self.database(db), bytes, self.seed())
+    }
+
+    /// The database with this number.
+    #[inline]
+    #[must_use]
+    pub fn database(&self, db: usize) -> Database {
+        WholeDatabases::from_bits(self.whole.load(Ordering::Relaxed)).database(db)
+    }
+
+    /// Sets who frees the keys of a slot that this node gives up. Without it, the thread that drops the slot does.
+    pub fn set_disposer(&self, disposer: Disposer) {
+        self.disposer.get_or_init(|| disposer);
     }
 
     /// The key of the tables' hash function.
@@ -99,19 +125,20 @@ impl Store {
         self.seed.load(Ordering::Relaxed)
     }
 
-    /// Sets the hash seed of the cluster that the node joins. Returns `false`, and changes nothing, if the store is not
-    /// empty.
+    /// Sets the hash seed and the whole databases of the cluster that the node joins. Returns `false`, and changes
+    /// nothing, if the store is not empty.
     ///
     /// Keys whose hash was computed before must not be looked up afterwards. To guarantee that, the caller parks every
     /// slot first.
-    pub fn reseed(&self, seed: u64) -> bool {
+    pub fn reseed(&self, seed: u64, whole: WholeDatabases) -> bool {
         let mut guards: Vec<ShardGuard<'_>> = self.shards.iter().map(ShardCell::lock).collect();
         let mut replaced = Vec::new();
         if guards.iter().any(|shard| shard.len() > 0) {
             return false;
         }
         self.seed.store(seed, Ordering::Relaxed);
-        guards.iter_mut().for_each(|shard| shard.reseed(seed, &mut replaced));
+        self.whole.store(whole.bits(), Ordering::Relaxed);
+        guards.iter_mut().for_each(|shard| shard.reseed(seed, whole, &mut replaced));
         // A prefetch may read the old tables until the locks are released, because releasing them publishes the new
         // ones.
         drop(guards);

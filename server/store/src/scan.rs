@@ -1,6 +1,6 @@
 //! SCAN, KEYS, RANDOMKEY: commands that visit the whole keyspace.
 
-use rondache_protocol::slot::{SLOTS, slot_of};
+use rondache_protocol::slot::SLOTS;
 
 use super::{
     SHARDS,
@@ -94,10 +94,12 @@ impl Keyspace<'_> {
         // Limits the number of buckets, so that one call does not read many sparse tables. With few keys one call
         // visits everything.
         let mut budget = Budget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
-        while at.shard < SHARDS && budget.entries > 0 && budget.buckets > 0 {
+        let shards = self.shards_of(self.circumstances.db);
+        at.shard = at.shard.max(shards.start);
+        while at.shard < shards.end && budget.entries > 0 && budget.buckets > 0 {
             at = self.scan_chunk(at, &mut budget, &mut visit);
         }
-        at.pack()
+        if at.shard < shards.end { at.pack() } else { 0 }
     }
 
     /// As [`Keyspace::scan`], but slot by slot. `owns` returns whether a slot belongs to this node.
@@ -109,7 +111,7 @@ impl Keyspace<'_> {
         owns: impl Fn(u16) -> bool,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> u64 {
-        let db = self.circumstances.db;
+        let (db, database) = (self.circumstances.db, self.database());
         let mut at = from;
         let mut budget = Budget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 {
@@ -131,7 +133,7 @@ impl Keyspace<'_> {
             let mut wanted = 0;
             let mut chunk = Budget { entries: usize::MAX, buckets: budget.buckets };
             let next = self.scan_chunk(Cursor { shard, position: at.position }, &mut chunk, &mut |entry| {
-                if slot_of(entry.key()) == slot {
+                if database.slot_of(entry.key()) == slot {
                     wanted += 1;
                     visit(entry);
                 }
@@ -145,9 +147,8 @@ impl Keyspace<'_> {
 
     /// Visits every entry of the selected database, except expired ones.
     pub fn for_each_entry(&mut self, mut visit: impl FnMut(EntryRef<'_>)) {
-        let mut at = Cursor { shard: 0, position: 0 };
-        while at.shard < SHARDS {
-            at = self.scan_chunk(at, &mut Budget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
+        for shard in self.shards_of(self.circumstances.db) {
+            self.for_each_entry_of_shard(shard, &mut visit);
         }
     }
 
@@ -177,7 +178,7 @@ impl Keyspace<'_> {
                 for _ in 0..CHUNK_BUCKETS {
                     let Some(position) = next else { break };
                     next = db.table.scan(position, |entry| {
-                        if !served.has_key(entry.key()) {
+                        if !served.has_key(db.database, entry.key()) {
                             return;
                         }
                         if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
@@ -222,13 +223,14 @@ impl Keyspace<'_> {
         /// After this many tries the keyspace is scanned instead, because it is nearly empty, or nearly all keys have
         /// expired.
         const TRIES: usize = 64;
+        let shards = self.shards_of(self.circumstances.db);
         for _ in 0..TRIES {
-            if let Some(key) = self.sample(rng.usize(..SHARDS), rng.u64(..)) {
+            if let Some(key) = self.sample(rng.usize(shards.clone()), rng.u64(..)) {
                 return Some(key);
             }
         }
-        let first = rng.usize(..SHARDS);
-        for shard in (first..SHARDS).chain(0..first) {
+        let first = rng.usize(shards.clone());
+        for shard in (first..shards.end).chain(shards.start..first) {
             let mut found = None;
             let mut at = Cursor { shard, position: 0 };
             while at.shard == shard && found.is_none() {
@@ -252,7 +254,7 @@ impl Keyspace<'_> {
         let served = self.shard(shard).served_slots();
         let drawn = self.shard(shard).db(self.circumstances.db).and_then(|db| {
             let entry = db.table.entry(db.table.sample(random)?);
-            if !served.has_key(entry.key()) {
+            if !served.has_key(db.database, entry.key()) {
                 return None;
             }
             Some((entry.key().to_vec(), entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms)))

@@ -1,12 +1,15 @@
 //! A shard: the slots that share one lock.
 
 use parking_lot::{Mutex, MutexGuard};
+use rondache_protocol::slot::{Database, WholeDatabases};
 
 use super::{
     SLOTS_PER_SHARD,
+    entry::{EntryBox, Value},
+    evict::Evictor,
     key::Key,
-    replicate::ShardSlots,
-    replicate::{Slots, SlotsHint},
+    object::Object,
+    replicate::{ShardSlots, Slots, SlotsHint},
     shield::loads::Loads,
     table::{Place, Table, TableHint},
     waiters::{Waiters, WatchFlag},
@@ -28,6 +31,8 @@ pub struct Db {
     pub(crate) field_deadlines: Option<Box<FieldDeadlines>>,
     /// The number of keys of each of the shard's slots.
     pub(crate) slot_keys: [u32; SLOTS_PER_SHARD],
+    /// Decides the slots of its keys.
+    pub(crate) database: Database,
 }
 
 /// The state of a sweep between two chunks. It is part of the database, so that SWAPDB moves it, too.
@@ -51,9 +56,10 @@ pub(crate) struct FieldDeadlines {
 }
 
 impl Db {
-    pub(crate) fn new(seed: u64, stagger: u32) -> Self {
+    pub(crate) fn new(database: Database, seed: u64, stagger: u32) -> Self {
         Self {
-            table: Table::new(seed, stagger),
+            table: Table::new(seed, stagger, database.whole_slot().is_some()),
+            database,
             volatile: 0,
             deadline_min_ms: u64::MAX,
             sweep: None,
@@ -68,6 +74,29 @@ impl Db {
             return self.table.len();
         }
         slots.indexes().map(|slot| self.slot_keys[slot] as usize).sum()
+    }
+
+    /// Adds an entry that was taken out of a table. Its key must belong to this shard, and must not exist.
+    pub(crate) fn adopt(&mut self, entry: EntryBox, evictor: &Evictor) {
+        let (key, deadline_ms) = (entry.as_ref().key(), entry.as_ref().deadline_ms());
+        if let Value::Object(Object::Hash(fields)) = entry.as_ref().value()
+            && let Some(field_deadline_ms) = fields.earliest_deadline()
+        {
+            self.note_field_deadline(key, field_deadline_ms);
+        }
+        let (hash, slot) = (self.table.hash(key), self.database.slot_of(key));
+        self.count_deadline(None, deadline_ms);
+        *self.slot_count_mut(slot) += 1;
+        let shard = usize::from(slot) % super::SHARDS;
+        let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
+        self.table.insert(hash, entry, meta);
+    }
+
+    /// Resets the eviction state of every key.
+    pub(crate) fn clear_marks(&self) {
+        for bucket in (0..self.table.bucket_count()).map(|at| self.table.bucket(at)) {
+            bucket.occupied().for_each(|lane| bucket.set_meta(lane, 0));
+        }
     }
 
     pub(crate) fn count_deadline(&mut self, old: Option<u64>, new: Option<u64>) {
@@ -156,6 +185,11 @@ impl Shard {
         if db == 0 { Some(&self.main) } else { self.others.get(db - 1)?.as_deref() }
     }
 
+    /// The database with this number.
+    pub(crate) fn database(&self, db: usize) -> Database {
+        self.main.database.other(db)
+    }
+
     /// The key of the tables' hash function.
     pub(crate) fn seed(&self) -> u64 {
         self.seed
@@ -175,9 +209,9 @@ impl Shard {
     }
 
     /// Changes the key of the hash function. The tables must be empty. The old ones are moved to `replaced`.
-    pub(crate) fn reseed(&mut self, seed: u64, replaced: &mut Vec<Db>) {
+    pub(crate) fn reseed(&mut self, seed: u64, whole: WholeDatabases, replaced: &mut Vec<Db>) {
         self.seed = seed;
-        replaced.push(std::mem::replace(&mut self.main, Db::new(seed, self.stagger)));
+        replaced.push(std::mem::replace(&mut self.main, Db::new(whole.database(0), seed, self.stagger)));
         replaced.extend(self.others.drain(..).flatten().map(|db| *db));
     }
 
@@ -189,7 +223,8 @@ impl Shard {
         if self.others.len() < db {
             self.others.resize_with(db, || None);
         }
-        self.others[db - 1].get_or_insert_with(|| Box::new(Db::new(self.seed, self.stagger)))
+        self.others[db - 1]
+            .get_or_insert_with(|| Box::new(Db::new(self.main.database.other(db), self.seed, self.stagger)))
     }
 
     /// The number of databases that exist. All lower indexes may hold keys.
@@ -204,11 +239,7 @@ impl Shard {
 
     /// Resets the eviction state of every slot.
     pub(crate) fn clear_marks(&mut self) {
-        for table in (0..self.db_count()).filter_map(|db| self.db(db)).map(|db| &db.table) {
-            for bucket in (0..table.bucket_count()).map(|at| table.bucket(at)) {
-                bucket.occupied().for_each(|lane| bucket.set_meta(lane, 0));
-            }
-        }
+        (0..self.db_count()).filter_map(|db| self.db(db)).for_each(Db::clear_marks);
     }
 
     /// Finds a key of the small queue by the part of its hash that the queue's records contain.
@@ -217,9 +248,9 @@ impl Shard {
             .find_map(|db| Some((db, self.db(db)?.table.find_marked(partial_hash, super::bucket::META_SMALL)?)))
     }
 
-    /// Swaps two databases.
+    /// Swaps two databases that are not whole.
     pub(crate) fn swap(&mut self, a: usize, b: usize) {
-        let fresh = Db::new(self.seed, self.stagger);
+        let fresh = Db::new(self.database(a), self.seed, self.stagger);
         let of_a = std::mem::replace(self.db_mut(a), fresh);
         let of_b = std::mem::replace(self.db_mut(b), of_a);
         *self.db_mut(a) = of_b;
@@ -228,7 +259,7 @@ impl Shard {
     /// Empties a database, and returns its content. The caller frees it after releasing the lock.
     pub(crate) fn take(&mut self, db: usize) -> Option<Db> {
         self.db(db)?;
-        let fresh = Db::new(self.seed, self.stagger);
+        let fresh = Db::new(self.database(db), self.seed, self.stagger);
         Some(std::mem::replace(self.db_mut(db), fresh))
     }
 }
@@ -248,7 +279,7 @@ impl ShardCell {
             hint: TableHint::default(),
             slots_hint: SlotsHint::default(),
             shard: Mutex::new(Shard {
-                main: Db::new(seed, stagger),
+                main: Db::new(Database::default(), seed, stagger),
                 others: Vec::new(),
                 seed,
                 stagger,
@@ -312,7 +343,7 @@ impl ShardGuard<'_> {
     /// Publishes the present address of the main table. Must be called before a former main table is changed or freed
     /// while the shard stays locked.
     pub(crate) fn publish(&mut self) {
-        self.hint.publish(&mut self.shard.main.table);
+        self.shard.main.table.publish(self.hint);
     }
 }
 

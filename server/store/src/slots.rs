@@ -1,6 +1,6 @@
 //! The keys of single slots. All keys of a slot are in one shard, which also holds fifteen other slots.
 
-use rondache_protocol::slot::{SLOTS, slot_of};
+use rondache_protocol::slot::SLOTS;
 
 use super::{
     SHARDS,
@@ -11,15 +11,15 @@ impl Keyspace<'_> {
     /// The number of keys of the selected database in a slot, without expired ones.
     pub fn count_keys_in_slot(&mut self, slot: u16) -> usize {
         let mut count = 0;
-        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |key| count += usize::from(slot_of(key) == slot));
+        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |of, _| count += usize::from(of == slot));
         count
     }
 
     /// Up to `count_max` keys of the selected database in a slot.
     pub fn keys_in_slot(&mut self, slot: u16, count_max: usize) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |key| {
-            if keys.len() < count_max && slot_of(key) == slot {
+        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |of, key| {
+            if keys.len() < count_max && of == slot {
                 keys.push(key.into());
             }
         });
@@ -30,21 +30,24 @@ impl Keyspace<'_> {
     pub fn count_keys_by_slot(&mut self) -> Vec<u32> {
         let mut counts = vec![0; usize::from(SLOTS)];
         for shard in 0..SHARDS {
-            self.for_each_key_of_shard(shard, |key| counts[usize::from(slot_of(key))] += 1);
+            self.for_each_key_of_shard(shard, |slot, _| counts[usize::from(slot)] += 1);
         }
         counts
     }
 
     /// Deletes no expired keys, because this node may be a replica.
-    fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(&[u8])) {
+    fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
+        let database = self.database();
         let role = std::mem::replace(&mut self.expiry_role, ExpiryRole::Copy);
-        self.for_each_entry_of_shard(shard, |entry| visit(entry.key()));
+        self.for_each_entry_of_shard(shard, |entry| visit(database.slot_of(entry.key()), entry.key()));
         self.expiry_role = role;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::slot::slot_of;
+
     use super::*;
     use crate::{
         Store,

@@ -123,3 +123,21 @@ fn consumer_waits_on_at_the_slots_next_owner() {
         waits.expect(&read_reply(&key, "7-0", "v"));
     }
 }
+
+#[test]
+fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
+    let cluster = Cluster::start(3);
+    let (mut waits, mut other) = (cluster.connect(0), cluster.connect(0));
+    let popped = |key: &str| format!("*2\r\n$1\r\n{key}\r\n$1\r\nv\r\n");
+    other.send(&["RPUSH b v", "RPUSH c v"]);
+    other.expect(":1\r\n:1\r\n");
+    waits.send(&["PING", "BRPOP a c b 0", "BRPOP a c b 0", "BRPOP a c b 0.02", "BRPOP b c a 0", "PING"]);
+    waits.expect(&format!("+PONG\r\n{}{}*-1\r\n", popped("c"), popped("b")));
+    other.call("RPUSH a v", ":1\r\n");
+    waits.expect(&format!("{}+PONG\r\n", popped("a")));
+    assert!(waits.ask("BZPOPMIN a b soon").starts_with("-ERR timeout"));
+    let id = waits.ask("CLIENT ID");
+    waits.send(&["BZPOPMIN a b 0"]);
+    while other.ask(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
+    assert!(waits.line().starts_with("-UNBLOCKED "));
+}

@@ -13,3 +13,4 @@ mod tracking;
 mod transactions;
 mod users;
 mod wait;
+mod whole_databases;

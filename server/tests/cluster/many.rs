@@ -61,7 +61,7 @@ fn other_commands_over_several_slots_are_refused() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     for line in ["RENAME a b", "SINTERSTORE a b c", "MSETNX a 1 b 2", "PFMERGE a b"] {
-        client.call(line, "-CROSSSLOT Keys in request don't hash to the same slot\r\n");
+        assert!(client.ask(line).starts_with("-CROSSSLOT Keys in request don't hash to the same slot"), "{line}");
     }
     client.call("MSETNX {t}a 1 {t}b 2", ":1\r\n");
     assert!(client.ask("SWAPDB 0 1").starts_with("-ERR SWAPDB is not allowed"));

@@ -42,7 +42,8 @@ fn command_that_cannot_be_split_is_refused_in_a_transaction() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     client.send(&["MULTI", "RENAME a b", "EXEC"]);
-    client.expect("+OK\r\n-CROSSSLOT Keys in request don't hash to the same slot\r\n");
+    client.expect("+OK\r\n");
+    assert!(client.line().starts_with("-CROSSSLOT "));
     client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n");
 }
 
@@ -71,7 +72,8 @@ fn keys_in_several_slots_cannot_be_watched_together() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     client.send(&["WATCH a", "WATCH b", "MULTI", "SET c 1", "EXEC"]);
-    client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n-CROSSSLOT Keys in request don't hash to the same slot\r\n");
+    client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
+    assert!(client.line().starts_with("-CROSSSLOT "));
 }
 
 #[test]

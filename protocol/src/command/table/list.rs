@@ -1,6 +1,8 @@
 //! Lists.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Timeout};
+use crate::command::{
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, Timeout,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::List, since)
@@ -31,12 +33,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::LIST])
         .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
         .timeout(Timeout::Seconds(-1))
+        .spread(Spread::FirstReady)
         .docs("Pops the head of the first list that has one. Waits until there is one.", "O(N) for N keys"),
     command("brpop", -3, "2.0.0")
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::LIST])
         .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
         .timeout(Timeout::Seconds(-1))
+        .spread(Spread::FirstReady)
         .docs("Pops the tail of the first list that has one. Waits until there is one.", "O(N) for N keys"),
     command("brpoplpush", 4, "2.2.0")
         .flags(&[F::WRITE, F::DENYOOM, F::BLOCKING])

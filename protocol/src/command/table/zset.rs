@@ -1,6 +1,8 @@
 //! Sorted sets.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Timeout};
+use crate::command::{
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, Timeout,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::SortedSet, since)
@@ -22,6 +24,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::SORTEDSET])
         .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
         .timeout(Timeout::Seconds(-1))
+        .spread(Spread::FirstReady)
         .docs(
             "Pops the highest member of the first sorted set that has one. Waits until there is one.",
             "O(log(N)) for N members",
@@ -31,6 +34,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::SORTEDSET])
         .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
         .timeout(Timeout::Seconds(-1))
+        .spread(Spread::FirstReady)
         .docs(
             "Pops the lowest member of the first sorted set that has one. Waits until there is one.",
             "O(log(N)) for N members",

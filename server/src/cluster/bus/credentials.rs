@@ -9,10 +9,13 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use rondache_protocol::bus::{
-    hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
-    identity::{ClusterId, Identity},
-    secret::ClusterKey,
+use rondache_protocol::{
+    bus::{
+        hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
+        identity::{ClusterId, Identity},
+        secret::ClusterKey,
+    },
+    slot::WholeDatabases,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +63,9 @@ pub struct ClusterFacts {
     pub id: ClusterId,
     /// The seed of the keys' hash. It is the same on all nodes, so that a SCAN cursor has the same meaning everywhere.
     pub hash_seed: u64,
+    /// The databases that live in one slot each.
+    #[serde(default)]
+    pub whole_databases: WholeDatabases,
 }
 
 impl fmt::Debug for Credentials {

@@ -11,10 +11,13 @@ use rondache_cluster::{
     membership::exchange::Exchange,
     simulation::info,
 };
-use rondache_protocol::bus::{
-    frame,
-    hello::{HELLO_LEN_MAX, HelloError, Peer, Purpose, Refusal},
-    identity::{ClusterId, Identity},
+use rondache_protocol::{
+    bus::{
+        frame,
+        hello::{HELLO_LEN_MAX, HelloError, Peer, Purpose, Refusal},
+        identity::{ClusterId, Identity},
+    },
+    slot::WholeDatabases,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -35,7 +38,7 @@ use super::{
 };
 use crate::node::quiet::Quiet;
 
-const FACTS: ClusterFacts = ClusterFacts { id: ClusterId(7), hash_seed: 3 };
+const FACTS: ClusterFacts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
 
 fn node(id: u128) -> Identity {
     info(id, 1).identity
@@ -180,7 +183,7 @@ async fn wrong_secret_is_rejected() {
 async fn member_of_another_cluster_is_rejected() {
     let target = target().await;
     let stranger = Credentials::new(node(2), "shop", "s", anyone());
-    stranger.join(ClusterFacts { id: ClusterId(8), hash_seed: 3 });
+    stranger.join(ClusterFacts { id: ClusterId(8), hash_seed: 3, whole_databases: WholeDatabases::ALL });
     let refused = refusal(&target, &stranger, Purpose::Ask).await;
     assert_eq!(refused, HelloError::Refused(Refusal::OtherClusterId { mine: ClusterId(7) }));
 }

@@ -71,7 +71,7 @@ impl<'f> Window<'f> {
         let command = command::lookup(args.get(0)).and_then(registry::by_index);
         let first_key = command.map_or(0, |command| command.spec.first_key as usize);
         let key = (first_key > 0 && args.len() > first_key).then(|| {
-            let key = store.key(args.get(first_key));
+            let key = store.key(usize::from(effect.head.db), args.get(first_key));
             store.prefetch_bucket(&key);
             store.prefetch_slot(key.slot);
             HashedKey { index: first_key, hash: key.hash, slot: key.slot }

@@ -18,8 +18,8 @@ use rondache_protocol::{
         identity::Identity,
         replicate::{Ack, Entry, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
     },
-    command::{self, Flags, keys_of},
-    slot::slot_of,
+    command::{self, Flags},
+    slot::Database,
 };
 use rondache_store::{
     DATABASES, SHARDS,
@@ -44,6 +44,7 @@ use crate::{
     },
     config::settings::{EvictionPolicy, Settings},
     node::{Node, clock},
+    remote::place::{Slots, slots_of},
     session::{
         Session,
         caller::Caller,
@@ -370,10 +371,16 @@ impl Frame<'_, '_, '_> {
         let spec = command.spec;
         if spec.is_flush() {
             let db = spec.uses_selected_database().then_some(usize::from(head.db));
-            return self.control(head.slot, |control| control.flushed(head.at, db));
+            let retention = self.executor.ks.retention;
+            return self.control(head.slot, |control| {
+                control.flushed(head.at, db)?;
+                head.write.iter().for_each(|write| control.note_write(head.at.epoch, retention, write));
+                Ok(())
+            });
         }
         let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts(args.len());
-        if !is_write || usize::from(head.db) >= DATABASES || !keys_are_of(head.slot, spec, args, planned.key) {
+        let db = self.replication.node.store.database(usize::from(head.db));
+        if !is_write || usize::from(head.db) >= DATABASES || !keys_are_of(head.slot, db, spec, args, planned.key) {
             return Err(Refusal::Diverged);
         }
         let shard = usize::from(head.slot) % SHARDS;
@@ -399,7 +406,8 @@ impl Frame<'_, '_, '_> {
     /// Stores a key of a replica that is being made, even if its deadline has passed: the owner decides when a key
     /// expires.
     fn put_entry(&mut self, entry: &Entry<'_>) -> Result<(), Refusal> {
-        if usize::from(entry.db) >= DATABASES || slot_of(entry.key) != entry.slot {
+        let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
+        if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
             return Err(Refusal::Diverged);
         }
         let limits = &self.executor.settings.encoding;
@@ -411,7 +419,6 @@ impl Frame<'_, '_, '_> {
             self.scratch.note_growth(entry.slot, entry.key.len() + entry.payload.len());
         }
         let ks = &mut *self.executor.ks;
-        let key = ks.key(entry.key);
         ks.hold_one(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         (ks.circumstances.now_ms, ks.circumstances.db) = (0, usize::from(entry.db));
@@ -427,10 +434,15 @@ impl Frame<'_, '_, '_> {
 
 /// Whether all keys of an effect belong to its slot. This must hold because only the slot's shard is locked.
 #[inline]
-fn keys_are_of(slot: u16, spec: &command::CommandSpec, args: &Args<'_>, first: Option<HashedKey>) -> bool {
+fn keys_are_of(
+    slot: u16,
+    db: Database,
+    spec: &'static command::CommandSpec,
+    args: &Args<'_>,
+    first: Option<HashedKey>,
+) -> bool {
     if spec.single_key {
         return first.is_some_and(|key| key.slot == slot);
     }
-    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
-    !found.is_empty() && found.iter().all(|key| slot_of(args.get(key.index)) == slot)
+    slots_of(db, spec, args, |_| {}) == Slots::One(slot)
 }

@@ -18,6 +18,9 @@ use crate::node::clock;
 /// first.
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// After this many bytes a slot goes to the end of the queue, so that a whole database does not delay the others.
+const TURN_BYTES_MAX: usize = 1024 * 1024;
+
 /// The mover works for this long at a time. Then it rests for a multiple of the time that the work took, because
 /// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
 /// rest.
@@ -59,6 +62,8 @@ pub struct Mover {
     pace: Pace,
     /// The replica that is being made.
     current: Option<(u16, Identity)>,
+    /// The bytes that it was sent since it was taken from the queue.
+    turn_bytes: usize,
     /// How many checks of existing replicas there were. The next field is the time of the next one.
     cares: u64,
     care_due_ms: u64,
@@ -70,7 +75,15 @@ impl Mover {
     /// A mover with nothing under way.
     #[must_use]
     pub const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
-        Self { replication, pace: Pace::new(now_ms), current: None, cares: 0, care_due_ms: 0, compared: 0 }
+        Self {
+            replication,
+            pace: Pace::new(now_ms),
+            current: None,
+            turn_bytes: 0,
+            cares: 0,
+            care_due_ms: 0,
+            compared: 0,
+        }
     }
 
     /// Sends chunks for up to [`WORK_MAX`]. Returns the result of the last step.
@@ -117,12 +130,20 @@ impl Mover {
         let step = self.replication.node.store.control(slot, |control| control.fill(to, now_ms));
         let bytes = match step {
             FillStep::More(bytes) => {
-                self.current = Some((slot, to));
+                self.turn_bytes += bytes;
+                if self.turn_bytes < TURN_BYTES_MAX {
+                    self.current = Some((slot, to));
+                } else {
+                    self.replication.enqueue_fill(slot, to);
+                }
                 bytes
             }
             FillStep::Done(bytes) => bytes,
             FillStep::Gone => 0,
         };
+        if self.current.is_none() {
+            self.turn_bytes = 0;
+        }
         self.pace.spend(bytes);
         self.replication.stats.copied_bytes.fetch_add(bytes as u64, Relaxed);
         Step::Sent
@@ -139,7 +160,7 @@ impl Mover {
                     self.replication.stats.copies_begun.fetch_add(1, Relaxed);
                     return Some((slot, to));
                 }
-                // It was started earlier, and was put back because of a backlog.
+                // It was started earlier, and was put back into the queue.
                 Some(false) => return Some((slot, to)),
                 None => self.replication.lost_before_it_began(slot, to),
             }

@@ -124,7 +124,17 @@ impl Coordination {
 
     /// The node has joined or started a cluster.
     fn enter(&mut self, joined: Joined) {
-        if !self.node.store.reseed(joined.facts.hash_seed) {
+        let whole = joined.facts.whole_databases;
+        if self.node.settings.load().cluster.whole_databases != whole {
+            tracing::warn!(
+                "the cluster has other whole-databases than this node's settings; those of the cluster apply"
+            );
+            let Ok(()) = self.node.settings.update(|settings| {
+                settings.cluster.whole_databases = whole;
+                Ok::<(), std::convert::Infallible>(())
+            });
+        }
+        if !self.node.store.reseed(joined.facts.hash_seed, whole) {
             // Until now no slot was served, so the store should be empty.
             tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
         }

@@ -122,6 +122,7 @@ pub(crate) fn start(
         cluster_name: settings.cluster.name.clone(),
         secret: settings.cluster.secret.clone(),
         seeds,
+        whole_databases: settings.cluster.whole_databases,
         saved: file.as_ref().and_then(|file| file.before.clone()),
         tuning: tuning(&settings.cluster),
         sockets,

@@ -187,7 +187,7 @@ impl SimNode {
         if std::mem::replace(&mut self.is_joined, true) {
             return;
         }
-        assert!(self.node.store.reseed(HASH_SEED), "nothing was served before");
+        assert!(self.node.store.reseed(HASH_SEED, Default::default()), "nothing was served before");
         self.membership.on_welcome(now.ms, members);
         self.after_gossip(now);
     }

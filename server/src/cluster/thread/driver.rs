@@ -15,7 +15,10 @@ use rondache_cluster::{
         seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
     },
 };
-use rondache_protocol::bus::{hello::Purpose, identity::Identity};
+use rondache_protocol::{
+    bus::{hello::Purpose, identity::Identity},
+    slot::WholeDatabases,
+};
 use tokio::{
     net::UdpSocket,
     sync::{mpsc, oneshot, watch},
@@ -77,6 +80,8 @@ pub(super) struct Driver {
     seeds: Vec<Seed>,
     /// The cluster that the node was in before its start.
     saved: Option<SavedCluster>,
+    /// Those of a cluster that this node starts.
+    whole_databases: WholeDatabases,
     /// Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines. `None`: datagrams from an address that is not admitted.
@@ -97,6 +102,7 @@ impl Driver {
         me: MemberInfo,
         seeds: Vec<Seed>,
         saved: Option<SavedCluster>,
+        whole_databases: WholeDatabases,
         tuning: Tuning,
     ) -> Self {
         let mut this = Self {
@@ -105,6 +111,7 @@ impl Driver {
             credentials,
             seeds,
             saved,
+            whole_databases,
             sealer: None,
             quiet: Quiet::default(),
             started: Instant::now(),
@@ -115,7 +122,7 @@ impl Driver {
         };
         if places(&this.seeds, this.saved.as_ref(), 1).is_empty() {
             // The node was alone before, or is new.
-            this.enter_cluster(this.saved.as_ref().map_or_else(found, begin_again));
+            this.enter_cluster(this.saved.as_ref().map_or_else(|| found(whole_databases), begin_again));
         }
         this.publish();
         this
@@ -126,8 +133,13 @@ impl Driver {
         // The secrets may have changed since the sealer was made.
         keys.mark_changed();
         if self.sealer.is_none() {
-            let search =
-                join(self.seeds.clone(), self.saved.clone(), self.credentials.clone(), self.membership.me().clone());
+            let search = join(
+                self.seeds.clone(),
+                self.saved.clone(),
+                self.credentials.clone(),
+                self.membership.me().clone(),
+                self.whole_databases,
+            );
             let mut search = pin!(search);
             loop {
                 tokio::select! {

@@ -6,9 +6,12 @@ use rondache_cluster::{
     member::{Addrs, MemberInfo},
     membership::{exchange::Entry, seal::DatagramKey},
 };
-use rondache_protocol::bus::{
-    hello::{HelloError, Refusal},
-    identity::ClusterId,
+use rondache_protocol::{
+    bus::{
+        hello::{HelloError, Refusal},
+        identity::ClusterId,
+    },
+    slot::WholeDatabases,
 };
 use tokio::{
     net::lookup_host,
@@ -56,8 +59,8 @@ pub(super) struct Welcome {
 }
 
 /// Starts a new cluster with this node alone.
-pub(super) fn found() -> Welcome {
-    let facts = ClusterFacts { id: ClusterId(fastrand::u128(..)), hash_seed: secret_u64() };
+pub(super) fn found(whole_databases: WholeDatabases) -> Welcome {
+    let facts = ClusterFacts { id: ClusterId(fastrand::u128(..)), hash_seed: secret_u64(), whole_databases };
     Welcome {
         facts,
         datagram_key: DatagramKey::random(),
@@ -129,6 +132,7 @@ pub(super) async fn join(
     saved: Option<SavedCluster>,
     credentials: Arc<Credentials>,
     me: MemberInfo,
+    whole_databases: WholeDatabases,
 ) -> Welcome {
     let mut founding = Founding::new(saved.is_some());
     let mut pause = PAUSE_MIN;
@@ -149,7 +153,7 @@ pub(super) async fn join(
                 );
                 return begin_again(saved);
             }
-            let welcome = found();
+            let welcome = found(whole_databases);
             tracing::info!(cluster = %welcome.facts.id, "no seed knows a cluster: this node starts one");
             return welcome;
         }

@@ -33,7 +33,7 @@ use rondache_cluster::{
     member::{MemberInfo, View},
     membership::Tuning,
 };
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, slot::WholeDatabases};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -80,6 +80,8 @@ pub struct Options {
     pub seeds: Vec<Seed>,
     /// The cluster that the node was in before, to which it returns.
     pub saved: Option<SavedCluster>,
+    /// The whole databases of a cluster that this node starts.
+    pub whole_databases: WholeDatabases,
     /// The settings of failure detection.
     pub tuning: Tuning,
     /// The bus port's sockets: see [`bind`].
@@ -169,6 +171,7 @@ pub fn start(options: Options) -> io::Result<Started> {
         secret,
         seeds,
         saved,
+        whole_databases,
         tuning,
         sockets,
         admits,
@@ -228,6 +231,7 @@ pub fn start(options: Options) -> io::Result<Started> {
         me,
         seeds,
         saved,
+        whole_databases,
         tuning,
     );
     let thread = memory.spawn("cluster", move || {

@@ -14,7 +14,7 @@ use rondache_cluster::{
     },
     simulation::info,
 };
-use rondache_protocol::bus::identity::ClusterId;
+use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -79,6 +79,7 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
         secret: secret.to_owned(),
         seeds: Vec::new(),
         saved: None,
+        whole_databases: WholeDatabases::default(),
         tuning: Tuning { forget_after: Duration::from_secs(60), ..Tuning::default() },
         sockets,
         admits: Arc::new(|_| Ok(())),
@@ -151,7 +152,7 @@ async fn nodes_that_start_with_the_same_seeds_form_one_cluster() {
 
 #[tokio::test]
 async fn separately_restarted_parts_of_a_cluster_merge() {
-    let facts = ClusterFacts { id: ClusterId(7), hash_seed: 3 };
+    let facts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
     let again = |id| {
         let shutdown = CancellationToken::new();
         let (mut options, bus) = options(id, "s", &shutdown);

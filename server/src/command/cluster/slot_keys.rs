@@ -1,12 +1,12 @@
 //! KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT.
 
-use rondache_protocol::slot::{SLOTS, slot_of};
+use rondache_protocol::slot::SLOTS;
 
 use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
 
 /// `CLUSTER KEYSLOT key`
 pub(super) fn slot_of_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    ctx.reply.integer(i64::from(slot_of(args.get(2))));
+    ctx.reply.integer(i64::from(ctx.ks.database().slot_of(args.get(2))));
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             replaces = true;
         } else if args.is(at, "db") && at + 1 < args.len() {
             to_db = database(args, at + 1)?;
-            if ctx.session.caller.is_redirected() && to_db != 0 {
+            if ctx.session.caller.is_redirected() && to_db != from_db {
                 return Err(CommandError::err("COPY to another database is not allowed in cluster mode"));
             }
             at += 1;
@@ -43,7 +43,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         at += 1;
     }
-    let (from, to) = (ctx.key(args, 1), ctx.key(args, 2));
+    let (from, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(2)));
     if from_db == to_db && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
     }
@@ -79,16 +79,16 @@ pub(super) fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if from_db == to_db {
         return Err(SAME_OBJECT);
     }
-    let key = ctx.key(args, 1);
+    let (key, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(1)));
     ctx.ks.circumstances.db = to_db;
-    let is_taken = ctx.ks.exists(&key);
+    let is_taken = ctx.ks.exists(&to);
     ctx.ks.circumstances.db = from_db;
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
     if let Some((value, deadline_ms)) = moved {
         ctx.changed(&key, EventClass::GENERIC, "move_from");
         ctx.ks.circumstances.db = to_db;
-        ctx.ks.put_taken(&key, value, deadline_ms);
-        ctx.changed(&key, EventClass::GENERIC, "move_to");
+        ctx.ks.put_taken(&to, value, deadline_ms);
+        ctx.changed(&to, EventClass::GENERIC, "move_to");
         ctx.ks.circumstances.db = from_db;
         ctx.reply.integer(1);
     } else {

@@ -46,7 +46,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             count += 1;
         }
     };
-    let next = if ctx.is_clustered() {
+    let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
         let routing = &ctx.node.cluster.routing;
         // At the redirect port a client scans each node separately.
         let foreign = if ctx.session.caller.is_redirected() { Foreign::Skip } else { Foreign::Stop };

@@ -29,13 +29,15 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
         _ => return Err(CommandError::Syntax),
     };
     let flushed = ctx.ks.flush(db);
-    if ctx.ks.forwarded.is_some() {
+    let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
+    if ctx.ks.forwarded.is_some() && !is_whole {
         // The entry node needs the flushed slots, to detect one that moved meanwhile and was missed.
         ctx.reply.bulk(flushed.slots());
     } else {
         ctx.reply.ok();
     }
-    if waits {
+    // The shard of a whole database is still locked.
+    if waits && !is_whole {
         drop(flushed);
     } else {
         ctx.node.memory.free_in_background(flushed);

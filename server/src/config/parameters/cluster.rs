@@ -46,6 +46,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     )
     .fixed(),
     Parameter::text(
+        "whole-databases",
+        Form::Text("numbers or ranges from 1 to 15, separated by commas, or none"),
+        |s| texts::show_databases(s.cluster.whole_databases),
+        |s, text| texts::read_databases(text).map(|whole| s.cluster.whole_databases = whole),
+        "The databases that each live whole on one owner, with replicas. There every command, script and transaction \
+         may use any keys. The node that starts a cluster decides this for all members. Only `new-cluster` changes it.",
+    )
+    .fixed(),
+    Parameter::text(
         "redirect-listen",
         Form::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.redirect_listen),

@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 
 use rondache_cluster::member::WEIGHT_ONE;
-use rondache_protocol::bus::secret::SECRET_LEN_MIN;
+use rondache_protocol::{bus::secret::SECRET_LEN_MIN, slot::WholeDatabases};
+use rondache_store::DATABASES;
 
 use super::texts;
+
 /// The largest number of seeds. They are asked one after the other.
 const JOIN_MAX: usize = 256;
 /// The longest name of a node, a zone or a cluster, in bytes. Every gossip datagram contains them.
@@ -94,6 +96,30 @@ pub(super) fn show_weight(weight: u32) -> String {
         tenths if tenths % 10 == 0 => format!("{whole}.{}", tenths / 10),
         _ => format!("{whole}.{hundredths:02}"),
     }
+}
+
+/// Reads a set of databases such as `1,8-15`.
+pub(super) fn read_databases(text: &str) -> Result<WholeDatabases, String> {
+    let mut bits = 0;
+    for range in text.split(',').map(str::trim).filter(|range| !range.is_empty() && *range != "none") {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        match (first.parse::<usize>(), last.parse()) {
+            (Ok(first @ 1..), Ok(last @ ..DATABASES)) if first <= last => (first..=last).for_each(|db| bits |= 1 << db),
+            _ => return Err(format!("'{range}' is neither a database from 1 to 15 nor a range of them")),
+        }
+    }
+    Ok(WholeDatabases::from_bits(bits))
+}
+
+/// Writes what [`read_databases`] reads.
+pub(super) fn show_databases(whole: WholeDatabases) -> String {
+    let numbers: Vec<usize> = (0..DATABASES).filter(|db| whole.database(*db).whole_slot().is_some()).collect();
+    let show = |run: &[usize]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    let ranges: Vec<String> = numbers.chunk_by(|a, b| a + 1 == *b).map(show).collect();
+    if ranges.is_empty() { "none".to_owned() } else { ranges.join(",") }
 }
 
 #[cfg(test)]

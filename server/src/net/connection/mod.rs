@@ -533,7 +533,8 @@ impl Connection {
             Hurry,
         }
         let client = self.session.client.clone();
-        let may_take_long = |remote: &mut RemoteBatch| remote.is_blocking() || remote.wait.is_some();
+        let may_take_long =
+            |remote: &mut RemoteBatch| remote.is_blocking() || remote.wait.is_some() || remote.first_ready.is_some();
         let is_blocking = with_worker(|worker| worker.links.remote(key).is_some_and(may_take_long));
         let mut yields = with_worker(|worker| worker.links.remote(key).is_some_and(|remote| remote.yields_to_input));
         if is_blocking {
@@ -575,6 +576,7 @@ impl Connection {
                 }
                 Event::Unblock(with_error) => with_worker(|worker| match worker.links.remote(key) {
                     Some(remote) if remote.wait.is_some() => remote.end_wait(with_error),
+                    Some(remote) if remote.first_ready.is_some() => remote.stop_probing(with_error),
                     _ => worker.links.unblock(client.id, with_error),
                 }),
                 Event::Hurry => {
@@ -602,7 +604,7 @@ impl Connection {
         // A command that may block is the only one of its batch.
         let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
         let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
-        let args = Args::new(request, &ranges);
+        let args = remote.first_ready.as_ref().map_or(Args::new(request, &ranges), |waiting| waiting.args());
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
         let call = Call::new(command, &args, self.session.db);
         let Err(denial) = user.check(&call) else { return false };

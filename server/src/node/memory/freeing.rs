@@ -3,7 +3,7 @@
 //! The keys disappear at once, but their memory is freed a little later. If a write needs memory in the meantime, it
 //! waits for this memory, and does not evict new keys instead.
 
-use rondache_store::whole::Flushed;
+use rondache_store::databases::Flushed;
 use std::{sync::Arc, thread, time::Duration};
 
 use parking_lot::{Condvar, Mutex};

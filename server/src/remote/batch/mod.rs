@@ -24,6 +24,7 @@ use rondache_store::keyspace::Written;
 
 use super::{
     error::ForwardFailure,
+    first_ready::FirstReady,
     merge::Gather,
     units::{Units, is_complete},
     wait::WaitFor,
@@ -56,6 +57,8 @@ pub(crate) struct RemoteBatch {
     pub(crate) written: Vec<Written>,
     /// Set for a WAIT.
     pub(crate) wait: Option<WaitFor>,
+    /// Set for a command that waits for keys of several slots.
+    pub(crate) first_ready: Option<Box<FirstReady>>,
     /// Frames that were sent and have no reply yet.
     pub(crate) open: usize,
     /// Frames sent so far.
@@ -110,6 +113,7 @@ impl Default for RemoteBatch {
             withheld: Vec::new(),
             written: Vec::new(),
             wait: None,
+            first_ready: None,
             open: 0,
             frames: 0,
             unresolved: 0,
@@ -285,7 +289,7 @@ impl RemoteBatch {
         self.gathers.clear();
         self.withheld.clear();
         self.written.clear();
-        self.wait = None;
+        (self.wait, self.first_ready) = (None, None);
         self.here.clear();
         (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
         (self.parked_bytes, self.has_left_out) = (0, false);

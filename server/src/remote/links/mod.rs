@@ -784,7 +784,7 @@ impl Links {
         }
     }
 
-    /// Lets a WAIT ask its owners again at `at`, and drops its previous questions. Returns its batch.
+    /// Lets a command ask its owners again at `at`, and drops its previous questions. Returns its batch.
     pub(crate) fn ask_anew(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
         self.tick_by(at);
         let mut remote = self.borrow(key)?;

@@ -119,6 +119,11 @@ impl Evictor {
         META_SMALL
     }
 
+    /// Records that keys were added to main.
+    pub(super) fn count(&self, shard: usize, count: usize) {
+        self.domains[shard % DOMAINS].entries.fetch_add(count, Relaxed);
+    }
+
     /// Records that keys were removed, for whatever reason. Their records stay in the ring until they reach its head.
     pub(super) fn forget(&self, shard: usize, count: usize) {
         let entries = &self.domains[shard % DOMAINS].entries;

@@ -65,11 +65,12 @@ impl Keyspace<'_> {
         let owned = self.shard(shard).owned_slots();
         let found = self.shard_mut(shard).find_small(record.partial_hash());
         let evicted = found.and_then(|(db, place)| {
+            let database = self.store().database(db);
             let table = &self.shard_mut(shard).db_mut(db).table;
             let bucket = table.bucket(place.bucket);
             let is_used = bucket.meta(place.lane) & META_FREQUENCY > 0;
             let entry = table.entry(place);
-            let may_go = owned.has_key(entry.key()) && (scope == Scope::All || entry.deadline_ms().is_some());
+            let may_go = owned.has_key(database, entry.key()) && (scope == Scope::All || entry.deadline_ms().is_some());
             if is_used || !may_go {
                 bucket.set_meta(place.lane, 0);
                 return None;
@@ -128,7 +129,7 @@ impl Shard {
                 continue;
             };
             for at in from..table.bucket_count() {
-                if let Some(victim) = visit_bucket(table, (db, at), scope, owned, walk) {
+                if let Some(victim) = visit_bucket(table, (self.database(db), db, at), scope, owned, walk) {
                     self.hand.bucket = at;
                     return Some(victim);
                 }
@@ -142,7 +143,7 @@ impl Shard {
 
 fn visit_bucket(
     table: &super::super::table::Table,
-    (db, at): (usize, usize),
+    (database, db, at): (rondache_protocol::slot::Database, usize, usize),
     scope: Scope,
     owned: ShardSlots,
     walk: &mut Walk,
@@ -154,7 +155,7 @@ fn visit_bucket(
         if meta & META_SMALL != 0 || scope == Scope::Volatile && table.entry(place).deadline_ms().is_none() {
             continue;
         }
-        if !owned.has_key(table.entry(place).key()) {
+        if !owned.has_key(database, table.entry(place).key()) {
             continue;
         }
         let frequency = meta & META_FREQUENCY;

@@ -76,7 +76,9 @@ impl Keyspace<'_> {
                 for lane in content.table.bucket(at).occupied() {
                     let place = Place { bucket: at, lane };
                     let entry = content.table.entry(place);
-                    if scope == Scope::Volatile && entry.deadline_ms().is_none() || !owned.has_key(entry.key()) {
+                    if scope == Scope::Volatile && entry.deadline_ms().is_none()
+                        || !owned.has_key(content.database, entry.key())
+                    {
                         continue;
                     }
                     let badness = badness(entry, criterion, now_ms);

@@ -42,7 +42,7 @@ impl Keyspace<'_> {
                 for lane in content.table.bucket(bucket).occupied() {
                     let place = Place { bucket, lane };
                     let entry = content.table.entry(place);
-                    if wanted.has_key(entry.key()) {
+                    if wanted.has_key(content.database, entry.key()) {
                         let value_len = entry.value().as_string().map_or(0, StringRef::len);
                         return Some((db, place, entry.key().len() + value_len + OVERHEAD_BYTES));
                     }

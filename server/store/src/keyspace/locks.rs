@@ -156,8 +156,13 @@ impl<'s> Keyspace<'s> {
 
     /// Calls `visit` with every shard in turn. Shards that are not locked yet are locked one at a time, so this never
     /// blocks the whole node. Inside a transaction all shards are already locked, and the result is atomic.
-    pub(crate) fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
-        for shard in 0..SHARDS {
+    pub(crate) fn for_each_shard(&mut self, visit: impl FnMut(usize, &mut Shard)) {
+        self.for_each_shard_of(None, visit);
+    }
+
+    /// As [`Keyspace::for_each_shard`], for the shards that may hold keys of one database (`None`: of any).
+    pub(crate) fn for_each_shard_of(&mut self, db: Option<usize>, mut visit: impl FnMut(usize, &mut Shard)) {
+        for shard in db.map_or(0..SHARDS, |db| self.shards_of(db)) {
             self.with_shard(shard, |guarded| visit(shard, guarded));
         }
     }

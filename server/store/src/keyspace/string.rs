@@ -100,7 +100,7 @@ mod tests {
     fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
         let store = Store::new(1);
         let mut keyspace = Keyspace::new(&store, &NoObserver, CIRCUMSTANCES);
-        let key = store.key(b"k");
+        let key = store.key(0, b"k");
         keyspace.hold_one(key.shard());
         test(&mut keyspace, &key);
     }

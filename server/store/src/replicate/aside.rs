@@ -5,14 +5,13 @@
 
 use std::fmt;
 
-use rondache_protocol::{bus::replicate::SlotPosition, slot::slot_of};
+use rondache_protocol::bus::replicate::SlotPosition;
 
 use super::{Role, ShardSlots, control::SlotControl, index_of};
 use crate::{
     SHARDS,
-    entry::{EntryBox, Value},
-    object::Object,
-    shard::Shard,
+    entry::EntryBox,
+    shard::{Db, Shard},
 };
 
 /// The old keys of one slot, outside the tables. They are neither read nor evicted there.
@@ -22,6 +21,8 @@ pub(crate) struct SetAside {
     at: SlotPosition,
     /// Each entry, with its database.
     entries: Vec<(usize, EntryBox)>,
+    /// The whole database in this slot, with its number. It is too large to be moved key by key.
+    whole: Option<(usize, Db)>,
 }
 
 impl fmt::Debug for SetAside {
@@ -36,9 +37,12 @@ impl SlotControl<'_> {
         let (slot, at) = (self.slot, self.state().at);
         self.slots().recent.forget_slot(slot);
         self.shard.raise_watchers_of(ShardSlots::of(slot));
+        let before = self.shard.len();
+        let whole = (0..self.shard.db_count()).find(|db| self.shard.database(*db).whole_slot() == Some(slot));
+        let whole = whole.and_then(|db| Some((db, self.shard.take(db)?)));
         let entries = self.shard.take_slot(slot);
-        self.evictor.forget(usize::from(slot) % SHARDS, entries.len());
-        self.slots().aside.push(SetAside { slot, at, entries });
+        self.evictor.forget(usize::from(slot) % SHARDS, before - self.shard.len());
+        self.slots().aside.push(SetAside { slot, at, entries, whole });
     }
 
     /// The position of the data that was set aside, if there is any.
@@ -53,7 +57,15 @@ impl SlotControl<'_> {
         let Some(aside) = self.take_aside() else { return false };
         self.drop_content();
         for (db, entry) in aside.entries {
-            self.insert(db, entry);
+            self.shard.db_mut(db).adopt(entry, self.evictor);
+        }
+        if let Some((db, content)) = aside.whole {
+            if self.evictor.is_on() {
+                // The small queue may have dropped its records of these keys.
+                content.clear_marks();
+                self.evictor.count(usize::from(self.slot) % SHARDS, content.table.len());
+            }
+            *self.shard.db_mut(db) = content;
         }
         self.state().at = aside.at;
         self.set_role(Role::Spare);
@@ -64,6 +76,7 @@ impl SlotControl<'_> {
     pub(super) fn drop_aside(&mut self) {
         if let Some(aside) = self.take_aside() {
             self.dropped.entries.extend(aside.entries.into_iter().map(|(_, entry)| entry));
+            self.dropped.databases.extend(aside.whole.map(|(_, content)| content));
         }
     }
 
@@ -72,24 +85,6 @@ impl SlotControl<'_> {
         let aside = &mut self.slots().aside;
         let at = aside.iter().position(|aside| aside.slot == slot)?;
         Some(aside.swap_remove(at))
-    }
-
-    fn insert(&mut self, db: usize, entry: EntryBox) {
-        let (slot, shard) = (self.slot, usize::from(self.slot) % SHARDS);
-        let deadline_ms = entry.as_ref().deadline_ms();
-        let field_deadline_ms = match entry.as_ref().value() {
-            Value::Object(Object::Hash(fields)) => fields.earliest_deadline(),
-            _ => None,
-        };
-        let content = self.shard.db_mut(db);
-        if let Some(field_deadline_ms) = field_deadline_ms {
-            content.note_field_deadline(entry.as_ref().key(), field_deadline_ms);
-        }
-        content.count_deadline(None, deadline_ms);
-        *content.slot_count_mut(slot) += 1;
-        let hash = content.table.hash(entry.as_ref().key());
-        let meta = if self.evictor.is_on() { self.evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
-        content.table.insert(hash, entry, meta);
     }
 }
 
@@ -102,7 +97,6 @@ impl Shard {
             if count > 0 {
                 let mut entries = Vec::with_capacity(count as usize);
                 self.db_mut(db).drop_slots(ShardSlots::of(slot), &mut entries);
-                debug_assert!(entries.iter().all(|entry| slot_of(entry.as_ref().key()) == slot));
                 taken.extend(entries.into_iter().map(|entry| (db, entry)));
             }
         }

@@ -1,6 +1,5 @@
 //! Operations on all keys of a slot: deletion and comparison.
 
-use rondache_protocol::slot::slot_of;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{ShardSlots, index_of};
@@ -11,20 +10,16 @@ use crate::{
     types::stream::{Id, Stream},
 };
 
+/// About this many keys of a whole database are part of one digest.
+const DIGEST_KEYS: usize = 512;
+
 /// Keys that were removed from a shard. They are freed after the lock is released.
 #[derive(Default)]
 pub(crate) struct Dropped {
-    databases: Vec<Db>,
-    pub(super) entries: Vec<EntryBox>,
+    pub(crate) databases: Vec<Db>,
+    pub(crate) entries: Vec<EntryBox>,
     /// The number of keys.
     pub(crate) len: usize,
-}
-
-impl Dropped {
-    /// The parts, for the result of a flush.
-    pub(crate) fn into_databases(self) -> (Vec<Db>, Vec<EntryBox>) {
-        (self.databases, self.entries)
-    }
 }
 
 impl Shard {
@@ -45,17 +40,25 @@ impl Shard {
         }
     }
 
-    /// A digest of all keys of a slot, with their values and deadlines. It does not depend on encodings or order.
+    /// A digest of the keys of a slot, with their values and deadlines. It does not depend on encodings or order.
+    ///
+    /// A whole database is too large for one lock. Its digest has the number of keys, and the keys in one range of
+    /// hashes. The range follows from the slot's position, which owner and replica share.
     pub(crate) fn digest_slot(&self, slot: u16) -> u128 {
         let mut digest = 0;
         for index in 0..self.db_count() {
             let Some(content) = self.db(index).filter(|content| content.slot_keys[index_of(slot)] > 0) else {
                 continue;
             };
-            for entry in content.entries().filter(|entry| slot_of(entry.key()) == slot) {
+            digest ^= digest_parts(&[&index.to_le_bytes(), &content.slot_count(slot).to_le_bytes()]);
+            let add = |entry: EntryRef<'_>| {
                 let deadline_ms = entry.deadline_ms().unwrap_or(0).to_le_bytes();
                 let value = digest_value(entry, 0).to_le_bytes();
                 digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline_ms]);
+            };
+            match content.database.whole_slot() {
+                Some(_) => content.visit_range(self.position(slot).seq, add),
+                None => content.entries().filter(|entry| content.database.slot_of(entry.key()) == slot).for_each(add),
             }
         }
         digest
@@ -63,6 +66,21 @@ impl Shard {
 }
 
 impl Db {
+    /// Divides the hashes into ranges with about [`DIGEST_KEYS`] keys, and visits the keys of one. The table must not
+    /// be empty.
+    fn visit_range(&self, number: u64, mut visit: impl FnMut(EntryRef<'_>)) {
+        let ranges = self.table.len().div_ceil(DIGEST_KEYS) as u64;
+        let [from, to] = [0, 1].map(|edge| ((number % ranges + edge) << 32) / ranges);
+        let mut next = Some(from as u32);
+        while let Some(position) = next.filter(|position| u64::from(*position) < to) {
+            next = self.table.scan(position, |entry| {
+                if self.table.hash(entry.key()) >> 32 < to {
+                    visit(entry);
+                }
+            });
+        }
+    }
+
     fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         (0..self.table.bucket_count()).flat_map(move |bucket| {
             let occupied = self.table.bucket(bucket).occupied();
@@ -71,7 +89,7 @@ impl Db {
     }
 
     pub(super) fn drop_slots(&mut self, slots: ShardSlots, dropped: &mut Vec<EntryBox>) {
-        let keys = self.entries().map(EntryRef::key).filter(|key| slots.has_key(key));
+        let keys = self.entries().map(EntryRef::key).filter(|key| slots.has_key(self.database, key));
         let keys: Vec<Box<[u8]>> = keys.map(Box::from).collect();
         for key in keys {
             let hash = self.table.hash(&key);
@@ -79,7 +97,7 @@ impl Db {
             let entry = self.table.remove(hash, place);
             self.count_deadline(entry.as_ref().deadline_ms(), None);
             self.forget_field_deadlines(&key);
-            *self.slot_count_mut(slot_of(&key)) -= 1;
+            *self.slot_count_mut(self.database.slot_of(&key)) -= 1;
             dropped.push(entry);
         }
         self.table.shrink_if_sparse();

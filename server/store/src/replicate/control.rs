@@ -61,6 +61,9 @@ impl Store {
         let shard = &mut *guard;
         let result = change(&mut SlotControl { slot, shard, evictor, dropped: &mut dropped, wakes: &mut wakes });
         drop(guard);
+        if let Some(dispose) = self.disposer.get() {
+            dispose(dropped.into());
+        }
         result
     }
 }

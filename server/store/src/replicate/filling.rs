@@ -7,7 +7,6 @@
 use rondache_protocol::{
     bus::replicate::{EffectWords, Entry, SlotPosition, put_entry, put_fill_end, put_wrote},
     command::{self, keys_of},
-    slot::slot_of,
 };
 
 use super::{Stage, append::Wakes, outgoing::StreamEvent};
@@ -83,9 +82,11 @@ impl Shard {
         let mut keys: Vec<(usize, Vec<u8>)> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
-        let mut needs: Vec<Needs> = each.iter().map(|_| Needs::Nothing).collect();
-        if let Some(last) = needs.last_mut() {
-            *last = Needs::Keys(keys);
+        // An effect without keys empties a database. The replica needs that in any case.
+        let mut needs: Vec<Needs> =
+            each.iter().map(|keys| if keys.is_empty() { Needs::Effect } else { Needs::Nothing }).collect();
+        if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
+            needs[last] = Needs::Keys(keys);
         }
         needs
     }
@@ -145,7 +146,7 @@ impl Shard {
             return next_db;
         }
         let next = content.table.scan(cursor.position, |entry| {
-            if slot_of(entry.key()) == slot {
+            if content.database.slot_of(entry.key()) == slot {
                 put_table_entry(buf, (slot, at.epoch, db), entry);
             }
         });

@@ -35,7 +35,10 @@ use std::{
     },
 };
 
-use rondache_protocol::bus::{identity::Identity, replicate::SlotPosition};
+use rondache_protocol::{
+    bus::{identity::Identity, replicate::SlotPosition},
+    slot::Database,
+};
 use smallvec::SmallVec;
 
 pub(crate) use self::append::append_flush;
@@ -314,8 +317,8 @@ impl ShardSlots {
 
     /// Whether the set contains the key's slot.
     #[inline]
-    pub(crate) fn has_key(self, key: &[u8]) -> bool {
-        self.is_all() || self.has(rondache_protocol::slot::slot_of(key))
+    pub(crate) fn has_key(self, database: Database, key: &[u8]) -> bool {
+        self.is_all() || self.has(database.slot_of(key))
     }
 
     /// The indexes of the slots in the set.

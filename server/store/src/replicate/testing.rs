@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rondache_protocol::{
-    bus::{
-        identity::{Identity, NodeId},
-        replicate::{Record, Records, SlotPosition, split_frame},
-    },
-    slot::slot_of,
+use rondache_protocol::bus::{
+    identity::{Identity, NodeId},
+    replicate::{Record, Records, SlotPosition, split_frame},
 };
 
 use super::{ReplicaLink, Slots, Stage, content::digest_value, index_of, outgoing::Outgoing};
@@ -25,7 +22,7 @@ pub fn content_of(store: &Store, slot: u16) -> Content {
         let mut next = Some(0);
         while let Some(position) = next {
             next = table.scan(position, |entry| {
-                if slot_of(entry.key()) == slot {
+                if shard.database(db).slot_of(entry.key()) == slot {
                     let value = (digest_value(entry, 0), entry.deadline_ms());
                     content.insert((db, entry.key().to_vec()), value);
                 }

@@ -179,7 +179,7 @@ mod tests {
         Options { early_ms: 10_000, wait_ms: 500, lease_ms: 3000, doubt_ms: 1000, loads_max: 0, jitter_percent: 0 };
 
     fn key(name: &str) -> Key<'_> {
-        Key::new(name.as_bytes(), 7)
+        Key::new(Default::default(), name.as_bytes(), 7)
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The hash table of one database in one shard: open addressing over cache-line buckets.
+//! One array of a table: open addressing over cache-line buckets.
 //!
 //! A key's home bucket is `hash_high × buckets / 2³²`, so the buckets are in hash order. This has two advantages. A
 //! table can have any size, so it grows by a quarter instead of doubling, which wastes little memory. And a scan's
@@ -18,7 +18,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::{
+use crate::{
     bucket::{Bucket, LANES},
     entry::{EntryBox, EntryRef},
     prefetch::prefetch_read,
@@ -32,7 +32,7 @@ pub(crate) struct Place {
 }
 
 #[repr(C)]
-pub struct Table {
+pub(crate) struct Array {
     buckets: Box<[Bucket]>,
     size: SizeClass,
     len: usize,
@@ -44,6 +44,8 @@ pub struct Table {
     /// The load at which this table grows, in 256ths of its slots. It differs between tables, so that they do not all
     /// grow at the same moment.
     load_max: u32,
+    /// The upper bits of a hash that chose this array among the parts of a table. 0: the table is not divided.
+    part_bits: u32,
     seed: u64,
 }
 
@@ -62,11 +64,18 @@ impl SizeClass {
     }
 }
 
-impl Table {
+impl Array {
     /// An empty table. `stagger` may be any number. It varies the load at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
         let load_max = 224 + stagger % 16;
         Self::with_size(SizeClass(0), seed, load_max)
+    }
+
+    /// An empty array with the same hash function, as the part `index` of a table with `1 << part_bits` parts.
+    pub(super) fn sibling(&self, part_bits: u32, index: u32) -> Self {
+        let mut part = Self::new(self.seed, index);
+        part.part_bits = part_bits;
+        part
     }
 
     fn with_size(size: SizeClass, seed: u64, load_max: u32) -> Self {
@@ -80,11 +89,12 @@ impl Table {
             // ends a search.
             len_max: (slots * load_max as usize / 256).min(slots - 1),
             load_max,
+            part_bits: 0,
             seed,
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
@@ -99,7 +109,7 @@ impl Table {
 
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
-        hash_key(key, self.seed)
+        within_part(hash_key(key, self.seed), self.part_bits)
     }
 
     /// The position of `key`, whose hash is `hash`.
@@ -213,6 +223,16 @@ impl Table {
         owned
     }
 
+    /// Removes all entries, and passes each to `take` with its eviction state.
+    pub(super) fn drain(&mut self, mut take: impl FnMut(EntryBox, u8)) {
+        for bucket in 0..self.buckets.len() {
+            for lane in self.buckets[bucket].occupied() {
+                let (place, meta) = (Place { bucket, lane }, self.buckets[bucket].meta(lane));
+                take(self.remove(self.hash(self.entry(place).key()), place), meta);
+            }
+        }
+    }
+
     /// Shrinks the table if it is far too large for its entries.
     pub(crate) fn shrink_if_sparse(&mut self) {
         if self.size.0 > 0 && self.len * 2 < self.len_max {
@@ -308,7 +328,10 @@ impl Table {
         self.size = grown.size;
         grown.len = 0;
         let old = std::mem::replace(&mut self.buckets, std::mem::take(&mut grown.buckets));
-        if self.replaced.is_empty() {
+        if self.part_bits > 0 {
+            // Parts are never published.
+            drop(old);
+        } else if self.replaced.is_empty() {
             self.replaced = old;
         } else {
             // The table has grown twice since the last publication, so this array was never published.
@@ -317,7 +340,7 @@ impl Table {
     }
 }
 
-impl Drop for Table {
+impl Drop for Array {
     fn drop(&mut self) {
         for at in 0..self.buckets.len() {
             for lane in self.buckets[at].occupied() {
@@ -325,15 +348,17 @@ impl Drop for Table {
                 drop(unsafe { EntryBox::from_raw(self.block(Place { bucket: at, lane })) });
             }
         }
-        retire(std::mem::take(&mut self.buckets));
-        retire(std::mem::take(&mut self.replaced));
+        if self.part_bits == 0 {
+            retire(std::mem::take(&mut self.buckets));
+            retire(std::mem::take(&mut self.replaced));
+        }
     }
 }
 
 /// An entry that is borrowed for changes. It stays in the table.
 pub(crate) struct EntryGuard<'t> {
     entry: std::mem::ManuallyDrop<EntryBox>,
-    table: std::marker::PhantomData<&'t mut Table>,
+    table: std::marker::PhantomData<&'t mut Array>,
 }
 
 impl std::ops::Deref for EntryGuard<'_> {
@@ -345,7 +370,7 @@ impl std::ops::Deref for EntryGuard<'_> {
 
 impl<'t> EntryGuard<'t> {
     /// The collection for changes, as long as the table is borrowed.
-    pub(crate) fn into_object_mut(mut self) -> Option<&'t mut super::object::Object> {
+    pub(crate) fn into_object_mut(mut self) -> Option<&'t mut crate::object::Object> {
         // SAFETY: the object lives in the entry's block, which the table (borrowed mutably for 't) keeps.
         self.entry.object_mut().map(|object| unsafe { &mut *ptr::from_mut(object) })
     }
@@ -375,7 +400,7 @@ pub(crate) struct TableHint(AtomicU64);
 impl TableHint {
     /// Publishes the table's present array, then frees the previous one.
     #[inline]
-    pub(crate) fn publish(&self, table: &mut Table) {
+    pub(crate) fn publish(&self, table: &mut Array) {
         let hint = table.hint();
         if self.0.load(Ordering::Relaxed) != hint {
             self.0.store(hint, Ordering::Release);
@@ -442,6 +467,12 @@ fn home(hash: u64, buckets: usize) -> usize {
     (((hash >> 32) * buckets as u64) >> 32) as usize
 }
 
+/// A hash without the upper bits that chose the part. The lower half, with the tag, stays as it is.
+#[inline]
+pub(super) fn within_part(hash: u64, part_bits: u32) -> u64 {
+    (hash >> 32) << (32 + part_bits) | hash & u64::from(u32::MAX)
+}
+
 fn expose(block: NonNull<u8>) -> usize {
     block.as_ptr().expose_provenance()
 }
@@ -454,11 +485,12 @@ pub(crate) fn hash_key(key: &[u8], seed: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::entry::Payload, *};
+    use super::*;
+    use crate::entry::Payload;
 
     #[test]
     fn published_array_is_kept_until_the_next_publication() {
-        let (mut table, hint) = (Table::new(1, 0), TableHint::default());
+        let (mut table, hint) = (Array::new(1, 0), TableHint::default());
         hint.publish(&mut table);
         let (published, count) = hint.array().expect("a published array");
         for number in 0..1000_u32 {

@@ -1,4 +1,4 @@
-//! Operations on whole databases: sizes, FLUSHALL, SWAPDB.
+//! Operations on all keys of a database: sizes, FLUSHALL, SWAPDB.
 
 use super::{
     DATABASES, SHARDS,
@@ -23,6 +23,12 @@ pub struct Flushed {
     slots: Vec<u8>,
 }
 
+impl From<Dropped> for Flushed {
+    fn from(Dropped { databases, entries, .. }: Dropped) -> Self {
+        Self { databases, entries, slots: Vec::new() }
+    }
+}
+
 impl Flushed {
     /// The slots whose keys were removed: one bit per slot, 16 bits per shard in the shards' order.
     #[must_use]
@@ -39,8 +45,7 @@ impl Flushed {
     /// Frees the keys in parts, and calls `after_part` after each.
     pub fn free(self, mut after_part: impl FnMut()) {
         for db in self.databases {
-            drop(db);
-            after_part();
+            db.table.free(&mut after_part);
         }
         let mut entries = self.entries;
         while !entries.is_empty() {
@@ -99,7 +104,7 @@ impl Keyspace<'_> {
     /// The size of a database, for the slots that this node owns.
     pub fn db_size(&mut self, db: usize) -> DbSize {
         let mut size = DbSize::default();
-        self.for_each_shard(|_, shard| {
+        self.for_each_shard_of(Some(db), |_, shard| {
             if let Some(db) = shard.db(db) {
                 size.add(db, shard.served_slots());
             }
@@ -129,7 +134,10 @@ impl Keyspace<'_> {
         let mut wakes = std::mem::take(&mut self.wakes);
         let mut ready = Vec::new();
         let mut flushed_slots = Vec::with_capacity(SHARDS * size_of::<u16>());
-        self.for_each_shard(|shard_index, shard| {
+        // A whole database is emptied with its shard locked, maybe in a transaction. So its effect is recorded like that
+        // of any other command, in its place among theirs.
+        let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
+        self.for_each_shard_of(db, |shard_index, shard| {
             let slots = shard.served_slots();
             flushed_slots.extend_from_slice(&slots.bits().to_le_bytes());
             if slots.is_empty() {
@@ -140,16 +148,20 @@ impl Keyspace<'_> {
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 raise_watchers(shard, |shard, of, key| {
-                    of == index && slots.has_key(key) && has_entry(shard, index, key)
+                    of == index && slots.has_key(shard.database(index), key) && has_entry(shard, index, key)
                 });
                 let awaited = shard.waiters.as_ref().map(|waiters| waiters.keys(index)).unwrap_or_default();
-                let dropped = awaited.into_iter().filter(|key| slots.has_key(key) && has_entry(shard, index, key));
+                let dropped = awaited
+                    .into_iter()
+                    .filter(|key| slots.has_key(shard.database(index), key) && has_entry(shard, index, key));
                 ready.extend(dropped.map(|key| (index, key)));
             }
             let before = dropped.len;
             shard.drop_slots(slots, db, &mut dropped);
             evictor.forget(shard_index, dropped.len - before);
-            append_flush(shard, shard_index, db, now_ms, &mut wakes);
+            if !is_whole {
+                append_flush(shard, shard_index, db, now_ms, &mut wakes);
+            }
         });
         self.wakes = wakes;
         self.ready.append(&mut ready);
@@ -157,8 +169,7 @@ impl Keyspace<'_> {
             self.observer.invalidated_all(self.circumstances.client_id, db);
         }
         self.counts.changes += dropped.len as u64;
-        let (databases, entries) = dropped.into_databases();
-        Flushed { databases, entries, slots: flushed_slots }
+        Flushed { slots: flushed_slots, ..Flushed::from(dropped) }
     }
 
     /// Swaps two databases. A watched key counts as changed if it exists in one of the two. Clients that wait for such a
@@ -167,29 +178,51 @@ impl Keyspace<'_> {
         if a == b {
             return;
         }
+        self.hold_all();
         let now_ms = self.now_ms();
-        for index in 0..SHARDS {
-            let mut ready = Vec::new();
-            self.with_shard(index, |shard| {
-                for (of, other) in [(a, b), (b, a)] {
-                    raise_watchers(shard, |shard, watched, key| {
-                        watched == of && (has_entry(shard, of, key) || has_live(shard, other, key, now_ms))
-                    });
-                }
-                shard.swap(a, b);
-                for db in [a, b] {
-                    let waited_for = shard.waiters.as_ref().map(|waiters| waiters.keys(db)).unwrap_or_default();
-                    let live = waited_for
-                        .into_iter()
-                        .filter(|key| has_live(shard, a, key, now_ms) || has_live(shard, b, key, now_ms));
-                    ready.extend(live.map(|key| (db, key)));
-                }
-            });
-            self.ready.append(&mut ready);
+        self.report_swap([a, b], has_entry);
+        if self.store().database(a) == self.store().database(b) {
+            self.for_each_shard(|_, shard| shard.swap(a, b));
+        } else {
+            self.swap_keys(a, b);
         }
+        self.report_swap([a, b], |shard, db, key| has_live(shard, db, key, now_ms));
         self.counts.changes += 1;
         if self.interest.tracking() {
             self.observer.invalidated_all(self.circumstances.client_id, None);
+        }
+    }
+
+    /// Reports a change to the clients that watch a key of these databases, or wait for it, if it `exists`.
+    fn report_swap(&mut self, dbs: [usize; 2], exists: impl Fn(&Shard, usize, &[u8]) -> bool) {
+        let mut ready = Vec::new();
+        self.for_each_shard(|_, shard| {
+            raise_watchers(shard, |shard, db, key| dbs.contains(&db) && exists(shard, db, key));
+            for db in dbs {
+                let awaited = shard.waiters.as_ref().map(|waiters| waiters.keys(db)).unwrap_or_default();
+                ready.extend(awaited.into_iter().filter(|key| exists(shard, db, key)).map(|key| (db, key)));
+            }
+        });
+        self.ready.append(&mut ready);
+    }
+
+    /// Swaps two databases key by key, because the keys change their slots. All shards must be locked.
+    fn swap_keys(&mut self, a: usize, b: usize) {
+        let store = self.store();
+        let mut taken = Vec::new();
+        for (from, to) in [(a, b), (b, a)] {
+            self.for_each_shard_of(Some(from), |index, shard| {
+                if let Some(content) = shard.take(from) {
+                    store.evictor.forget(index, content.table.len());
+                    taken.push((content, to));
+                }
+            });
+        }
+        for (mut content, to) in taken {
+            content.table.drain(|entry| {
+                let shard = store.key(to, entry.as_ref().key()).shard();
+                self.shard_mut(shard).db_mut(to).adopt(entry, &store.evictor);
+            });
         }
     }
 }
@@ -211,7 +244,7 @@ fn has_live(shard: &Shard, db: usize, key: &[u8], now_ms: u64) -> bool {
 impl Shard {
     /// Aborts the transactions that watch a key of these slots.
     pub(crate) fn raise_watchers_of(&mut self, slots: ShardSlots) {
-        raise_watchers(self, |_, _, key| slots.has_key(key));
+        raise_watchers(self, |shard, db, key| slots.has_key(shard.database(db), key));
     }
 }
 

@@ -1,0 +1,113 @@
+//! BLPOP and its kin with keys of several slots.
+//!
+//! The command cannot wait at all owners at once, because two of them could each take an element. So the entry node
+//! probes one key after the other, in the order of their priority, and pauses between two rounds. A probe is the
+//! command with one key, inside a transaction, where it does not block. It has a write id like any other write.
+
+use std::time::{Duration, Instant};
+
+use rondache_protocol::{bus::forward::Manner, slot::Database};
+
+use super::{
+    batch::{NewRequest, RemoteBatch, State, write_failure},
+    entry::write_request,
+};
+use crate::command::args::{Args, OwnedArgs};
+
+/// The pause between two rounds is a quarter of the time waited so far, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+
+/// A command that waits for keys of several slots. It is the only one of its [`RemoteBatch`].
+#[derive(Debug)]
+pub(crate) struct FirstReady {
+    db: Database,
+    args: OwnedArgs,
+    /// The argument that is being probed.
+    key: usize,
+    /// When the first probe returned.
+    since: Option<Instant>,
+    /// `None`: no limit.
+    timeout: Option<Duration>,
+    /// The reply after CLIENT UNBLOCK, unless the running probe takes an element.
+    stopped_with: Option<&'static [u8]>,
+    new_request: NewRequest,
+}
+
+impl FirstReady {
+    pub(crate) fn new(db: Database, args: &Args<'_>, timeout: Option<Duration>, new_request: NewRequest) -> Self {
+        let new_request = NewRequest { manner: Manner { is_unit: true, ..new_request.manner }, ..new_request };
+        Self { db, args: args.to_owned(), key: 1, since: None, timeout, stopped_with: None, new_request }
+    }
+
+    /// The command as the client has sent it.
+    pub(crate) fn args(&self) -> Args<'_> {
+        self.args.as_args()
+    }
+
+    /// The reply of a probe that found nothing, and of the command at its timeout.
+    fn null(&self) -> &'static [u8] {
+        if self.new_request.manner.is_resp3 { b"_\r\n" } else { b"*-1\r\n" }
+    }
+
+    /// Moves to the next key. Returns when to probe it, or `None` if the time is over.
+    fn advance(&mut self, now: Instant) -> Option<Instant> {
+        let waited = now - *self.since.get_or_insert(now);
+        self.key += 1;
+        if self.key < self.args().len() - 1 {
+            return Some(now);
+        }
+        self.key = 1;
+        let rest = self.timeout.map_or(PAUSE_MAX, |timeout| timeout.saturating_sub(waited));
+        (!rest.is_zero()).then(|| now + (waited / 4).clamp(PAUSE_MIN, PAUSE_MAX).min(rest))
+    }
+}
+
+impl RemoteBatch {
+    /// Adds the probe of the present key.
+    pub(crate) fn push_probe(&mut self) {
+        let Some(waiting) = self.first_ready.take() else { return };
+        let args = waiting.args();
+        let key = args.get(waiting.key);
+        self.push(NewRequest { slot: waiting.db.slot_of(key), ..waiting.new_request }, None, |requests| {
+            write_request([&b"MULTI"[..]].into_iter(), requests);
+            write_request([args.get(0), key, args.get(args.len() - 1)].into_iter(), requests);
+            write_request([&b"EXEC"[..]].into_iter(), requests);
+        });
+        self.first_ready = Some(waiting);
+    }
+
+    /// Takes the result of a probe. Returns the time of the next one. `None` if the command has its reply now, or if
+    /// the batch has no such command.
+    pub(crate) fn take_probe(&mut self, now: Instant) -> Option<Instant> {
+        let mut waiting = self.first_ready.take()?;
+        let mut reply = Vec::new();
+        match self.reply(0) {
+            Ok(of_exec) => reply.extend_from_slice(of_exec.strip_prefix(b"*1\r\n").unwrap_or(of_exec)),
+            Err(failure) => write_failure(failure, false, &mut reply),
+        }
+        if reply == waiting.null() {
+            if let Some(last_reply) = waiting.stopped_with {
+                reply = last_reply.to_vec();
+            } else if let Some(at) = waiting.advance(now) {
+                self.first_ready = Some(waiting);
+                return Some(at);
+            }
+        }
+        self.items.first_mut()?.state = State::Done { from: 0, len: reply.len() };
+        self.replies = reply;
+        None
+    }
+
+    /// Ends the wait (CLIENT UNBLOCK). A probe that is on its way is awaited, or its element would be lost.
+    pub(crate) fn stop_probing(&mut self, with_error: bool) {
+        let Some(waiting) = &mut self.first_ready else { return };
+        waiting.stopped_with = Some(if with_error { UNBLOCKED } else { waiting.null() });
+        if self.items.first().is_some_and(|probe| probe.state == State::Waiting && !probe.may_have_run) {
+            self.replies = waiting.null().to_vec();
+            self.resolve(0, State::Done { from: 0, len: self.replies.len() });
+        }
+    }
+}

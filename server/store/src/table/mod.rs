@@ -1,0 +1,318 @@
+//! The hash table of one database in one shard.
+//!
+//! A table is usually one [`Array`]. A resize moves all of its entries while the shard is locked, which is quick for a
+//! 1024th of the keys. A whole database has all of its keys in one table, though. So that table is divided into
+//! [`PARTS`] arrays by the upper bits of the hash, and each is resized alone. The parts are in hash order, so a scan's
+//! position means the same in both forms.
+
+mod array;
+
+use std::sync::LazyLock;
+
+use self::array::{Array, within_part};
+pub(crate) use self::array::{EntryGuard, Place, TableHint, hash_key};
+use super::{
+    bucket::Bucket,
+    entry::{EntryBox, EntryRef},
+};
+
+const PART_BITS: u32 = 12;
+/// With ten million keys each part has some 2,400.
+const PARTS: usize = 1 << PART_BITS;
+/// A table that may be divided is divided beyond this many entries.
+const UNDIVIDED_LEN_MAX: usize = 2048;
+/// With fewer entries the parts become one array again.
+const DIVIDED_LEN_MIN: usize = 512;
+
+/// Stands for the buckets that a part has fewer than the largest one.
+static NO_BUCKET: LazyLock<Bucket> = LazyLock::new(Bucket::default);
+
+/// The entries of one database in one shard.
+#[repr(C)]
+pub struct Table {
+    parts: Option<Box<Parts>>,
+    /// Empty while the table is divided.
+    single: Array,
+    /// The number of entries beyond which the table is divided.
+    undivided_len_max: usize,
+}
+
+/// The arrays of a divided table. Bucket `b` of part `p` has the index `p × stride + b` in the table.
+struct Parts {
+    arrays: Box<[Array]>,
+    /// The number of buckets of the largest part.
+    stride: usize,
+    len: usize,
+}
+
+impl Table {
+    /// An empty table. `stagger` may be any number. It varies the load at which tables grow.
+    pub(crate) fn new(seed: u64, stagger: u32, may_divide: bool) -> Self {
+        let undivided_len_max = if may_divide { UNDIVIDED_LEN_MAX } else { usize::MAX };
+        Self { parts: None, single: Array::new(seed, stagger), undivided_len_max }
+    }
+
+    pub fn len(&self) -> usize {
+        self.parts.as_ref().map_or(self.single.len(), |parts| parts.len)
+    }
+
+    pub(crate) fn bucket_count(&self) -> usize {
+        self.parts.as_ref().map_or(self.single.bucket_count(), |parts| parts.stride * PARTS)
+    }
+
+    /// Heap bytes of the buckets.
+    pub(crate) fn memory_usage(&self) -> usize {
+        let parts = self.parts.iter().flat_map(|parts| &parts.arrays);
+        self.single.memory_usage() + parts.map(|part| size_of::<Array>() + part.memory_usage()).sum::<usize>()
+    }
+
+    #[inline]
+    pub(crate) fn hash(&self, key: &[u8]) -> u64 {
+        self.single.hash(key)
+    }
+
+    /// The position of `key`, whose hash is `hash`.
+    #[inline]
+    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
+        match &self.parts {
+            None => self.single.find(hash, key),
+            Some(parts) => parts.search(hash, |part, hash| part.find(hash, key)),
+        }
+    }
+
+    /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
+    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Place> {
+        match &self.parts {
+            None => self.single.find_marked(hash, mark),
+            Some(parts) => parts.search(hash, |part, hash| part.find_marked(hash, mark)),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn bucket(&self, index: usize) -> &Bucket {
+        let (array, Place { bucket, .. }) = self.array(Place { bucket: index, lane: 0 });
+        if bucket < array.bucket_count() { array.bucket(bucket) } else { &NO_BUCKET }
+    }
+
+    /// The entry at an occupied position.
+    #[inline]
+    pub(crate) fn entry(&self, place: Place) -> EntryRef<'_> {
+        let (array, place) = self.array(place);
+        array.entry(place)
+    }
+
+    /// The entry at an occupied position, for changes in place.
+    #[inline]
+    pub(crate) fn entry_mut(&mut self, place: Place) -> EntryGuard<'_> {
+        let (array, place) = self.array_mut(place);
+        array.entry_mut(place)
+    }
+
+    /// Changes the entry at an occupied position. `change` may return another entry with the same key.
+    pub(crate) fn update<R>(&mut self, place: Place, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
+        let (array, place) = self.array_mut(place);
+        array.update(place, change)
+    }
+
+    /// Replaces the entry at an occupied position by another with the same key, and returns the old one.
+    pub(crate) fn replace(&mut self, place: Place, entry: EntryBox) -> EntryBox {
+        let (array, place) = self.array_mut(place);
+        array.replace(place, entry)
+    }
+
+    /// Adds an entry whose key is not in the table.
+    pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Place {
+        if self.single.len() >= self.undivided_len_max {
+            self.divide();
+        }
+        match &mut self.parts {
+            None => self.single.insert(hash, entry, meta),
+            Some(parts) => parts.insert(hash, entry, meta),
+        }
+    }
+
+    /// Removes the entry at an occupied position.
+    pub(crate) fn remove(&mut self, hash: u64, place: Place) -> EntryBox {
+        match &mut self.parts {
+            None => self.single.remove(hash, place),
+            Some(parts) => parts.remove(hash, place),
+        }
+    }
+
+    /// Removes all entries, and passes each to `take`.
+    pub(crate) fn drain(&mut self, mut take: impl FnMut(EntryBox)) {
+        self.single.drain(|entry, _| take(entry));
+        for mut part in self.parts.take().into_iter().flat_map(|parts| parts.arrays) {
+            part.drain(|entry, _| take(entry));
+        }
+    }
+
+    /// Frees the entries, and calls `after_part` after each array.
+    pub(crate) fn free(self, mut after_part: impl FnMut()) {
+        for array in self.parts.into_iter().flat_map(|parts| parts.arrays).chain([self.single]) {
+            drop(array);
+            after_part();
+        }
+    }
+
+    /// Shrinks the table if it is far too large for its entries.
+    pub(crate) fn shrink_if_sparse(&mut self) {
+        if self.parts.as_ref().is_some_and(|parts| parts.len < DIVIDED_LEN_MIN) {
+            self.unite();
+        }
+        self.single.shrink_if_sparse();
+    }
+
+    /// Calls `visit` for the entries of one bucket whose hash is at or after `position`, and returns the next position.
+    /// `None` at the end of the table.
+    pub(crate) fn scan(&self, position: u32, visit: impl FnMut(EntryRef<'_>)) -> Option<u32> {
+        const PART_SPAN: u32 = 1 << (u32::BITS - PART_BITS);
+        let Some(parts) = &self.parts else { return self.single.scan(position, visit) };
+        let part = position / PART_SPAN;
+        let next = parts.arrays[part as usize].scan(position << PART_BITS, visit);
+        (part * PART_SPAN).checked_add(next.map_or(PART_SPAN, |next| next.div_ceil(PARTS as u32)))
+    }
+
+    /// An entry that is chosen by a random number. All entries have nearly the same probability.
+    pub(crate) fn sample(&self, random: u64) -> Option<Place> {
+        let Some(parts) = &self.parts else { return self.single.sample(random) };
+        let mut in_each_part = (0..PARTS as u64).map(|step| random.wrapping_add(step << (u64::BITS - PART_BITS)));
+        in_each_part.find_map(|random| parts.search(random, Array::sample))
+    }
+
+    /// Publishes the array for prefetching. A divided table is not prefetched.
+    #[inline]
+    pub(crate) fn publish(&mut self, hint: &TableHint) {
+        hint.publish(&mut self.single);
+    }
+
+    /// The array of a position, and the position within it.
+    #[inline]
+    fn array(&self, place: Place) -> (&Array, Place) {
+        let Some(parts) = &self.parts else { return (&self.single, place) };
+        let (part, place) = parts.locate(place);
+        (&parts.arrays[part], place)
+    }
+
+    #[inline]
+    fn array_mut(&mut self, place: Place) -> (&mut Array, Place) {
+        let Some(parts) = &mut self.parts else { return (&mut self.single, place) };
+        let (part, place) = parts.locate(place);
+        (&mut parts.arrays[part], place)
+    }
+
+    #[cold]
+    fn divide(&mut self) {
+        let arrays = (0..PARTS as u32).map(|index| self.single.sibling(PART_BITS, index)).collect();
+        let mut parts = Box::new(Parts { arrays, stride: 1, len: 0 });
+        let empty = self.single.sibling(0, 0);
+        std::mem::replace(&mut self.single, empty).drain(|entry, meta| {
+            parts.insert(self.hash(entry.as_ref().key()), entry, meta);
+        });
+        self.parts = Some(parts);
+    }
+
+    #[cold]
+    fn unite(&mut self) {
+        for mut part in self.parts.take().into_iter().flat_map(|parts| parts.arrays) {
+            part.drain(|entry, meta| {
+                self.single.insert(self.single.hash(entry.as_ref().key()), entry, meta);
+            });
+        }
+    }
+}
+
+impl Parts {
+    /// The part of a position, and the position within it.
+    fn locate(&self, place: Place) -> (usize, Place) {
+        (place.bucket / self.stride, Place { bucket: place.bucket % self.stride, ..place })
+    }
+
+    /// Calls `search` with the part of a hash, and converts its result to a position in the table.
+    #[inline(never)]
+    fn search(&self, hash: u64, search: impl FnOnce(&Array, u64) -> Option<Place>) -> Option<Place> {
+        let place = search(&self.arrays[part_of(hash)], within_part(hash, PART_BITS))?;
+        Some(Place { bucket: part_of(hash) * self.stride + place.bucket, ..place })
+    }
+
+    fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Place {
+        let part = &mut self.arrays[part_of(hash)];
+        let place = part.insert(within_part(hash, PART_BITS), entry, meta);
+        self.stride = self.stride.max(part.bucket_count());
+        self.len += 1;
+        Place { bucket: part_of(hash) * self.stride + place.bucket, ..place }
+    }
+
+    fn remove(&mut self, hash: u64, place: Place) -> EntryBox {
+        let (part, place) = self.locate(place);
+        let part = &mut self.arrays[part];
+        let was_largest = part.bucket_count() == self.stride;
+        let entry = part.remove(within_part(hash, PART_BITS), place);
+        part.shrink_if_sparse();
+        if was_largest && part.bucket_count() < self.stride {
+            self.stride = self.arrays.iter().map(Array::bucket_count).max().unwrap_or(1);
+        }
+        self.len -= 1;
+        entry
+    }
+}
+
+fn part_of(hash: u64) -> usize {
+    (hash >> (u64::BITS - PART_BITS)) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::entry::Payload;
+
+    fn add(table: &mut Table, numbers: Range<u32>) {
+        for key in numbers.map(u32::to_le_bytes) {
+            let place = table.insert(table.hash(&key), EntryBox::new(&key, Payload::Bytes(b""), None, 0), 0);
+            assert_eq!(table.entry(place).key(), key);
+        }
+    }
+
+    fn remove(table: &mut Table, numbers: Range<u32>) {
+        for key in numbers.map(u32::to_le_bytes) {
+            let hash = table.hash(&key);
+            assert_eq!(table.remove(hash, table.find(hash, &key).expect("it was added")).as_ref().key(), key);
+            table.shrink_if_sparse();
+        }
+    }
+
+    #[test]
+    fn scan_returns_each_key_once_while_the_table_is_divided_and_united() {
+        const STAYING: u32 = 400;
+        let mut table = Table::new(1, 0, true);
+        add(&mut table, 0..STAYING);
+        let (mut seen, mut next) = (Vec::new(), Some(0));
+        for quarter in 1..=4_u64 {
+            while let Some(position) = next.filter(|position| u64::from(*position) < quarter << 30) {
+                next = table.scan(position, |entry| seen.push(u32::from_le_bytes(entry.key().try_into().unwrap())));
+            }
+            let grows = quarter % 2 == 1;
+            if grows {
+                add(&mut table, STAYING..100_000)
+            } else {
+                remove(&mut table, STAYING..100_000)
+            }
+            assert_eq!(table.parts.is_some(), grows);
+        }
+        seen.retain(|number| *number < STAYING);
+        seen.sort_unstable();
+        assert_eq!(seen, Vec::from_iter(0..STAYING));
+    }
+
+    #[test]
+    fn buckets_of_a_divided_table_hold_all_entries() {
+        let mut table = Table::new(1, 0, true);
+        add(&mut table, 0..100_000);
+        remove(&mut table, 0..90_000);
+        let counted: usize = (0..table.bucket_count()).map(|at| table.bucket(at).occupied().count()).sum();
+        assert_eq!((counted, table.len()), (10_000, 10_000));
+        assert_eq!(table.sample(u64::MAX).map(|place| table.entry(place).key().len()), Some(4));
+    }
+}
