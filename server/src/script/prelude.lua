@@ -57,7 +57,7 @@ end
 
 local common = {
   _VERSION = _VERSION, assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs,
-  rawequal = rawequal, select = select, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+  rawequal = rawequal, select = select, tonumber = tonumber, tostring = tostring, type = type,
   xpcall = xpcall,
 }
 
@@ -84,6 +84,20 @@ function common.setmetatable(fields, meta)
 end
 
 common.getmetatable = raw_getmetatable
+
+-- Lua's own unpack computes the number of results in 32 bits. If that overflows, it writes beyond the stack.
+local raw_unpack, tonumber = unpack, tonumber
+local INDEX_MAX, RESULTS_MAX = 2 ^ 31 - 1, 2 ^ 20
+local function is_index(number) return number >= -INDEX_MAX - 1 and number < INDEX_MAX end
+function common.unpack(...)
+  local list, first, last = ...
+  if type(list) == 'table' then
+    local from, to = first and tonumber(first) or 1, last and tonumber(last) or #list
+    if from >= to + 1 then return end
+    if not (is_index(from) and is_index(to)) or to - from > RESULTS_MAX then error('too many results to unpack', 2) end
+  end
+  return raw_unpack(...)
+end
 
 -- All scripts share the interpreter, so no script may stop its garbage collector.
 local raw_collectgarbage = collectgarbage

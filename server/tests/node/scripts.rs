@@ -104,3 +104,17 @@ fn functions_are_called_by_name() {
     let _: () = cmd("FUNCTION").arg("RESTORE").arg(dump).query(&mut client).unwrap();
     assert_eq!(cmd("FCALL").arg("ADD").arg(1).arg("n").arg(5).query::<i64>(&mut client).unwrap(), 10);
 }
+
+#[test]
+fn unpack_of_a_huge_range_is_an_error() {
+    let node = TestNode::start();
+    let mut client = node.connect();
+    let mut unpack = |range: &str| -> RedisResult<Vec<i64>> {
+        cmd("EVAL").arg(format!("return {{unpack({{1, 2, 3}}, {range})}}")).arg(0).query(&mut client)
+    };
+    for range in ["-2, 2^31 - 1", "0, 2^31 - 1", "-2^31", "'-2147483648', '5'", "2^31, 2^32", "0/0, 2^31 - 2"] {
+        assert!(unpack(range).unwrap_err().to_string().contains("too many results to unpack"), "{range}");
+    }
+    assert_eq!(unpack("2").unwrap(), [2, 3]);
+    assert!(unpack("3, 2").unwrap().is_empty());
+}
