@@ -43,6 +43,16 @@ commands! {
     /// Stores several values if none of the keys exists. Returns whether they were stored. All keys must be in one
     /// slot.
     mset_nx(pairs: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> bool = Cmd::new("MSETNX").pairs(pairs);
+    /// Stores several values with an [`Expiry`], a [`Condition`](crate::Condition) or both. Returns `false` if a key
+    /// did not meet the condition; none is stored then. With a condition all keys must be in one slot.
+    mset_with(pairs: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, options: impl Into<SetOptions>) -> bool = {
+        let pairs: Vec<_> = pairs.into_iter().collect();
+        options.into().add_to(Cmd::new("MSETEX").arg(pairs.len()).pairs(pairs))
+    };
+    /// Removes a key if its value is `expected`, for example to release a lock. Returns whether it was removed.
+    del_if_eq(key: impl ToArg, expected: impl ToArg) -> bool = Cmd::new("DELIFEQ").arg(key).arg(expected);
+    /// Removes a key unless its value is `kept`. Returns whether it was removed.
+    del_if_ne(key: impl ToArg, kept: impl ToArg) -> bool = Cmd::new("DELEX").arg(key).arg("IFNE").arg(kept);
     /// Appends to a value, and returns its new length in bytes.
     append(key: impl ToArg, value: impl ToArg) -> u64 = Cmd::new("APPEND").arg(key).arg(value);
     /// Returns the length of a value in bytes.
@@ -56,6 +66,10 @@ commands! {
     incr(key: impl ToArg) -> i64 = Cmd::new("INCR").arg(key);
     /// Adds a number to an integer, and returns the sum.
     incr_by(key: impl ToArg, number: i64) -> i64 = Cmd::new("INCRBY").arg(key).arg(number);
+    /// Adds a number to an integer, and sets its TTL. Returns the new value and the number that was added. That is 0
+    /// if the sum would overflow.
+    incr_for(key: impl ToArg, number: i64, ttl: Duration) -> (i64, i64) =
+        Expiry::In(ttl).add_to(Cmd::new("INCREX").arg(key).arg("BYINT").arg(number));
     /// Adds a floating-point number to a value, and returns the sum.
     incr_by_float(key: impl ToArg, number: f64) -> f64 = Cmd::new("INCRBYFLOAT").arg(key).arg(number);
     /// Subtracts 1 from an integer, and returns the difference.

@@ -158,6 +158,11 @@ impl KeySpec {
         Self { access: KeyAccess::all_of(access), begin: BeginSearch::Index(count_at), find }
     }
 
+    /// As [`counted`](Self::counted), with a value after each key.
+    pub(crate) const fn counted_pairs(count_at: i16, access: &[KeyAccess]) -> Self {
+        Self { find: FindKeys::Count { count_at: 0, first: 1, step: 2 }, ..Self::counted(count_at, access) }
+    }
+
     /// The first half of the arguments after a word. The other half belongs to them.
     pub(crate) const fn halved(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
         let begin = BeginSearch::Keyword { word, start_from };

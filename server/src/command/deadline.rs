@@ -46,11 +46,27 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// Deletes a key that was given a deadline in the past. Returns whether it existed. Its replicas get a plain DEL.
+    /// Gives an existing key a deadline, and records that. If the deadline has passed, deletes the key.
+    pub fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
+        if deadline_ms <= self.now_ms() {
+            self.delete_as_past(key);
+            return;
+        }
+        let deadline_ms = self.ks.admitted_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
+        self.ks.set_deadline(key, Some(deadline_ms));
+        self.changed(key, EventClass::GENERIC, "expire");
+        if self.ks.records_effects() {
+            self.ks.effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
+        }
+    }
+
+    /// Deletes a key that was given a deadline in the past, and counts it as expired. Returns whether it existed. Its
+    /// replicas get a plain DEL.
     pub fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
         let was_there = self.ks.remove(key);
         if was_there {
-            self.changed(key, EventClass::GENERIC, "del");
+            self.ks.counts.expired += 1;
+            self.changed(key, EventClass::EXPIRED, "expired");
             self.ks.effect(key, &[b"DEL", key.bytes]);
         }
         was_there

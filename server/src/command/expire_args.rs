@@ -2,7 +2,7 @@
 
 use rondache_store::util::number;
 
-use super::CommandError;
+use super::{CommandError, args::Args};
 /// The unit and meaning of an expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpireForm {
@@ -31,6 +31,41 @@ impl ExpireForm {
 
     const fn is_seconds(self) -> bool {
         matches!(self, Self::Seconds | Self::AtSecond)
+    }
+}
+
+/// The change that GETEX and HGETEX make to a TTL.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TtlChange<'a> {
+    None,
+    Persist,
+    /// The time is not parsed yet.
+    Expire(ExpireForm, &'a [u8]),
+}
+
+impl<'a> TtlChange<'a> {
+    /// Parses the arguments from the one after the key up to `end`.
+    pub(super) fn parse(args: &Args<'a>, end: usize) -> Result<Self, CommandError> {
+        let mut change = Self::None;
+        let mut at = 2;
+        while at < end {
+            if args.is(at, "PERSIST") {
+                if matches!(change, Self::Expire(..)) {
+                    return Err(CommandError::Syntax);
+                }
+                change = Self::Persist;
+                at += 1;
+                continue;
+            }
+            let form = ExpireForm::of(args.get(at)).filter(|_| at + 1 < end).ok_or(CommandError::Syntax)?;
+            match change {
+                Self::Persist => return Err(CommandError::Syntax),
+                Self::Expire(other, _) if other != form => return Err(CommandError::Syntax),
+                _ => change = Self::Expire(form, args.get(at + 1)),
+            }
+            at += 2;
+        }
+        Ok(change)
     }
 }
 

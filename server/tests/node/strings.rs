@@ -2,7 +2,7 @@
 
 use redis::{Connection, FromRedisValue, Value};
 
-use super::support::TestNode;
+use super::{support::TestNode, wire::Wire};
 
 /// Runs a command whose words are separated by spaces.
 fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
@@ -101,7 +101,7 @@ fn getex_changes_the_ttl_only_on_request() {
     assert_eq!(integer(connection, "TTL k"), -1);
     call::<()>(connection, "GETEX k PXAT 33177117420000");
     assert_eq!(integer(connection, "PEXPIRETIME k"), 33_177_117_420_000);
-    assert_eq!(text(connection, "GETEX missing EX 0"), None);
+    assert_eq!(text(connection, "GETEX missing EX 1"), None);
 }
 
 #[test]
@@ -295,4 +295,54 @@ fn hyperloglogs_count_distinct_elements() {
     call::<()>(connection, "SET text abc");
     assert!(refusal(connection, "PFCOUNT text").contains("WRONGTYPE"));
     assert!(refusal(connection, "PFMERGE a text").contains("WRONGTYPE"));
+}
+
+#[test]
+fn msetex_stores_all_keys_or_none() {
+    let node = TestNode::start();
+    let mut wire = Wire::connect(&node);
+    wire.call("MSETEX 2 a 1 b 2 NX EXAT 9000000000|EXPIRETIME b", ":1|:9000000000|");
+    wire.call("MSETEX 2 c 3 b 3 NX|MSETEX 2 b 3 c 3 XX|MGET b c", ":0|:0|*2|$1|2|$-1|");
+    wire.call("MSETEX 1 a 4 KEEPTTL|MSETEX 1 b 4|EXPIRETIME a|TTL b", ":1|:1|:9000000000|:-1|");
+    wire.call("MSETEX 0 a 1", "-ERR invalid numkeys value or out of range|");
+    wire.call("MSETEX 1 a 1 EX 0", "-ERR invalid expire time in 'msetex' command|");
+    for line in ["MSETEX 2 a 1 b", "MSETEX 1 a 1 GET", "MSETEX 1 a 1 IFEQ 4", "MSETEX 1 a 1 MARKS 1"] {
+        wire.call(line, "-ERR syntax error|");
+    }
+}
+
+#[test]
+fn deletions_and_set_compare_the_value() {
+    let node = TestNode::start();
+    let mut wire = Wire::connect(&node);
+    wire.call("SET k a IFNE a|SET k b IFNE a|SET k b IFNE b", "+OK|$-1|+OK|");
+    wire.call("DELIFEQ k a|DELEX k IFEQ a|DELEX k IFNE b|DELIFEQ k b|DELEX k IFNE b", ":0|:0|:0|:1|:0|");
+    wire.call("SET k a|DELEX k IFNE b|DELEX k IFEQ", "+OK|:1|-ERR syntax error|");
+    wire.call("SADD s a|DELIFEQ s a", ":1|-WRONGTYPE Operation against a key holding the wrong kind of value|");
+    wire.call("DELEX s", ":1|");
+}
+
+#[test]
+fn increx_returns_the_value_and_the_applied_increment() {
+    let node = TestNode::start();
+    let mut wire = Wire::connect(&node);
+    wire.call("INCREX n XX|INCREX n BYINT 5 EXAT 9000000000|INCREX n", "*2|$-1|:0|*2|:5|:5|*2|:6|:1|");
+    wire.call("INCREX n NX EX 1|INCREX n BYINT 9223372036854775807|EXPIRETIME n", "*2|:6|:0|*2|:6|:0|:9000000000|");
+    wire.call("INCREX n BYFLOAT 0.5|INCREX n", "*2|$3|6.5|$3|0.5|-ERR value is not an integer or out of range|");
+    wire.call("INCREX n BYINT 1 BYFLOAT 1|INCREX n BYINT", "-ERR syntax error|-ERR syntax error|");
+    Wire::connect_resp3(&node).0.call("INCREX n BYFLOAT 1 PXAT 1|EXISTS n", "*2|,7.5|,1|:0|");
+}
+
+#[test]
+fn deadline_in_the_past_counts_as_an_expiry() {
+    let node = TestNode::start_with(&["--notify-keyspace-events", "Kgx"]);
+    let (mut client, mut listener) = (node.connect(), Wire::connect(&node));
+    listener.call("SUBSCRIBE __keyspace@0__:k", "*3|$9|subscribe|$16|__keyspace@0__:k|:1|");
+    for line in ["EXPIRE k -1", "GETEX k EXAT 1", "SET k w PXAT 1"] {
+        call::<()>(&mut client, "SET k v");
+        call::<()>(&mut client, line);
+        listener.expect("*3|$7|message|$16|__keyspace@0__:k|$7|expired|");
+    }
+    assert!(call::<String>(&mut client, "INFO stats").contains("expired_keys:3\r"));
+    assert!(refusal(&mut client, "GETEX missing EX 0").contains("invalid expire time"));
 }

@@ -25,6 +25,16 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
         .docs("Subtracts a number from the integer that a string holds; a missing key counts as 0.", "O(1)"),
+    command("delex", -2, "9.2.0")
+        .flags(&[F::WRITE, F::FAST])
+        .acl(&[C::STRING])
+        .keys(&[K::one(1, &[A::RM, A::DELETE])])
+        .docs("Removes a key if its string equals a value, or if it differs from it.", "O(N) for N bytes compared"),
+    command("delifeq", 3, "9.0.0")
+        .flags(&[F::WRITE, F::FAST])
+        .acl(&[C::STRING])
+        .keys(&[K::one(1, &[A::RM, A::DELETE])])
+        .docs("Removes a key if its string equals a value.", "O(N) for N bytes compared"),
     command("get", 2, "1.0.0")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
@@ -66,6 +76,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
         .docs("Adds a fraction to the number that a string holds; a missing key counts as 0.", "O(1)"),
+    command("increx", -2, "9.2.0")
+        .flags(&[F::WRITE, F::DENYOOM, F::FAST])
+        .acl(&[C::STRING])
+        .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
+        .docs("Adds to the number that a string holds, and sets its deadline.", "O(1)"),
     command("lcs", -3, "7.0.0")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STRING])
@@ -90,6 +105,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::STRING])
         .keys(&[K::run(1, -1, 2, &[A::OW, A::INSERT])])
         .docs("Stores several strings at once, but only if none of the keys exists.", "O(N) for N keys"),
+    command("msetex", -4, "9.1.0")
+        .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
+        .acl(&[C::STRING])
+        .keys(&[K::counted_pairs(1, &[A::OW, A::UPDATE])])
+        .docs("Stores several strings at once, with a TTL or a condition.", "O(N) for N keys"),
     command("psetex", 4, "2.6.0")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::STRING])

@@ -1,6 +1,6 @@
 //! EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, PERSIST.
 
-use rondache_store::{key::Key, observer::EventClass};
+use rondache_store::observer::EventClass;
 
 use super::super::{
     CommandError, CommandResult,
@@ -29,7 +29,7 @@ pub(super) fn pexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult
 }
 
 fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
-    let condition = Condition::parse(args)?;
+    let condition = Condition::parse(args, args.len())?;
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.read_with(&key, true) else {
@@ -47,24 +47,9 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         // GT guarantees that the deadline never moves to an earlier time, so jitter must not cause that either.
         deadline_ms = deadline_ms.max(old_ms.unwrap_or(0));
     }
-    if deadline_ms <= ctx.now_ms() {
-        ctx.ks.remove(&key);
-        ctx.changed(&key, EventClass::GENERIC, "del");
-        ctx.ks.effect(&key, &[b"DEL", key.bytes]);
-    } else {
-        apply(ctx, &key, deadline_ms);
-    }
+    ctx.expire_at(&key, deadline_ms);
     ctx.reply.integer(1);
     Ok(())
-}
-
-fn apply(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, deadline_ms: u64) {
-    let deadline_ms = ctx.ks.admitted_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
-    ctx.ks.set_deadline(key, Some(deadline_ms));
-    ctx.changed(key, EventClass::GENERIC, "expire");
-    if ctx.ks.records_effects() {
-        ctx.ks.effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
-    }
 }
 
 /// `PERSIST key`
@@ -82,7 +67,7 @@ pub(super) fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// The condition for setting a new deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Condition {
+pub(in crate::command) struct Condition {
     /// `NX`: the key has no deadline.
     absent: bool,
     /// `XX`: the key has one.
@@ -94,10 +79,10 @@ struct Condition {
 }
 
 impl Condition {
-    fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
+    /// Parses the arguments from the one after the time up to `end`.
+    pub(in crate::command) fn parse(args: &Args<'_>, end: usize) -> Result<Self, CommandError> {
         let mut condition = Self::default();
-        for (at, word) in args.from(3).enumerate() {
-            let index = at + 3;
+        for (index, word) in (3..end).zip(args.from(3)) {
             let set = if args.is(index, "nx") {
                 &mut condition.absent
             } else if args.is(index, "xx") {
@@ -121,7 +106,7 @@ impl Condition {
     }
 
     /// A key without a deadline counts as having the latest possible one.
-    fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
+    pub(in crate::command) fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
         !(self.absent && old_ms.is_some()
             || self.present && old_ms.is_none()
             || self.later && old_ms.is_none_or(|old_ms| new_ms <= old_ms)

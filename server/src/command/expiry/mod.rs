@@ -1,6 +1,6 @@
 //! Deadlines of keys: EXPIRE, TTL, PERSIST and their variants.
 
-mod expire;
+pub(super) mod expire;
 mod ttl;
 
 use super::registry::HandlerList;

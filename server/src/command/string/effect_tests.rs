@@ -13,6 +13,8 @@ fn relative_ttl_is_recorded_as_a_deadline() {
         assert_eq!(effects_of(&["SET k old", line]), set, "{line}");
     }
     assert_eq!(effects_of(&["SET k v NX EX 100"]), set);
+    assert_eq!(effects_of(&["MSETEX 1 k v NX EX 100"]), set);
+    assert_eq!(effects_of(&["INCREX k EX 100"]), ["SET k 1 KEEPTTL".to_owned(), format!("PEXPIREAT k {deadline}")]);
     assert_eq!(effects_of(&["SET k v", "GETEX k EX 100"]), [format!("PEXPIREAT k {deadline}")]);
 }
 
@@ -33,6 +35,7 @@ fn effects_omit_conditions_and_reply_options() {
     assert_eq!(effects_of(&["GETSET k v"]), ["SET k v"]);
     assert_eq!(effects_of(&["SET k v", "SET k w IFEQ v KEEPTTL"]), ["SET k w KEEPTTL"]);
     assert_eq!(effects_of(&["SET k v", "GETDEL k"]), ["DEL k"]);
+    assert_eq!(effects_of(&["SET k v", "DELIFEQ k v"]), ["DEL k"]);
 }
 
 #[test]

@@ -1,11 +1,12 @@
-//! MGET, MSET, MSETNX.
+//! MGET, MSET, MSETEX, MSETNX.
 
 use rondache_store::keyspace::Ttl;
 
 use super::{
     super::{CommandError, CommandResult, args::Args, ctx::Ctx},
     protected,
-    set::store,
+    set::{holds, store, store_with},
+    set_options::SetOptions,
 };
 
 /// `MGET key [key …]`
@@ -43,6 +44,33 @@ pub(super) fn msetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         put_all(ctx, args, true);
     }
     ctx.reply.integer(i64::from(!any_exists));
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+///
+/// Each key gets its own jitter, so that keys that were stored together do not expire together.
+pub(super) fn msetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    const BAD_COUNT: &str = "ERR invalid numkeys value or out of range";
+    let count = i32::try_from(args.integer_from(1, 1, BAD_COUNT)?).map_err(|_| CommandError::coded(BAD_COUNT))?;
+    let options_at = 2 + 2 * count as usize;
+    let options = SetOptions::parse(args, options_at)?;
+    if options_at > args.len() || !options.are_basic() {
+        return Err(CommandError::Syntax);
+    }
+    let expiry = options.expiry(ctx)?;
+    for index in (2..options_at).step_by(2) {
+        let key = ctx.key(args, index);
+        if !holds(ctx, &key, options.condition)? {
+            ctx.reply.integer(0);
+            return Ok(());
+        }
+    }
+    for index in (2..options_at).step_by(2) {
+        let key = ctx.key(args, index);
+        store_with(ctx, &key, args, index + 1, &options, expiry);
+    }
+    ctx.reply.integer(1);
     Ok(())
 }
 

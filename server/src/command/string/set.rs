@@ -1,4 +1,4 @@
-//! SET and its older variants.
+//! SET with its older variants, and the deletions that have its conditions.
 
 use rondache_store::{
     key::Key,
@@ -16,7 +16,7 @@ use super::{
     get, peek_string, protected,
     set_options::{Condition, SetOptions, TtlOption},
 };
-/// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     if args.len() == 3 {
@@ -27,14 +27,11 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.ok();
         return Ok(());
     }
-    let options = SetOptions::parse(args)?;
+    let options = SetOptions::parse(args, 3)?;
     if options.marks.is_some() && ctx.ks.expiry_role == ExpiryRole::Owner {
         return Err(CommandError::Syntax);
     }
-    let expiry = match options.ttl {
-        TtlOption::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms())?),
-        TtlOption::Clear | TtlOption::Keep => None,
-    };
+    let expiry = options.expiry(ctx)?;
     if options.get {
         get::reply_old(ctx, &key)?;
     }
@@ -44,6 +41,26 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     }
+    store_with(ctx, &key, args, 2, &options, expiry);
+    if let Some(marks) = options.marks {
+        ctx.ks.mark(&key, marks);
+    }
+    if !options.get {
+        ctx.reply.ok();
+    }
+    Ok(())
+}
+
+/// Stores an argument with the TTL that the options ask for. Their condition must hold.
+#[inline]
+pub(super) fn store_with(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    args: &Args<'_>,
+    index: usize,
+    options: &SetOptions<'_>,
+    expiry: Option<Expiry>,
+) {
     let adds = matches!(options.condition, Condition::Absent | Condition::Equals(_));
     match expiry {
         Some(expiry) => {
@@ -52,17 +69,37 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 true => ctx.exact_deadline_ms(expiry),
                 false => ctx.deadline_ms(key.bytes, expiry),
             };
-            put_with_deadline(ctx, &key, args, 2, deadline_ms, adds);
+            put_with_deadline(ctx, key, args, index, deadline_ms, adds);
         }
-        None if options.ttl == TtlOption::Keep => store(ctx, &key, args, 2, Ttl::Keep, adds),
-        None => store(ctx, &key, args, 2, Ttl::Clear, adds),
+        None if options.ttl == TtlOption::Keep => store(ctx, key, args, index, Ttl::Keep, adds),
+        None => store(ctx, key, args, index, Ttl::Clear, adds),
     }
-    if let Some(marks) = options.marks {
-        ctx.ks.mark(&key, marks);
+}
+
+/// `DELIFEQ key value`
+pub(super) fn delifeq(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    delete_if(ctx, args, Condition::Equals(args.get(2)))
+}
+
+/// `DELEX key [IFEQ value | IFNE value]`
+pub(super) fn delex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let condition = match args.len() {
+        2 => Condition::None,
+        4 if args.is(2, "ifeq") => Condition::Equals(args.get(3)),
+        4 if args.is(2, "ifne") => Condition::Differs(args.get(3)),
+        _ => return Err(CommandError::Syntax),
+    };
+    delete_if(ctx, args, condition)
+}
+
+fn delete_if(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, condition: Condition<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let is_deleted = holds(ctx, &key, condition)? && ctx.ks.remove(&key);
+    if is_deleted {
+        ctx.changed(&key, EventClass::GENERIC, "del");
+        ctx.ks.effect(&key, &[b"DEL", key.bytes]);
     }
-    if !options.get {
-        ctx.reply.ok();
-    }
+    ctx.reply.integer(i64::from(is_deleted));
     Ok(())
 }
 
@@ -110,12 +147,13 @@ fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
 }
 
 /// Whether the key fulfils SET's condition.
-fn holds(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, condition: Condition<'_>) -> Result<bool, CommandError> {
+pub(super) fn holds(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, condition: Condition<'_>) -> Result<bool, CommandError> {
     Ok(match condition {
         Condition::None => true,
         Condition::Absent => is_absent(ctx, key),
         Condition::Present => ctx.ks.exists(key),
         Condition::Equals(value) => peek_string(ctx.ks, key)?.is_some_and(|old| old.joined() == value),
+        Condition::Differs(value) => peek_string(ctx.ks, key)?.is_none_or(|old| old.joined() != value),
     })
 }
 

@@ -1,8 +1,13 @@
-//! The options of SET.
+//! The options of SET. MSETEX and INCREX have some of them.
 
 use rondache_store::{entry::Marks, util::number};
 
-use super::super::{CommandError, args::Args, expire_args::ExpireForm};
+use super::super::{
+    CommandError,
+    args::Args,
+    ctx::Ctx,
+    expire_args::{ExpireForm, Expiry},
+};
 
 /// The condition for a SET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +21,8 @@ pub(super) enum Condition<'a> {
     Present,
     /// `IFEQ`: the key holds this string.
     Equals(&'a [u8]),
+    /// `IFNE`: the key is missing, or holds another string.
+    Differs(&'a [u8]),
 }
 
 /// The new TTL.
@@ -42,14 +49,13 @@ pub(super) struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    /// Parses the options, from argument 3 on. An option may be repeated if it does not contradict itself. Of several
+    /// Parses the options, from argument `at` on. An option may be repeated if it does not contradict itself. Of several
     /// TTLs in the same form, the last one counts.
     ///
     /// # Errors
     /// [`CommandError::Syntax`]
-    pub(super) fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
+    pub(super) fn parse(args: &Args<'a>, mut at: usize) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let mut at = 3;
         while at < args.len() {
             let operands = options.take(args.get(at), (at + 1 < args.len()).then(|| args.get(at + 1)));
             at += 1 + operands.ok_or(CommandError::Syntax)?;
@@ -57,14 +63,30 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
+    /// Whether there are no other options than NX, XX and those about the TTL.
+    pub(super) fn are_basic(&self) -> bool {
+        !self.get && self.marks.is_none() && !matches!(self.condition, Condition::Equals(_) | Condition::Differs(_))
+    }
+
+    /// The expiry time, if the options have one.
+    #[inline]
+    pub(super) fn expiry(&self, ctx: &Ctx<'_, '_>) -> Result<Option<Expiry>, CommandError> {
+        match self.ttl {
+            TtlOption::Expire(form, ttl) => Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms()).map(Some),
+            TtlOption::Clear | TtlOption::Keep => Ok(None),
+        }
+    }
+
     /// Adds one option. Returns its number of operands, or `None` if it contradicts the others.
-    fn take(&mut self, option: &[u8], operand: Option<&'a [u8]>) -> Option<usize> {
+    pub(super) fn take(&mut self, option: &[u8], operand: Option<&'a [u8]>) -> Option<usize> {
         let condition = if option.eq_ignore_ascii_case(b"NX") {
             Condition::Absent
         } else if option.eq_ignore_ascii_case(b"XX") {
             Condition::Present
         } else if option.eq_ignore_ascii_case(b"IFEQ") {
             Condition::Equals(operand?)
+        } else if option.eq_ignore_ascii_case(b"IFNE") {
+            Condition::Differs(operand?)
         } else if option.eq_ignore_ascii_case(b"GET") {
             self.get = true;
             return Some(0);
@@ -75,7 +97,7 @@ impl<'a> SetOptions<'a> {
             return None;
         }
         self.condition = condition;
-        Some(usize::from(matches!(condition, Condition::Equals(_))))
+        Some(usize::from(matches!(condition, Condition::Equals(_) | Condition::Differs(_))))
     }
 
     fn take_ttl(&mut self, option: &[u8], operand: Option<&'a [u8]>) -> Option<usize> {
@@ -106,7 +128,7 @@ mod tests {
 
     fn parse(options: &str, check: impl FnOnce(Result<SetOptions<'_>, CommandError>)) {
         let args = OwnedArgs::from_parts("SET k v".split(' ').chain(options.split_whitespace()));
-        check(SetOptions::parse(&args.as_args()));
+        check(SetOptions::parse(&args.as_args(), 3));
     }
 
     #[test]
