@@ -69,6 +69,8 @@ pub struct WorkerStats {
     pub changes: Counter,
     /// Expired keys that were removed.
     pub expired: Counter,
+    /// Fields of hashes that expired.
+    pub expired_fields: Counter,
     /// Evicted keys.
     pub evicted: Counter,
     /// Relative TTLs that were shortened by jitter.
@@ -95,6 +97,7 @@ impl Default for WorkerStats {
             misses: Counter::default(),
             changes: Counter::default(),
             expired: Counter::default(),
+            expired_fields: Counter::default(),
             evicted: Counter::default(),
             ttls_jittered: Counter::default(),
             bytes_in: Counter::default(),
@@ -170,6 +173,7 @@ impl WorkerStats {
         self.misses.add(counts.misses);
         self.changes.add(counts.changes);
         self.expired.add(counts.expired);
+        self.expired_fields.add(counts.expired_fields);
         self.evicted.add(counts.evicted);
         self.ttls_jittered.add(counts.ttls_jittered);
     }
@@ -189,6 +193,7 @@ impl WorkerStats {
             &self.misses,
             &self.changes,
             &self.expired,
+            &self.expired_fields,
             &self.evicted,
             &self.ttls_jittered,
             &self.bytes_in,

@@ -193,6 +193,7 @@ impl Keyspace<'_> {
         if fields.is_empty() {
             return 0;
         }
+        self.counts.expired_fields += fields.len() as u64;
         let mut effect: Vec<&[u8]> = vec![b"HDEL", key.bytes];
         effect.extend(fields.iter().map(|field| field.as_bytes()));
         self.queue_effect(key, &effect);

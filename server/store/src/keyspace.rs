@@ -111,6 +111,8 @@ pub struct KeyspaceCounts {
     pub changes: u64,
     /// Expired keys that were removed.
     pub expired: u64,
+    /// Expired fields of hashes that were removed.
+    pub expired_fields: u64,
     /// Keys evicted for memory.
     pub evicted: u64,
     /// Relative TTLs that were shortened by jitter.

@@ -134,14 +134,24 @@ fn info_counts_the_same_keys_as_dbsize() {
     for at in 0..3 {
         let mut client = cluster.connect(at);
         client.call("DBSIZE", ":3\r\n");
-        client.call("INFO keyspace", "$44\r\n# Keyspace\r\ndb0:keys=3,expires=3,avg_ttl=0\r\n\r\n");
+        client.call(
+            "INFO keyspace",
+            "$71\r\n# Keyspace\r\ndb0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
+        );
         client.send(&["INFO", "HELLO 3", "INFO", "ECHO end"]);
         let lines: Vec<String> = std::iter::from_fn(|| Some(client.line()).filter(|line| line != "end")).collect();
-        assert_eq!(lines.iter().filter(|line| *line == "db0:keys=3,expires=3,avg_ttl=0").count(), 2, "{lines:?}");
+        assert_eq!(
+            lines.iter().filter(|line| *line == "db0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0").count(),
+            2,
+            "{lines:?}"
+        );
         assert_eq!(lines.iter().filter(|line| line.starts_with("used_memory:")).count(), 2, "{lines:?}");
         let mut redirected = Client::connect(cluster.nodes[at].redirect_addrs()[0]);
         redirected.call("DBSIZE", ":1\r\n");
-        redirected.call("INFO keyspace", "$44\r\n# Keyspace\r\ndb0:keys=1,expires=1,avg_ttl=0\r\n\r\n");
+        redirected.call(
+            "INFO keyspace",
+            "$71\r\n# Keyspace\r\ndb0:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
+        );
         // `redis-cli --cluster` sends this, and adds up the nodes' counts.
         client.send(&["CLUSTER NODES", "ECHO end"]);
         while client.line() != "end" {}

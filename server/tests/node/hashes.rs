@@ -69,16 +69,16 @@ fn invalid_field_deadlines_are_refused() {
     let mut client = patient(&node);
     call::<i64>(&mut client, "HSET h a 1");
     for (line, words) in [
-        ("HEXPIRE h -1 FIELDS 1 a", "invalid expire time, must be >= 0"),
+        ("HEXPIRE h -1 FIELDS 1 a", "invalid expire time in 'hexpire' command"),
         ("HEXPIRE h x FIELDS 1 a", "value is not an integer or out of range"),
         ("HEXPIRE h 9223372036854775807 FIELDS 1 a", "invalid expire time in 'hexpire' command"),
-        ("HPEXPIREAT h 70368744177664 FIELDS 1 a", "invalid expire time in 'hpexpireat' command"),
-        ("HEXPIRE h 10 FIELDS 0 a", "Parameter `numFields` should be greater than 0"),
-        ("HEXPIRE h 10 FIELDS 2 a", "parameter must match the number of arguments"),
-        ("HEXPIRE h 10 NO FIELDS 1 a", "Mandatory argument FIELDS is missing"),
-        ("HGETEX h SOON FIELDS 1 a", "unknown argument: SOON"),
-        ("HSETEX h FNX FXX FIELDS 1 a 1", "Only one of FXX or FNX arguments can be specified"),
-        ("HSETEX h EX 1 KEEPTTL FIELDS 1 a 1", "Only one of EX, PX, EXAT, PXAT or KEEPTTL"),
+        ("HEXPIRE h 10 FIELDS 0 a", "numfields should be greater than 0 and match"),
+        ("HEXPIRE h 10 FIELDS 2 a", "numfields should be greater than 0 and match"),
+        ("HEXPIRE h 10 NO FIELDS 1 a", "Unsupported option NO"),
+        ("HEXPIRE h 10 NX GT FIELDS 1 a", "not compatible"),
+        ("HGETEX h SOON FIELDS 1 a", "syntax error"),
+        ("HSETEX h FNX FXX FIELDS 1 a 1", "syntax error"),
+        ("HSETEX h EX 1 KEEPTTL FIELDS 1 a 1", "syntax error"),
     ] {
         assert!(refusal(&mut client, line).contains(words), "{line}: {}", refusal(&mut client, line));
     }
@@ -99,4 +99,19 @@ fn fields_expire_without_an_access_and_publish_an_event() {
         events.push(message.get_payload::<String>().expect("a name"));
     }
     assert_eq!(events, ["hset", "hexpire", "hexpired", "del"]);
+}
+
+#[test]
+fn info_counts_hashes_with_deadlines_and_expired_fields() {
+    let node = TestNode::start();
+    let mut client = patient(&node);
+    for line in ["HPERSIST h FIELDS 1 a", "HSET h a 2", "HDEL h a", "HEXPIRE h 0 FIELDS 1 a"] {
+        call::<()>(&mut client, "HSET h b 1");
+        call::<()>(&mut client, "HSETEX h PXAT 9000000000400 FIELDS 1 a 1");
+        assert_eq!(call::<Vec<i64>>(&mut client, "HEXPIRETIME h FIELDS 1 a"), [9_000_000_000]);
+        assert!(call::<String>(&mut client, "INFO keyspace").contains("keys_with_volatile_items=1"));
+        call::<()>(&mut client, line);
+        assert!(call::<String>(&mut client, "INFO keyspace").contains("keys_with_volatile_items=0"), "{line}");
+    }
+    assert!(call::<String>(&mut client, "INFO stats").contains("expired_fields:1\r"));
 }

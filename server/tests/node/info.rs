@@ -34,7 +34,7 @@ fn hits_and_misses_are_counted() {
     }
     let report = info(&mut connection, &["stats", "keyspace"]);
     assert_eq!((field(&report, "keyspace_hits"), field(&report, "keyspace_misses")), ("2".into(), "1".into()));
-    assert_eq!(field(&report, "db0"), "keys=1,expires=0,avg_ttl=0");
+    assert_eq!(field(&report, "db0"), "keys=1,expires=0,avg_ttl=0,keys_with_volatile_items=0");
 }
 
 #[test]

@@ -5,7 +5,6 @@ use rondache_store::{
     keyspace::ExpiryRole,
     observer::EventClass,
     types::hash::{FieldDeadline, Hash},
-    util::number,
 };
 
 use super::{
@@ -13,7 +12,8 @@ use super::{
         CommandError, CommandResult,
         args::Args,
         ctx::Ctx,
-        expire_args::{ExpireForm, Expiry},
+        expire_args::{ExpireForm, Expiry, TtlChange},
+        expiry::expire::Condition,
     },
     BAD_COUNT, Fields, edit, edit_or_insert, record,
 };
@@ -40,11 +40,11 @@ pub(super) fn hpexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let key = ctx.key(args, 1);
+    let fields_at = Fields::find(args, 3)?;
+    let condition = Condition::parse(args, fields_at)?;
+    let fields = Fields::parse(args, fields_at, 1, BAD_COUNT)?;
+    let expiry = parse_expiry(ctx, form, args.get(2))?;
     let is_there = edit(ctx.ks, &key, |_| ())?.is_some();
-    let expiry = parse_expiry(ctx, args, 2, form)?;
-    let condition = Condition::parse(args, 3);
-    let fields_at = if condition == Condition::None { 3 } else { 4 };
-    let fields = Fields::parse(args, fields_at, 1, "ERR Parameter `numFields` should be greater than 0")?;
     let names: Vec<&[u8]> = fields.names().collect();
     let outcomes = if is_there {
         expire_fields(ctx, &key, &names, expiry, condition)?
@@ -56,61 +56,11 @@ fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandRe
     Ok(())
 }
 
-/// The latest deadline of a field (Unix time in ms), as in Redis: in the year 4199.
-const DEADLINE_MAX_MS: i64 = (1 << 46) - 1;
-
-/// The condition for setting a field's deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
-    /// Nothing.
-    None,
-    /// `NX`: it has no deadline.
-    Absent,
-    /// `XX`: it has one.
-    Present,
-    /// `GT`: the new one is later.
-    Later,
-    /// `LT`: the new one is earlier.
-    Earlier,
-}
-
-impl Condition {
-    /// The condition with this name, or `None`.
-    fn parse(args: &Args<'_>, index: usize) -> Self {
-        [("NX", Self::Absent), ("XX", Self::Present), ("GT", Self::Later), ("LT", Self::Earlier)]
-            .into_iter()
-            .find(|(word, _)| args.is(index, word))
-            .map_or(Self::None, |(_, condition)| condition)
-    }
-
-    /// A field without a deadline counts as having the latest possible one.
-    fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
-        match self {
-            Self::None => true,
-            Self::Absent => old_ms.is_none(),
-            Self::Present => old_ms.is_some(),
-            Self::Later => old_ms.is_some_and(|old_ms| new_ms > old_ms),
-            Self::Earlier => old_ms.is_none_or(|old_ms| new_ms < old_ms),
-        }
-    }
-}
-
 /// Parses an expiry time, which must not be negative.
-fn parse_expiry(ctx: &Ctx<'_, '_>, args: &Args<'_>, index: usize, form: ExpireForm) -> Result<Expiry, CommandError> {
-    if number::parse_i64(args.get(index)).ok_or(CommandError::NotInteger)? < 0 {
-        return Err(CommandError::coded("ERR invalid expire time, must be >= 0"));
-    }
-    let now_ms = ctx.now_ms();
-    let expiry = Expiry::parse(ctx.spec.name, form, args.get(index), now_ms)?;
-    let deadline_max_ms = match expiry {
-        Expiry::At(_) => DEADLINE_MAX_MS,
-        Expiry::After(_) => DEADLINE_MAX_MS.saturating_sub_unsigned(now_ms),
-    };
-    match expiry {
-        Expiry::At(ms) | Expiry::After(ms) if ms > deadline_max_ms => {
-            Err(CommandError::InvalidExpire(ctx.spec.name.into()))
-        }
-        _ => Ok(expiry),
+fn parse_expiry(ctx: &Ctx<'_, '_>, form: ExpireForm, time: &[u8]) -> Result<Expiry, CommandError> {
+    match Expiry::parse(ctx.spec.name, form, time, ctx.now_ms())? {
+        Expiry::At(..0) | Expiry::After(..0) => Err(CommandError::InvalidExpire(ctx.spec.name.into())),
+        expiry => Ok(expiry),
     }
 }
 
@@ -168,9 +118,7 @@ fn expire_fields(
 /// Records events and effects, and deletes a hash without fields.
 fn report(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]], outcomes: &[Outcome], deadline_ms: u64) {
     if outcomes.contains(&Outcome::Deleted) {
-        record(ctx, key, &[b"HDEL", key.bytes], &those(fields, outcomes, Outcome::Deleted));
-        ctx.changed(key, EventClass::HASH, "hdel");
-        ctx.ks.remove_if_empty::<Hash>(key);
+        report_expired(ctx, key, &those(fields, outcomes, Outcome::Deleted));
     }
     if outcomes.contains(&Outcome::Set) {
         ctx.ks.note_field_deadline(key, deadline_ms);
@@ -185,6 +133,14 @@ fn report(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]], outcomes: &[Ou
     }
 }
 
+/// Reports fields that were deleted because they got a deadline in the past.
+fn report_expired(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) {
+    record(ctx, key, &[b"HDEL", key.bytes], fields);
+    ctx.ks.counts.expired_fields += fields.len() as u64;
+    ctx.changed(key, EventClass::HASH, "hexpired");
+    ctx.ks.remove_if_empty::<Hash>(key);
+}
+
 fn those<'a>(fields: &[&'a [u8]], outcomes: &[Outcome], wanted: Outcome) -> Vec<&'a [u8]> {
     fields.iter().zip(outcomes).filter(|(_, outcome)| **outcome == wanted).map(|(field, _)| *field).collect()
 }
@@ -197,7 +153,7 @@ const NO_DEADLINE: i64 = -1;
 /// `HTTL key FIELDS numfields field [field …]`
 pub(super) fn httl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let now_ms = ctx.now_ms();
-    reply_deadlines(ctx, args, |deadline_ms| (deadline_ms - now_ms).div_ceil(1000))
+    reply_deadlines(ctx, args, |deadline_ms| nearest_second(deadline_ms - now_ms))
 }
 
 /// `HPTTL key FIELDS numfields field [field …]`
@@ -208,7 +164,7 @@ pub(super) fn hpttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) fn hexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_deadlines(ctx, args, |deadline_ms| deadline_ms.div_ceil(1000))
+    reply_deadlines(ctx, args, nearest_second)
 }
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
@@ -216,12 +172,16 @@ pub(super) fn hpexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     reply_deadlines(ctx, args, |deadline_ms| deadline_ms)
 }
 
+fn nearest_second(ms: u64) -> u64 {
+    ms.saturating_add(500) / 1000
+}
+
 /// Replies with the result of `show` for each field's deadline, which is always later than now.
 fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) -> u64) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
+    let fields = Fields::parse(args, 2, 1, CommandError::Syntax)?;
     let hash = ctx.ks.read_object::<Hash>(&key)?;
-    let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
     ctx.reply.array(fields.len());
     for field in fields.names() {
         ctx.reply.integer(match hash.map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
@@ -236,8 +196,8 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
 /// `HPERSIST key FIELDS numfields field [field …]`
 pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let is_there = edit(ctx.ks, &key, |_| ())?.is_some();
     let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
+    let is_there = edit(ctx.ks, &key, |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let before = if is_there { persist(ctx, &key, &names)? } else { vec![FieldDeadline::Missing; names.len()] };
     ctx.reply.array(before.len());
@@ -290,37 +250,21 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match change {
         DeadlineChange::None => {}
         DeadlineChange::Persist => drop(persist(ctx, &key, &names)?),
-        DeadlineChange::Expire(expiry) => drop(expire_fields(ctx, &key, &names, expiry, Condition::None)?),
+        DeadlineChange::Expire(expiry) => drop(expire_fields(ctx, &key, &names, expiry, Condition::default())?),
     }
     Ok(())
 }
 
 fn parse_hgetex<'a>(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<(DeadlineChange, Fields<'a>), CommandError> {
-    let mut change = DeadlineChange::None;
-    let mut at = 2;
-    while at < args.len() && !args.is(at, "FIELDS") {
-        let form = ExpireForm::of(args.get(at));
-        if form.is_none() && !args.is(at, "PERSIST") {
-            let unknown = String::from_utf8_lossy(args.get(at));
-            return Err(CommandError::err(format_args!("unknown argument: {unknown}")));
-        }
-        if !matches!(change, DeadlineChange::None) {
-            return Err(CommandError::coded(
-                "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
-            ));
-        }
-        match form {
-            Some(form) => {
-                change = DeadlineChange::Expire(parse_expiry(ctx, args, at + 1, form)?);
-                at += 2;
-            }
-            None => {
-                change = DeadlineChange::Persist;
-                at += 1;
-            }
-        }
-    }
-    Ok((change, Fields::parse(args, at, 1, BAD_COUNT)?))
+    let fields_at = Fields::find(args, 2)?;
+    let change = TtlChange::parse(args, fields_at)?;
+    let fields = Fields::parse(args, fields_at, 1, BAD_COUNT)?;
+    let change = match change {
+        TtlChange::None => DeadlineChange::None,
+        TtlChange::Persist => DeadlineChange::Persist,
+        TtlChange::Expire(form, time) => DeadlineChange::Expire(parse_expiry(ctx, form, time)?),
+    };
+    Ok((change, fields))
 }
 
 /// The condition for HSETEX.
@@ -376,16 +320,18 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Fields with a deadline in the past are deleted.
+/// Deletes fields with a deadline in the past. The events are those of fields that were set and then expired.
 fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &Fields<'_>) -> CommandResult {
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();
-    let removed = edit(ctx.ks, key, |hash| names.iter().filter(|field| hash.remove(field, now_ms)).count())?;
-    if removed.is_some_and(|removed| removed > 0) {
-        record(ctx, key, &[b"HDEL", key.bytes], &names);
-        ctx.changed(key, EventClass::HASH, "hdel");
-        ctx.ks.remove_if_empty::<Hash>(key);
-    }
+    edit_or_insert(ctx.ks, key, |hash| {
+        for field in &names {
+            hash.remove(field, now_ms);
+        }
+    })?;
+    ctx.ks.event(key, EventClass::HASH, "hset");
+    ctx.ks.event(key, EventClass::HASH, "hexpire");
+    report_expired(ctx, key, &names);
     Ok(())
 }
 
@@ -438,29 +384,23 @@ fn record_set(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &SetRequest<'_>, de
 impl<'a> SetRequest<'a> {
     fn parse(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<Self, CommandError> {
         let (mut on_hash, mut on_fields, mut deadlines) = (None, None, Deadlines::Clear);
-        let mut at = 2;
-        while at < args.len() && !args.is(at, "FIELDS") {
+        let (mut at, fields_at) = (2, Fields::find(args, 2)?);
+        while at < fields_at {
             if let Some(condition) = SetCondition::parse(args, at) {
                 let slot = if condition.is_on_fields() { &mut on_fields } else { &mut on_hash };
-                if slot.replace(condition).is_some() {
-                    return Err(condition.conflict());
+                if slot.replace(condition).is_some_and(|other| other != condition) {
+                    return Err(CommandError::Syntax);
                 }
                 at += 1;
                 continue;
             }
-            let form = ExpireForm::of(args.get(at));
-            if form.is_none() && !args.is(at, "KEEPTTL") {
-                let unknown = String::from_utf8_lossy(args.get(at));
-                return Err(CommandError::err(format_args!("unknown argument: {unknown}")));
-            }
-            if deadlines != Deadlines::Clear {
-                return Err(CommandError::coded(
-                    "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
-                ));
+            let form = ExpireForm::of(args.get(at)).filter(|_| at + 1 < fields_at);
+            if form.is_none() && !args.is(at, "KEEPTTL") || deadlines != Deadlines::Clear {
+                return Err(CommandError::Syntax);
             }
             match form {
                 Some(form) => {
-                    deadlines = Deadlines::Set(parse_expiry(ctx, args, at + 1, form)?);
+                    deadlines = Deadlines::Set(parse_expiry(ctx, form, args.get(at + 1))?);
                     at += 2;
                 }
                 None => {
@@ -496,27 +436,5 @@ impl SetCondition {
 
     const fn is_on_fields(self) -> bool {
         matches!(self, Self::NoField | Self::AllFields)
-    }
-
-    const fn conflict(self) -> CommandError {
-        if self.is_on_fields() {
-            CommandError::coded("ERR Only one of FXX or FNX arguments can be specified")
-        } else {
-            CommandError::coded("ERR Only one of NX or XX arguments can be specified")
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_deadline_counts_as_the_latest() {
-        assert!(!Condition::Later.admits(None, 5) && Condition::Earlier.admits(None, 5));
-        assert!(Condition::Later.admits(Some(4), 5) && !Condition::Later.admits(Some(5), 5));
-        assert!(Condition::Earlier.admits(Some(6), 5) && !Condition::Earlier.admits(Some(5), 5));
-        assert!(Condition::Absent.admits(None, 5) && !Condition::Absent.admits(Some(9), 5));
-        assert!(Condition::Present.admits(Some(9), 5) && !Condition::Present.admits(None, 5));
     }
 }

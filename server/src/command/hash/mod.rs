@@ -53,31 +53,39 @@ pub(super) const HANDLERS: HandlerList = &[
 /// Runs `change` on the hash at `key`. Returns `None` if there is none.
 #[inline]
 fn edit<R>(ks: &mut Keyspace<'_>, key: &Key<'_>, change: impl FnOnce(&mut Hash) -> R) -> Result<Option<R>, WrongType> {
-    let now_ms = ks.now_ms();
-    let is_owner = ks.expiry_role == ExpiryRole::Owner;
     let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
-    if !(is_owner && hash.has_expired(now_ms)) {
-        return Ok(Some(change(hash)));
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(hash))) };
+    remove_expired(ks, key, earliest_ms);
+    let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let result = change(hash);
+    if hash.earliest_deadline().is_none() {
+        ks.forget_field_deadlines(key);
     }
-    ks.expire_fields(key, usize::MAX);
-    Ok(ks.object_mut::<Hash>(key)?.map(change))
+    Ok(Some(result))
 }
 
-/// Runs `change` on the hash at `key`, and creates the hash if there is none. `change` must add a field.
+/// Runs `change` on the hash at `key`, and creates the hash if there is none. The caller must not leave it empty.
 #[inline]
 fn edit_or_insert<R>(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<R, WrongType> {
-    let now_ms = ks.now_ms();
-    let is_owner = ks.expiry_role == ExpiryRole::Owner;
     let hash = ks.object_or_insert::<Hash>(key)?;
-    if !(is_owner && hash.has_expired(now_ms)) {
-        return Ok(change(hash));
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(hash)) };
+    remove_expired(ks, key, earliest_ms);
+    let hash = ks.object_or_insert::<Hash>(key)?;
+    let result = change(hash);
+    if hash.earliest_deadline().is_none() {
+        ks.forget_field_deadlines(key);
     }
-    ks.expire_fields(key, usize::MAX);
-    Ok(change(ks.object_or_insert::<Hash>(key)?))
+    Ok(result)
+}
+
+fn remove_expired(ks: &mut Keyspace<'_>, key: &Key<'_>, earliest_ms: u64) {
+    if ks.expiry_role == ExpiryRole::Owner && earliest_ms <= ks.now_ms() {
+        ks.expire_fields(key, usize::MAX);
+    }
 }
 
 /// Records an effect that consists of `words` and `fields`.
@@ -88,7 +96,8 @@ fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, words: &[&[u8]], fields: &[&[u8]
 }
 
 /// The error of most commands for an invalid count of fields.
-const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
+const BAD_COUNT: CommandError =
+    CommandError::coded("ERR numfields should be greater than 0 and match the provided number of fields");
 
 /// The arguments `FIELDS numfields field …`, with or without a value after each field.
 #[derive(Clone, Copy, Debug)]
@@ -101,18 +110,22 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
+    /// The index of the word `FIELDS`, for a command whose options begin at `from`.
+    fn find(args: &Args<'_>, from: usize) -> Result<usize, CommandError> {
+        (from..args.len() - 1).find(|at| args.is(*at, "FIELDS")).ok_or(BAD_COUNT)
+    }
+
     /// Parses the fields, from the word `FIELDS` at `at` to the last argument. `bad_count` is the error for a count
-    /// that is not a positive integer.
-    fn parse(args: &Args<'a>, at: usize, step: usize, bad_count: &'static str) -> Result<Self, CommandError> {
+    /// that differs from their number.
+    fn parse(args: &Args<'a>, at: usize, step: usize, bad_count: CommandError) -> Result<Self, CommandError> {
         if !args.is(at, "FIELDS") {
-            return Err(CommandError::coded("ERR Mandatory argument FIELDS is missing or not at the right position"));
+            return Err(CommandError::Syntax);
         }
-        let count = args.integer_from(at + 1, 1, bad_count)?;
         let first = at + 2;
-        let count = usize::try_from(count)
+        let count = usize::try_from(args.integer(at + 1)?)
             .ok()
-            .filter(|count| count.checked_mul(step) == Some(args.len().saturating_sub(first)))
-            .ok_or(CommandError::coded("ERR The `numfields` parameter must match the number of arguments"))?;
+            .filter(|count| *count > 0 && count.checked_mul(step) == Some(args.len().saturating_sub(first)))
+            .ok_or(bad_count)?;
         Ok(Self { args: *args, first, count, step })
     }
 

@@ -8,7 +8,7 @@ fn field_is_hidden_from_its_deadline_on() {
     assert_eq!(node.call("HPEXPIRE h 1500 FIELDS 2 a none"), ":1 :-2");
     node.now_ms += 1499;
     assert_eq!(node.call("HGET h a"), "1");
-    assert_eq!(node.call("HTTL h FIELDS 3 a b none"), ":1 :-1 :-2");
+    assert_eq!(node.call("HTTL h FIELDS 3 a b none"), ":0 :-1 :-2");
     node.now_ms += 1;
     assert_eq!(node.call("HMGET h a b"), "$-1 2");
     assert_eq!(node.call("HLEN h"), ":1");
@@ -78,7 +78,7 @@ fn hgetex_returns_values_and_changes_deadlines() {
     assert_eq!(node.call("HPTTL h FIELDS 1 a"), ":-1");
     assert_eq!(node.call("HGETEX h PXAT 5 FIELDS 1 a"), "1");
     assert_eq!(node.call("EXISTS h"), ":0");
-    assert!(node.call("HGETEX h PERSIST EX 5 FIELDS 1 a").starts_with("-ERR Only one of"));
+    assert!(node.call("HGETEX h PERSIST EX 5 FIELDS 1 a").starts_with("-ERR syntax error"));
 }
 
 #[test]

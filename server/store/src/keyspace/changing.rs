@@ -81,6 +81,11 @@ impl<'s> Keyspace<'s> {
         self.db_mut(key).note_field_deadline(key.bytes, deadline_ms);
     }
 
+    /// Records that no field of a hash has a deadline any more.
+    pub fn forget_field_deadlines(&mut self, key: &Key<'_>) {
+        self.db_mut(key).forget_field_deadlines(key.bytes);
+    }
+
     /// A string's bytes, for changes that keep its length. `None` if there is no such key.
     ///
     /// # Errors

@@ -11,16 +11,19 @@ use crate::command::{args::Args, ctx::Ctx};
 /// The section's title. The section must be the last of a report.
 const TITLE: &str = "# Keyspace\r\n";
 
+/// The numbers of keys, of keys with a TTL, and of hashes with a field that has one.
+type Counts = [usize; 3];
+
 pub(super) fn keyspace(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     for (db, size) in ctx.ks.db_sizes().iter().enumerate() {
-        write(report, db, size.keys, size.volatile);
+        write(report, db, [size.keys, size.volatile, size.hashes_with_field_deadlines]);
     }
 }
 
-fn write(report: &mut Report, db: usize, keys: usize, volatile: usize) {
+fn write(report: &mut Report, db: usize, [keys, volatile, hashes]: Counts) {
     if keys > 0 {
         // Computing the average TTL would require reading every key.
-        report.line(format_args!("db{db}:keys={keys},expires={volatile},avg_ttl=0"));
+        report.line(format_args!("db{db}:keys={keys},expires={volatile},avg_ttl=0,keys_with_volatile_items={hashes}"));
     }
 }
 
@@ -31,23 +34,22 @@ pub(crate) fn is_asked_for(args: &Args<'_>) -> bool {
 
 /// Returns the first report, with the keys of all `reports` added up.
 pub(crate) fn merge(reports: &[&str]) -> String {
-    let mut sizes: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
+    let mut sizes: BTreeMap<usize, Counts> = BTreeMap::new();
     let sections = reports.iter().filter_map(|report| report.split_once(TITLE));
-    for (db, keys, volatile) in sections.flat_map(|(_, section)| section.lines().filter_map(read)) {
-        let size = sizes.entry(db).or_default();
-        *size = (size.0 + keys, size.1 + volatile);
+    for (db, counts) in sections.flat_map(|(_, section)| section.lines().filter_map(read)) {
+        sizes.entry(db).or_default().iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     let own = reports.first().and_then(|report| report.split_once(TITLE)).map_or("", |(before, _)| before);
     let mut merged = Report { text: format!("{own}{TITLE}") };
-    sizes.into_iter().for_each(|(db, (keys, volatile))| write(&mut merged, db, keys, volatile));
+    sizes.into_iter().for_each(|(db, counts)| write(&mut merged, db, counts));
     merged.text
 }
 
-/// Parses a line: the database, its number of keys, and of keys with a TTL.
-fn read(line: &str) -> Option<(usize, usize, usize)> {
-    let (db, counts) = line.strip_prefix("db")?.split_once(":keys=")?;
-    let (keys, rest) = counts.split_once(",expires=")?;
-    Some((db.parse().ok()?, keys.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+/// Parses the line of a database.
+fn read(line: &str) -> Option<(usize, Counts)> {
+    let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
+    let count = |name| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok()).unwrap_or(0);
+    Some((db.parse().ok()?, ["keys=", "expires=", "keys_with_volatile_items="].map(count)))
 }
 
 #[cfg(test)]
@@ -56,10 +58,12 @@ mod tests {
 
     #[test]
     fn first_report_gets_the_sum_of_all_keys() {
-        let own = "# Server\r\nport:1\r\n\r\n# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\n";
+        let own =
+            "# Server\r\nport:1\r\n\r\n# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0,keys_with_volatile_items=1\r\n";
         let other = "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb9:keys=1,expires=1,avg_ttl=0\r\n";
         let merged = "# Server\r\nport:1\r\n\r\n# Keyspace\r\n\
-            db0:keys=5,expires=1,avg_ttl=0\r\ndb9:keys=1,expires=1,avg_ttl=0\r\n";
+            db0:keys=5,expires=1,avg_ttl=0,keys_with_volatile_items=1\r\n\
+            db9:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n";
         assert_eq!(merge(&[own, other, "-ERR", ""]), merged);
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("sync_partial_ok", 0);
     report.field("sync_partial_err", 0);
     report.field("expired_keys", sum(&|worker| worker.expired.get()) + batch.expired);
+    report.field("expired_fields", sum(&|worker| worker.expired_fields.get()) + batch.expired_fields);
     let stale_permille = node.housekeeping.stale_permille.load(Relaxed);
     report.field("expired_stale_perc", format_args!("{:.2}", stale_permille as f64 / 10.0));
     report.field("expired_time_cap_reached_count", node.housekeeping.long_rounds.load(Relaxed));
