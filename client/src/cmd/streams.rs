@@ -19,6 +19,12 @@ fn block_ms(timeout: Duration) -> u64 {
     if timeout.is_zero() { 0 } else { millis(timeout) }
 }
 
+/// Adds the ids of entries that may only be removed if all groups have acknowledged them.
+fn acked(cmd: Cmd, ids: impl IntoIterator<Item = impl ToArg>) -> Cmd {
+    let ids: Vec<_> = ids.into_iter().collect();
+    cmd.arg("ACKED").arg("IDS").arg(ids.len()).args(ids)
+}
+
 commands! {
     /// Appends an entry with the present time as its id, and returns the id.
     xadd(key: impl ToArg, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> String =
@@ -80,6 +86,13 @@ commands! {
         );
     /// Acknowledges entries, which then are not pending any more. Returns how many were.
     xack(key: impl ToArg, group: impl ToArg, ids: impl ToArgs) -> u64 = Cmd::new("XACK").arg(key).arg(group).many(ids);
+    /// Removes entries that all groups have read and acknowledged. Returns for each id: 1 if its entry was removed, 2
+    /// if a group still needs it, -1 if there is none.
+    xdel_acked(key: impl ToArg, ids: impl IntoIterator<Item = impl ToArg>) -> Vec<i64> =
+        acked(Cmd::new("XDELEX").arg(key), ids);
+    /// Acknowledges entries, and then acts like [`xdel_acked`]. Returns -1 for an entry that was not pending.
+    xack_del(key: impl ToArg, group: impl ToArg, ids: impl IntoIterator<Item = impl ToArg>) -> Vec<i64> =
+        acked(Cmd::new("XACKDEL").arg(key).arg(group), ids);
     /// Gives pending entries to another consumer, if they were delivered at least `min_idle` ago.
     xclaim<T>(key: impl ToArg, group: impl ToArg, consumer: impl ToArg, min_idle: Duration, ids: impl ToArgs) -> Vec<(String, T)> =
         Cmd::new("XCLAIM").arg(key).arg(group).arg(consumer).arg(min_idle.as_millis()).many(ids);

@@ -285,3 +285,18 @@ fn scan_finds_streams_by_their_type() {
     assert_eq!(found, ["s"]);
     assert!(refusal(&mut client, "SORT s").contains("WRONGTYPE"));
 }
+
+#[test]
+fn removal_of_entries_regards_the_groups_as_asked() {
+    let node = TestNode::start();
+    let mut wire = super::wire::Wire::connect(&node);
+    wire.send("XADD s 1 f v|XADD s 2 f v|XADD s 3 f v|XADD s 4 f v|XGROUP CREATE s a 0|XGROUP CREATE s b 0");
+    wire.send("XREADGROUP GROUP a c STREAMS s >|XREADGROUP GROUP b c COUNT 3 STREAMS s >|PING");
+    wire.read_until("PONG|");
+    wire.call("XACKDEL s a ACKED IDS 3 1 4 9|XACKDEL s b ACKED IDS 2 1 4|XLEN s", "*3|:2|:2|:-1|*2|:1|:-1|:3|");
+    wire.call("XDELEX s IDS 2 2 2|XDELEX s ACKED IDS 2 2 9|XACK s a 2", "*2|:1|:-1|*2|:2|:-1|:1|");
+    wire.call("XDELEX s DELREF IDS 2 2 3|XACK s b 2 3|XACK s a 3", "*2|:-1|:1|:0|:0|");
+    wire.call("XDELEX none IDS 1 4|XACKDEL s none IDS 1 4", "*1|:-1|*1|:-1|");
+    wire.call("XDELEX s IDS 2 4|XDELEX s ACKED IDS 1", "-ERR syntax error|-ERR syntax error|");
+    wire.call("XDELEX s IDS 2 4 x|XLEN s", "-ERR Invalid stream ID specified as stream command argument|:1|");
+}

@@ -18,6 +18,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "Removes entries from the pending entries of a consumer group.",
             "O(log(N)) an entry, for N pending ones",
         ),
+    command("xackdel", -6, "9.2.0")
+        .flags(&[F::WRITE, F::FAST])
+        .acl(&[C::STREAM])
+        .keys(&[K::one(1, &[A::RW, A::UPDATE])])
+        .docs("Acknowledges pending entries, and removes them from the stream.", "O(G) an entry, for G groups"),
     command("xadd", -5, "5.0.0")
         .flags(&[F::WRITE, F::DENYOOM, F::FAST])
         .acl(&[C::STREAM])
@@ -44,6 +49,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::DELETE])])
         .docs("Removes entries from a stream.", "O(log(N)) an entry, for a stream of N entries"),
+    command("xdelex", -5, "9.2.0")
+        .flags(&[F::WRITE, F::FAST])
+        .acl(&[C::STREAM])
+        .keys(&[K::one(1, &[A::RW, A::DELETE])])
+        .docs("Removes entries from a stream, with regard to its consumer groups.", "O(G) an entry, for G groups"),
     command("xgroup", -2, "5.0.0")
         .contains_writes()
         .docs("Container for the commands that change consumer groups.", "By subcommand")

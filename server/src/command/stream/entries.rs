@@ -1,4 +1,4 @@
-//! The commands about entries: XADD, XDEL, XLEN, XRANGE, XREVRANGE, XSETID, XTRIM.
+//! The commands about entries: XADD, XLEN, XRANGE, XREVRANGE, XSETID, XTRIM.
 
 use rondache_protocol::resp::writer::{ReplyWriter, shared};
 use rondache_store::{
@@ -162,21 +162,6 @@ fn trimmed_max(limits: &EncodingLimits) -> usize {
         0 => 10_000,
         max => max.min(1_000_000),
     }
-}
-
-/// `XDEL key id [id …]`
-pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let key = ctx.key(args, 1);
-    let mut removed = 0;
-    if let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? {
-        let ids = ids::list(args, 2)?;
-        removed = ids.into_iter().filter(|id| stream.log.remove(*id)).count();
-    }
-    if removed > 0 {
-        ctx.changed(&key, EventClass::STREAM, "xdel");
-    }
-    ctx.reply.count(removed);
-    Ok(())
 }
 
 /// `XLEN key`

@@ -4,6 +4,7 @@
 //! transactions that WATCH the key, nor wakes clients that wait for entries.
 
 mod claiming;
+mod deleting;
 mod entries;
 mod groups;
 mod ids;
@@ -19,10 +20,12 @@ use super::{CommandError, ctx::Ctx, registry::HandlerList};
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
     ("xack", groups::xack),
+    ("xackdel", deleting::xackdel),
     ("xadd", entries::xadd),
     ("xautoclaim", claiming::xautoclaim),
     ("xclaim", claiming::xclaim),
-    ("xdel", entries::xdel),
+    ("xdel", deleting::xdel),
+    ("xdelex", deleting::xdelex),
     ("xgroup", groups::xgroup),
     ("xinfo", info::xinfo),
     ("xlen", entries::xlen),

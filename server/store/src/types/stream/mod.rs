@@ -64,6 +64,20 @@ impl Stream {
         self.groups.remove(name).is_some()
     }
 
+    /// Whether an entry is pending in a group, or exists and a group has not read it yet.
+    #[must_use]
+    pub fn is_needed(&self, id: Id) -> bool {
+        self.groups.values().any(|group| group.pending(id).is_some())
+            || self.groups.values().any(|group| group.last_id < id) && self.log.get(id).is_some()
+    }
+
+    /// Acknowledges an entry in every group in which it is pending.
+    pub fn acknowledge_in_all_groups(&mut self, id: Id) {
+        for group in self.groups.values_mut() {
+            group.acknowledge(id);
+        }
+    }
+
     /// The encoding's name for `OBJECT ENCODING`.
     #[must_use]
     pub const fn encoding(&self) -> &'static str {
