@@ -84,3 +84,14 @@ fn position_outside_of_the_map_is_refused() {
     let error = try_call::<Value>(&mut connection, "GEOADD g 200 0 nowhere").expect_err("off the map");
     assert!(error.to_string().contains("invalid longitude,latitude pair 200.000000,0.000000"), "{error}");
 }
+
+#[test]
+fn polygon_finds_the_members_inside_it() {
+    let node = TestNode::start();
+    let mut wire = super::wire::Wire::connect(&node);
+    wire.call("GEOADD g 1 1 a 5 4 b 5 8 notch -100 70 far", ":4|");
+    wire.call("GEOSEARCH g BYPOLYGON 5 0 0 10 0 10 10 5 5 0 10 ASC", "*2|$1|b|$1|a|");
+    wire.call("GEOSEARCHSTORE d g BYPOLYGON 4 -179 60 179 60 179 80 -179 80", ":1|");
+    wire.call("GEOSEARCH g BYPOLYGON 4 0 0 1 0 1 1", "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices|");
+    wire.call("GEOSEARCH g BYPOLYGON 3 0 0 1 0 1 1 FROMMEMBER a", "-ERR syntax error|");
+}

@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::{
     types::{
-        geo::{Position, Search, Shape, Unit},
+        geo::{Polygon, Position, Search, Shape, Unit},
         limits::EncodingLimits,
-        zset::ZSet,
+        zset::{ScoreRange, ZSet},
     },
     util::number::parse_f64,
 };
@@ -40,6 +40,8 @@ pub(super) fn georadiusbymember_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Co
 
 /// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
 /// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+///
+/// The option `BYPOLYGON count longitude latitude …` takes the place of both centre and shape.
 pub(super) fn geosearch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     run(ctx, args, Form::Search)
 }
@@ -75,16 +77,29 @@ fn run(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandResult {
 
 /// The members within the shape, sorted and limited as requested.
 fn find<'s>(set: &'s ZSet, wanted: &SearchArgs) -> Vec<Place<'s>> {
-    let (Some(center), Some(shape)) = (wanted.center, wanted.shape) else { return Vec::new() };
-    let search = Search { center, shape };
+    match (&wanted.polygon, wanted.center.zip(wanted.shape)) {
+        (Some(polygon), _) => find_in(set, wanted, &polygon.score_ranges(), |at| polygon.distance_if_inside(at)),
+        (None, Some((center, shape))) => {
+            let search = Search { center, shape };
+            find_in(set, wanted, &search.score_ranges(), |at| search.distance_if_inside(at))
+        }
+        (None, None) => Vec::new(),
+    }
+}
+
+fn find_in<'s>(
+    set: &'s ZSet,
+    wanted: &SearchArgs,
+    ranges: &[ScoreRange],
+    distance_if_inside: impl Fn(Position) -> Option<f64>,
+) -> Vec<Place<'s>> {
     let enough = if wanted.any { wanted.count } else { usize::MAX };
-    let mut places: Vec<Place<'s>> = search
-        .score_ranges()
+    let mut places: Vec<Place<'s>> = ranges
         .iter()
         .flat_map(|range| set.range(set.score_ranks(range), false))
         .filter_map(|(member, score)| {
             let position = Position::from_score(score);
-            let distance_m = search.distance_if_inside(position)?;
+            let distance_m = distance_if_inside(position)?;
             Some(Place { member, score, position, distance_m })
         })
         .take(enough)
@@ -194,6 +209,8 @@ struct SearchArgs {
     center: Option<Position>,
     /// `None` if the key of GEORADIUSBYMEMBER does not exist.
     shape: Option<Shape>,
+    /// Takes the place of centre and shape.
+    polygon: Option<Polygon>,
     /// The unit of the distances in the result.
     unit: Unit,
     with_distance: bool,
@@ -216,6 +233,7 @@ impl SearchArgs {
         let found = Self {
             center: None,
             shape: None,
+            polygon: None,
             unit: Unit::Metres,
             with_distance: false,
             with_hash: false,
@@ -334,7 +352,7 @@ impl Parser<'_, '_> {
 
     /// Centre and shape of the GEOSEARCH commands.
     fn search_option(&mut self) -> Result<bool, CommandError> {
-        if !self.form.is_search() {
+        if !self.form.is_search() || self.found.polygon.is_some() {
             return Ok(false);
         }
         let is_box = matches!(self.found.shape, Some(Shape::Box { .. }));
@@ -355,10 +373,23 @@ impl Parser<'_, '_> {
             self.found.shape = Some(Shape::Box { width_m, height_m });
             self.found.unit = unit;
             self.at += 3;
+        } else if self.center_kind.is_none() && self.found.shape.is_none() && self.is_with("bypolygon", 2) {
+            self.polygon()?;
         } else {
             return Ok(false);
         }
         Ok(true)
+    }
+
+    fn polygon(&mut self) -> CommandResult {
+        let count = self.args.integer_from(self.at + 1, i64::MIN, "ERR invalid number of vertices")?;
+        let first = self.at + 2;
+        let count = usize::try_from(count).ok().filter(|count| (3..=(self.args.len() - first) / 2).contains(count));
+        let count = count.ok_or(CommandError::coded("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+        let corners = (0..count).map(|nth| parse_position(self.args, first + 2 * nth));
+        self.found.polygon = Some(Polygon::new(corners.collect::<Result<_, _>>()?));
+        self.at += 1 + 2 * count;
+        Ok(())
     }
 
     /// Checks that the options can be combined.
@@ -370,12 +401,12 @@ impl Parser<'_, '_> {
                 "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
-        let missing = if !self.form.is_search() {
+        let missing = if !self.form.is_search() || found.polygon.is_some() {
             None
         } else if self.center_kind.is_none() {
             Some("FROMMEMBER or FROMLONLAT")
         } else if found.shape.is_none() {
-            Some("BYRADIUS and BYBOX")
+            Some("BYRADIUS, BYBOX and BYPOLYGON")
         } else {
             None
         };

@@ -32,7 +32,7 @@ fn options_that_contradict_each_other_are_refused() {
     let mut harness = with_palermo(Harness::unjittered());
     let refusals = [
         ("FROMMEMBER Palermo BYRADIUS 1 km BYBOX 1 1 km", "ERR syntax error"),
-        ("FROMMEMBER Palermo ASC DESC COUNT 1", "exactly one of BYRADIUS and BYBOX"),
+        ("FROMMEMBER Palermo ASC DESC COUNT 1", "exactly one of BYRADIUS, BYBOX and BYPOLYGON"),
         ("BYRADIUS 1 km ASC ASC ASC", "exactly one of FROMMEMBER or FROMLONLAT"),
         ("FROMMEMBER Palermo BYRADIUS 1 km ANY", "requires COUNT"),
         ("FROMMEMBER Palermo BYRADIUS 1 km COUNT 0", "COUNT must be > 0"),

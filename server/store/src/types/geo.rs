@@ -4,8 +4,10 @@
 //! near each other mostly have scores near each other, and an area on the map is a handful of score ranges.
 
 mod cell;
+mod polygon;
 mod search;
 
+pub use polygon::Polygon;
 pub use search::{Search, Shape};
 
 use cell::{Cell, WEB_MERCATOR, WHOLE_GLOBE};

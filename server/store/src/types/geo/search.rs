@@ -34,11 +34,11 @@ pub struct Search {
 }
 
 /// Outermost longitudes and latitudes of a shape; they may lie beyond the map.
-struct Bounds {
-    west: f64,
-    south: f64,
-    east: f64,
-    north: f64,
+pub(super) struct Bounds {
+    pub(super) west: f64,
+    pub(super) south: f64,
+    pub(super) east: f64,
+    pub(super) north: f64,
 }
 
 impl Search {
@@ -64,8 +64,13 @@ impl Search {
     /// The score ranges that cover the shape: at most nine. They are in the order in which Redis visits them, because
     /// unsorted replies show it.
     pub fn score_ranges(&self) -> Vec<ScoreRange> {
+        self.ranges_within(self.bounds(), 1)
+    }
+
+    /// The same for any bounds around the centre. Cells that are too small are doubled up to `doublings_max` times.
+    pub(super) fn ranges_within(&self, bounds: Bounds, doublings_max: u32) -> Vec<ScoreRange> {
         let mut cells: Vec<Cell> = Vec::with_capacity(9);
-        for cell in self.covering_cells() {
+        for cell in self.covering_cells(bounds, doublings_max) {
             // On a coarse grid neighbours on opposite sides are one cell.
             if !cells.contains(&cell) {
                 cells.push(cell);
@@ -81,13 +86,13 @@ impl Search {
     }
 
     /// The centre's cell and those of its neighbours that the shape may reach into.
-    fn covering_cells(&self) -> impl Iterator<Item = Cell> {
+    fn covering_cells(&self, bounds: Bounds, doublings_max: u32) -> impl Iterator<Item = Cell> {
         // North, south, east, west, then the corners.
         const AROUND: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
-        let bounds = self.bounds();
         let mut step = self.estimated_step();
+        let step_min = step.saturating_sub(doublings_max).max(1);
         let mut cell = Cell::around(self.center, WEB_MERCATOR, step);
-        if step > 1 && neighbours_fall_short(cell, &bounds) {
+        while step > step_min && neighbours_fall_short(cell, &bounds) {
             step -= 1;
             cell = Cell::around(self.center, WEB_MERCATOR, step);
         }
