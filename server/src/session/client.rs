@@ -161,6 +161,8 @@ pub struct ClientFacts {
     pub lib_name: String,
     /// CLIENT SETINFO LIB-VER
     pub lib_ver: String,
+    /// CLIENT CAPA, with one letter for each capability that Valkey knows.
+    pub capabilities: &'static str,
     /// The selected database.
     pub db: usize,
     /// 2 or 3.

@@ -24,7 +24,8 @@ pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<
     // Writing to a string never fails.
     let _ = write!(
         out,
-        "id={} addr={addr} laddr={local_addr} fd={} name={} age={age_s} idle={idle_s} flags={} db={} sub={} psub={} ssub={} \
+        "id={} addr={addr} laddr={local_addr} fd={} name={} age={age_s} idle={idle_s} flags={} capa={} db={} \
+         sub={} psub={} ssub={} \
          multi={multi} watch={} qbuf={query_bytes} qbuf-free={} argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
          oll={messages} omem={waiting_bytes} tot-mem={memory_bytes} events={events} cmd={command} user={user} \
          redir={redirect} resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
@@ -32,6 +33,7 @@ pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<
         client.fd,
         facts.name,
         flags(client, &facts),
+        facts.capabilities,
         facts.db,
         facts.channels,
         facts.patterns,
@@ -59,7 +61,7 @@ pub(crate) fn memory_usage(client: &Client, facts: &ClientFacts) -> usize {
 }
 
 /// One letter for each special property. `N` if there is none.
-fn flags(client: &Client, facts: &ClientFacts) -> String {
+pub(crate) fn flags(client: &Client, facts: &ClientFacts) -> String {
     let flags: String = [
         ('O', facts.is_monitor),
         ('P', client.is_subscribed()),

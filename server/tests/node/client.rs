@@ -148,3 +148,27 @@ fn a_client_that_never_reads_its_replies_stops_being_served() {
     let waiting = list.split([' ', '\n']).filter_map(|field| field.strip_prefix("omem=")?.parse::<usize>().ok());
     assert!(waiting.sum::<usize>() < 1024 * 1024, "{list}");
 }
+
+#[test]
+fn list_and_kill_select_clients_by_the_same_filters() {
+    let node = TestNode::start();
+    let (mut other, id) = Wire::connect_resp3(&node);
+    other
+        .call("CLIENT SETNAME w|CLIENT SETINFO LIB-NAME l|CLIENT CAPA redirect|SELECT 3|MULTI", "+OK|+OK|+OK|+OK|+OK|");
+    let mut client = node.connect();
+    let mut list = |filter: &str| {
+        let words: Vec<&str> = filter.split(' ').collect();
+        let text: String = redis::cmd("CLIENT").arg("LIST").arg(words).query(&mut client).expect(filter);
+        text.lines().map(|line| line.contains(" name=w ")).collect::<Vec<_>>()
+    };
+    for filter in ["NAME w", "LIB-NAME l", "CAPA r", "DB 3", "FLAGS x", &format!("ID 999 {id} TYPE normal")] {
+        assert_eq!(list(filter), [true], "{filter}");
+        assert_eq!(list(&format!("NOT-{filter}")), [false], "{filter}");
+    }
+    assert_eq!(list("IP 127.0.0.1 USER default SKIPME yes"), [true]);
+    assert!(list("NAME w IDLE 1000").is_empty());
+    let mut admin = Wire::connect(&node);
+    admin.call("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
+    admin.call("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
+    other.expect_end();
+}

@@ -1,5 +1,6 @@
 //! `CLIENT` and its subcommands.
 
+mod filter;
 mod kill;
 mod list;
 pub(super) mod name;
@@ -20,8 +21,12 @@ const HELP: &[(&str, &str)] = &[
     ("ID", "The connection's number."),
     ("INFO", "What is known of this connection."),
     ("KILL <ip:port>", "Close the connection from this address."),
-    ("KILL <option> <value> [...]", "Close connections by ID, TYPE, USER, ADDR, LADDR, MAXAGE; SKIPME (YES|NO)."),
-    ("LIST [TYPE <type>|ID <id> ...]", "What is known of all connections, or of some."),
+    ("KILL <option> <value> [...]", "Close the connections that LIST shows with these options, except this one."),
+    (
+        "LIST [<option> <value> ...]",
+        "Show connections by MAXAGE, IDLE, SKIPME, and by ID, TYPE, USER, ADDR, LADDR, IP, NAME, LIB-NAME, LIB-VER, \
+         DB, FLAGS, CAPA, which NOT- negates.",
+    ),
     ("NO-EVICT (ON|OFF)", "Keep the connection when clients are closed to save memory."),
     ("NO-TOUCH (ON|OFF)", "Reads do not count as use of the keys."),
     ("PAUSE <timeout> [WRITE|ALL]", "Hold back commands for some milliseconds."),
@@ -42,6 +47,9 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
         "caching" => tracking::caching(ctx, args),
         "capa" => {
+            if (2..args.len()).any(|at| args.is(at, "redirect")) {
+                ctx.session.client.facts.lock().capabilities = "r";
+            }
             // Ignore unknown capabilities: they may belong to another server.
             if args.from(2).any(|capability| capability.eq_ignore_ascii_case(CAPABILITY.as_bytes())) {
                 ctx.session.client.wants_topology.store(true, Ordering::Relaxed);
