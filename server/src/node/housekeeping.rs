@@ -44,6 +44,8 @@ pub struct Housekeeping {
     pub is_paused: AtomicBool,
     /// The number of rounds that took longer than the interval between rounds.
     pub long_rounds: AtomicU64,
+    /// The time of all slices in µs.
+    pub busy_us: AtomicU64,
     /// The share of recently visited keys that had expired, in thousandths.
     pub stale_permille: AtomicU64,
 }
@@ -54,6 +56,7 @@ impl Default for Housekeeping {
             expires_actively: AtomicBool::new(true),
             is_paused: AtomicBool::new(false),
             long_rounds: AtomicU64::new(0),
+            busy_us: AtomicU64::new(0),
             stale_permille: AtomicU64::new(0),
         }
     }
@@ -138,6 +141,7 @@ impl ExpiryRounds {
         }
         blocking::serve_removed(node, &mut ks);
         self.stats.add_keyspace(&ks.take_counts());
+        node.housekeeping.busy_us.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
         slice
     }
 }

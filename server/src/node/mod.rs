@@ -26,7 +26,7 @@ pub mod stats;
 pub mod topology_push;
 mod users;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rondache_protocol::{
@@ -97,6 +97,8 @@ pub struct Node {
     pub shutdown: CancellationToken,
     /// When the node started (Unix time in ms).
     pub started_ms: u64,
+    /// The memory that was in use when the node became ready.
+    pub startup_bytes: OnceLock<u64>,
     /// 40 random hex digits, new at every start.
     pub run_id: String,
 }
@@ -144,6 +146,7 @@ impl Node {
             settings_changed: Notify::new(),
             shutdown: CancellationToken::new(),
             started_ms,
+            startup_bytes: OnceLock::new(),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(..16), 16).unwrap_or('0')).collect(),
         })
     }

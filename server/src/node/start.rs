@@ -166,6 +166,7 @@ impl Node {
         })?);
         node.store.prepare_slots();
         node.memory.note_empty();
+        node.startup_bytes.get_or_init(|| node.memory.used_bytes());
         threads.push(start_control(&node, sockets, workers.clone(), users).map_err(StartError::Thread)?);
         log_addresses(&settings);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());

@@ -250,6 +250,10 @@ impl LibrarySet {
         self.by_name.values()
     }
 
+    pub(crate) fn code_bytes(&self) -> usize {
+        self.libraries().map(|library| library.text.len()).sum()
+    }
+
     pub(crate) fn functions_len(&self) -> usize {
         self.functions.len()
     }

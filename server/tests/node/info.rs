@@ -109,3 +109,16 @@ fn memory_usage_returns_the_size_of_a_key() {
     assert!(usage(&mut connection, "k").is_some_and(|bytes| (1000..2000).contains(&bytes)));
     assert_eq!(usage(&mut connection, "nothing"), None);
 }
+
+#[test]
+fn probes_of_tools_and_libraries_get_replies() {
+    let node = TestNode::start_with(&["--availability-zone", "west"]);
+    let mut wire = super::wire::Wire::connect(&node);
+    wire.call("MODULE LIST|REPLICAOF NO ONE|CLIENT PAUSE 100000 WRITE", "*0|+OK|+OK|");
+    wire.send("SLAVEOF localhost 1|HELLO");
+    assert!(wire.read_until("availability_zone|$4|west|").contains("--join"));
+    let report: String = redis::cmd("INFO").query(&mut node.connect()).unwrap();
+    assert_eq!([field(&report, "availability_zone"), field(&report, "paused_actions")], ["west", "write"]);
+    assert_ne!(field(&report, "used_memory_startup"), "0");
+    wire.call("LASTSAVE", &format!(":{}|", field(&report, "rdb_last_save_time")));
+}

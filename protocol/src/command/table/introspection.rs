@@ -1,4 +1,4 @@
-//! The subcommands of COMMAND, CONFIG, LATENCY, MEMORY and SLOWLOG.
+//! The subcommands of the commands about the server.
 
 use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
 
@@ -110,6 +110,12 @@ pub(super) const MEMORY: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .keys(&[K::one(2, &[A::RO])])
         .docs("Estimates how many bytes a key and its value take.", "O(N) for N sampled elements"),
+];
+
+/// MODULE's subcommands.
+pub(super) const MODULE: &[CommandSpec] = &[
+    command("help", 2, "5.0.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
+    command("list", 2, "4.0.0").flags(&[F::ADMIN, F::NOSCRIPT]).docs("Lists the modules. There are none.", "O(1)"),
 ];
 
 /// SLOWLOG's subcommands.

@@ -50,6 +50,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .spread(Spread::AllNodes(Merge::Keyspace))
         .docs("Reports on the server, in sections.", "O(1)"),
+    command("lastsave", 1, "1.0.0")
+        .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
+        .acl(&[C::ADMIN, C::DANGEROUS])
+        .tips(&["nondeterministic_output"])
+        .docs("Returns when the node started, because it never saves.", "O(1)"),
     command("latency", -2, "2.8.13")
         .docs("Container for the commands about slow events.", "By subcommand")
         .subcommands(super::introspection::LATENCY),
@@ -59,13 +64,23 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("memory", -2, "4.0.0")
         .docs("Container for the commands about memory.", "By subcommand")
         .subcommands(super::introspection::MEMORY),
+    command("module", -2, "4.0.0")
+        .docs("Container for the commands about modules.", "By subcommand")
+        .subcommands(super::introspection::MODULE),
     command("monitor", 1, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .connection(ConnectionEffect::Monitors)
         .docs("Sends every command that the server executes to the connection.", "O(1)"),
+    command("replicaof", 3, "5.0.0")
+        .flags(&[F::ADMIN, F::NOSCRIPT, F::STALE, F::NO_ASYNC_LOADING])
+        .docs("Accepts NO ONE, because a node never follows a whole server.", "O(1)"),
     command("shutdown", -1, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::NO_MULTI, F::ALLOW_BUSY])
         .docs("Stops the server.", "O(1)"),
+    command("slaveof", 3, "1.0.0")
+        .flags(&[F::ADMIN, F::NOSCRIPT, F::STALE, F::NO_ASYNC_LOADING])
+        .deprecated("5.0.0", "`REPLICAOF`")
+        .docs("The old name of REPLICAOF.", "O(1)"),
     command("slowlog", -2, "2.2.12")
         .docs("Container for the commands about the log of slow commands.", "By subcommand")
         .subcommands(super::introspection::SLOWLOG),

@@ -70,7 +70,8 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
     let role = if is_replica { "replica" } else { "master" };
     let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
     let reply = &mut ctx.reply;
-    reply.map(7);
+    let zone = &ctx.settings.cluster.zone;
+    reply.map(7 + usize::from(!zone.is_empty()));
     reply.bulk(b"server");
     reply.bulk(SERVER.as_bytes());
     reply.bulk(b"version");
@@ -85,4 +86,8 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
     reply.bulk(role.as_bytes());
     reply.bulk(b"modules");
     reply.array(0);
+    if !zone.is_empty() {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
 }

@@ -15,6 +15,20 @@ const FRAGMENTATION_MAX: f64 = 1.4;
 /// MEMORY DOCTOR reports a high peak if it exceeds used memory by this factor.
 const PEAK_MAX: f64 = 1.5;
 
+/// Fields of Valkey's MEMORY STATS that are 0 here: the part does not exist, or is not counted separately.
+const UNCOUNTED: [&str; 10] = [
+    "replication.backlog",
+    "replicas.repl.buffer",
+    "clients.slaves",
+    "cluster.links",
+    "cluster.slot_import",
+    "cluster.slot_export",
+    "aof.buffer",
+    "overhead.db.hashtable.rehashing",
+    "db.dict.rehashing.count",
+    "allocator.muzzy",
+];
+
 /// `MEMORY DOCTOR | HELP | MALLOC-STATS | PURGE | STATS | USAGE key [SAMPLES count]`
 pub(super) fn memory(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
@@ -78,7 +92,11 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
     let integers = [
         ("peak.allocated", figures.peak),
         ("total.allocated", figures.used),
+        ("startup.allocated", ctx.node.startup_bytes.get().copied().unwrap_or(0)),
         ("clients.normal", waiting as u64),
+        ("lua.caches", ctx.node.scripts.texts.size().1 as u64),
+        ("functions.caches", ctx.node.scripts.libraries.all().code_bytes() as u64),
+        ("overhead.db.hashtable.lut", overhead),
         ("overhead.total", overhead),
         ("keys.count", keys),
         ("keys.bytes-per-key", dataset / keys.max(1)),
@@ -86,15 +104,21 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ("allocator.allocated", figures.allocated),
         ("allocator.active", figures.active),
         ("allocator.resident", figures.resident),
+        ("allocator-fragmentation.bytes", figures.active.saturating_sub(figures.allocated)),
+        ("allocator-rss.bytes", figures.resident.saturating_sub(figures.active)),
+        ("rss-overhead.bytes", figures.rss.saturating_sub(figures.resident)),
+        ("fragmentation.bytes", figures.rss.saturating_sub(figures.used)),
     ];
     let ratios = [
         ("dataset.percentage", ratio(dataset, figures.used) * 100.0),
         ("peak.percentage", ratio(figures.used, figures.peak) * 100.0),
         ("allocator-fragmentation.ratio", ratio(figures.active, figures.allocated)),
+        ("allocator-rss.ratio", ratio(figures.resident, figures.active)),
+        ("rss-overhead.ratio", ratio(figures.rss, figures.resident)),
         ("fragmentation", ratio(figures.rss, figures.used)),
     ];
     let open = ctx.reply.begin();
-    for (name, value) in integers {
+    for (name, value) in integers.into_iter().chain(UNCOUNTED.map(|name| (name, 0))) {
         ctx.reply.bulk(name.as_bytes());
         ctx.reply.integer(value as i64);
     }
@@ -102,12 +126,15 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ctx.reply.bulk(name.as_bytes());
         ctx.reply.double(value);
     }
-    let mut pairs = integers.len() + ratios.len();
+    let mut pairs = integers.len() + UNCOUNTED.len() + ratios.len();
     for (db, size) in sizes.iter().enumerate().filter(|(_, size)| size.keys > 0) {
         ctx.reply.bulk(format!("db.{db}").as_bytes());
-        ctx.reply.map(1);
+        ctx.reply.map(2);
         ctx.reply.bulk(b"overhead.hashtable.main");
         ctx.reply.count(size.table_bytes);
+        // Deadlines are inside the entries.
+        ctx.reply.bulk(b"overhead.hashtable.expires");
+        ctx.reply.count(0);
         pairs += 1;
     }
     ctx.reply.end_map(open, pairs);

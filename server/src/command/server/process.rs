@@ -1,8 +1,8 @@
-//! SHUTDOWN, TIME, LOLWUT.
+//! SHUTDOWN, TIME, LOLWUT, and the commands with which tools ask about snapshots, modules and a primary.
 
 use super::REDIS_VERSION;
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx},
+    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
     node::clock,
 };
 
@@ -27,6 +27,30 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     } else {
         ctx.node.stop();
     }
+    Ok(())
+}
+
+/// `LASTSAVE`: the time of the start, as in a Redis that has not saved yet.
+pub(super) fn lastsave(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    ctx.reply.integer((ctx.node.started_ms / 1000) as i64);
+    Ok(())
+}
+
+/// `MODULE LIST | HELP`
+pub(super) fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "list" => ctx.reply.array(0),
+        _ => help::reply(ctx, args, &[("LIST", "List the modules. There are none.")]),
+    }
+    Ok(())
+}
+
+/// `REPLICAOF NO ONE`
+pub(super) fn replicaof(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if !(args.is(1, "no") && args.is(2, "one")) {
+        return Err(CommandError::err("a cluster places its replicas itself; start the node with --join HOST:PORT"));
+    }
+    ctx.reply.ok();
     Ok(())
 }
 

@@ -68,6 +68,7 @@ pub(super) fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     sized("maxmemory", settings.maxmemory_bytes);
     sized("total_system_memory", total_system_bytes().unwrap_or(0));
     report.field("used_memory_peak_perc", format_args!("{:.2}%", ratio(figures.used, figures.peak) * 100.0));
+    report.field("used_memory_startup", ctx.node.startup_bytes.get().unwrap_or(&0));
     report.field("used_memory_overhead", overhead);
     report.field("used_memory_dataset", dataset);
     report.field("used_memory_dataset_perc", format_args!("{:.2}%", ratio(dataset, figures.used) * 100.0));
@@ -81,7 +82,15 @@ pub(super) fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("used_memory_lua", interpreters);
     report.field("used_memory_lua_human", human_size(interpreters.max(0) as u64));
     report.field("used_memory_vm_total", interpreters);
-    report.field("used_memory_scripts", bytes);
+    report.field("used_memory_vm_total_human", human_size(interpreters.max(0) as u64));
+    // Scripts and functions share the interpreters.
+    report.field("used_memory_vm_eval", interpreters);
+    report.field("used_memory_vm_functions", 0);
+    report.field("used_memory_scripts_eval", bytes);
+    let library_bytes = libraries.code_bytes();
+    report.field("used_memory_functions", library_bytes);
+    report.field("used_memory_scripts", bytes + library_bytes);
+    report.field("used_memory_scripts_human", human_size((bytes + library_bytes) as u64));
     report.field("number_of_cached_scripts", count);
     report.field("number_of_functions", libraries.functions_len());
     report.field("number_of_libraries", libraries.libraries().count());
@@ -99,6 +108,7 @@ pub(super) fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("mem_clients_normal", waiting);
     report.field("mem_clients_slaves", 0);
     report.field("mem_cluster_links", 0);
+    report.zeros("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
     report.field("active_defrag_running", 0);
     report.field("lazyfree_pending_objects", 0);

@@ -53,6 +53,11 @@ impl Report {
         self.line(format_args!("{name}:{value}"));
     }
 
+    /// Adds fields about parts that Valkey has and this server has not. Dashboards expect them.
+    fn zeros(&mut self, names: &str) {
+        names.split(' ').for_each(|name| self.field(name, 0));
+    }
+
     fn line(&mut self, line: impl Display) {
         // Writing to a String cannot fail.
         let _ = write!(self.text, "{line}\r\n");

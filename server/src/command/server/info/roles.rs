@@ -15,6 +15,15 @@ pub(super) fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("rdb_last_save_time", ctx.node.started_ms / 1000);
     report.field("rdb_last_bgsave_status", "ok");
     report.field("rdb_saves", 0);
+    for name in ["rdb_last_bgsave", "rdb_current_bgsave", "aof_last_rewrite", "aof_current_rewrite"] {
+        report.field(&format!("{name}_time_sec"), -1);
+    }
+    report.zeros(
+        "current_cow_peak current_cow_size current_cow_size_age current_fork_perc current_save_keys_processed \
+         current_save_keys_total rdb_last_cow_size rdb_last_load_keys_expired rdb_last_load_keys_loaded \
+         aof_rewrites aof_rewrites_consecutive_failures aof_last_cow_size module_fork_in_progress \
+         module_fork_last_cow_size slot_migration_fork_in_progress",
+    );
     report.field("aof_enabled", 0);
     report.field("aof_rewrite_in_progress", 0);
     report.field("aof_rewrite_scheduled", 0);
@@ -45,6 +54,7 @@ pub(super) fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
             addr.port()
         ));
     }
+    report.field("replicas_waiting_psync", 0);
     report.field("master_failover_state", "no-failover");
     report.field("master_replid", &ctx.node.run_id);
     report.field("master_replid2", "0".repeat(40));

@@ -41,5 +41,6 @@ pub(super) fn server(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("executable", executable);
     report.field("config_file", config_file);
     report.field("io_threads_active", u8::from(settings.threads > 1));
+    report.field("availability_zone", &settings.cluster.zone);
     report.field("worker_threads", settings.threads);
 }

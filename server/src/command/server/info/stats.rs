@@ -26,6 +26,7 @@ pub(super) fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("sync_partial_err", 0);
     report.field("expired_keys", sum(&|worker| worker.expired.get()) + batch.expired);
     report.field("expired_fields", sum(&|worker| worker.expired_fields.get()) + batch.expired_fields);
+    report.field("expire_cycle_cpu_milliseconds", node.housekeeping.busy_us.load(Relaxed) / 1000);
     let stale_permille = node.housekeeping.stale_permille.load(Relaxed);
     report.field("expired_stale_perc", format_args!("{:.2}", stale_permille as f64 / 10.0));
     report.field("expired_time_cap_reached_count", node.housekeeping.long_rounds.load(Relaxed));
@@ -38,8 +39,13 @@ pub(super) fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("pubsub_channels", node.hub.channels.len(Kind::Channel));
     report.field("pubsub_patterns", node.hub.channels.len(Kind::Pattern));
     report.field("pubsubshard_channels", node.hub.channels.len(Kind::Shard));
-    report.field("latest_fork_usec", 0);
-    report.field("total_forks", 0);
+    report.zeros(
+        "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits \
+         active_defrag_misses active_defrag_key_hits active_defrag_key_misses total_active_defrag_time \
+         current_active_defrag_time io_threaded_reads_processed io_threaded_writes_processed \
+         io_threaded_freed_objects io_threaded_accept_processed io_threaded_poll_processed \
+         io_threaded_total_prefetch_batches io_threaded_total_prefetch_entries",
+    );
     report.field("tracking_total_keys", node.hub.tracking.keys());
     report.field("tracking_total_items", node.hub.tracking.items());
     report.field("tracking_total_prefixes", node.hub.tracking.prefixes());

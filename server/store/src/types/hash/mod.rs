@@ -17,7 +17,7 @@ use super::{
     packed::{self, Packed},
     sample::distinct_indexes,
 };
-use table::{FieldTable, has_passed};
+use table::FieldTable;
 
 /// A map from fields to values.
 #[derive(Clone, Debug)]
@@ -275,13 +275,6 @@ impl Hash {
             table.take_expired(now_ms, limit, |field| fields.push(ByteStr::new(field)));
         }
         fields
-    }
-
-    /// Whether an expired field is still in memory.
-    #[must_use]
-    #[inline]
-    pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.earliest_deadline().is_some_and(|deadline_ms| has_passed(deadline_ms, now_ms))
     }
 
     /// The earliest deadline of any field (Unix time in ms), passed or not.
