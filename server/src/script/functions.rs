@@ -237,7 +237,7 @@ pub(crate) enum RestorePolicy {
     Flush,
 }
 
-/// An immutable set of libraries.
+/// A set of libraries. It is immutable while threads share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LibrarySet {
     by_name: BTreeMap<Box<str>, Arc<Library>>,
@@ -264,20 +264,30 @@ impl LibrarySet {
         Some(removed)
     }
 
-    fn insert(&mut self, library: Arc<Library>) -> Result<(), CommandError> {
-        for (place, function) in library.functions.iter().enumerate() {
-            let key: Box<str> = function.name.to_ascii_lowercase().into();
-            if self.functions.contains_key(&key) {
+    /// Checks that no library of another name has one of the functions.
+    fn check(&self, library: &Library) -> Result<(), CommandError> {
+        for function in &library.functions {
+            let found = self.functions.get(function.name.to_ascii_lowercase().as_str());
+            if found.is_some_and(|(other, _)| other.name != library.name) {
                 return Err(CommandError::err(format_args!("Function {} already exists", function.name)));
             }
-            self.functions.insert(key, (library.clone(), place));
+        }
+        Ok(())
+    }
+
+    /// Adds a library, and returns the one that it replaces. After an error nothing has changed.
+    fn insert(&mut self, library: Arc<Library>) -> Result<Option<Arc<Library>>, CommandError> {
+        self.check(&library)?;
+        let replaced = self.remove(&library.name);
+        for (place, function) in library.functions.iter().enumerate() {
+            self.functions.insert(function.name.to_ascii_lowercase().into(), (library.clone(), place));
         }
         self.by_name.insert(library.name.clone(), library);
-        Ok(())
+        Ok(replaced)
     }
 }
 
-/// The libraries of a node. Each change replaces the whole set, so a failed change has no effect.
+/// The libraries of a node. A failed change has no effect.
 #[derive(Debug, Default)]
 pub(crate) struct Libraries {
     current: Mutex<Arc<LibrarySet>>,
@@ -324,10 +334,15 @@ impl Libraries {
             library.is_known.store(stays, Ordering::Relaxed);
         }
         *current = Arc::new(changed);
+        self.note_change();
+        Ok(result)
+    }
+
+    /// Publishes a change. `current` must be locked.
+    fn note_change(&self) {
         self.changes.fetch_add(1, Ordering::Relaxed);
         self.changed_ms.store(clock::boot_ms(), Ordering::Relaxed);
         self.version.store(NEXT_VERSION.fetch_add(1, Ordering::Relaxed), Ordering::Release);
-        Ok(result)
     }
 
     /// Adds a library.
@@ -336,13 +351,16 @@ impl Libraries {
     /// A library with the same name exists and `replaces` is not set, or another library has a function of the same
     /// name.
     pub(super) fn add(&self, library: Library, replaces: bool) -> Result<(), CommandError> {
-        self.change(|set| {
-            if !replaces && set.by_name.contains_key(&library.name) {
-                return Err(CommandError::err(format_args!("Library '{}' already exists", library.name)));
-            }
-            set.remove(&library.name);
-            set.insert(Arc::new(library))
-        })
+        let mut current = self.current.lock();
+        if !replaces && current.by_name.contains_key(&library.name) {
+            return Err(CommandError::err(format_args!("Library '{}' already exists", library.name)));
+        }
+        // Copies the set only if a thread uses it, so that many loads in a row do not take quadratic time.
+        if let Some(replaced) = Arc::make_mut(&mut current).insert(Arc::new(library))? {
+            replaced.is_known.store(false, Ordering::Relaxed);
+        }
+        self.note_change();
+        Ok(())
     }
 
     /// Removes a library. Returns `false` if there is none with that name.
@@ -375,7 +393,7 @@ impl Libraries {
                     return Err(CommandError::err(format_args!("Library {} already exists", library.name)));
                 }
             }
-            libraries.into_iter().try_for_each(|library| set.insert(Arc::new(library)))
+            libraries.into_iter().try_for_each(|library| set.insert(Arc::new(library)).map(drop))
         })
     }
 }
