@@ -118,3 +118,10 @@ fn unpack_of_a_huge_range_is_an_error() {
     assert_eq!(unpack("2").unwrap(), [2, 3]);
     assert!(unpack("3, 2").unwrap().is_empty());
 }
+
+#[test]
+fn sort_without_an_order_sorts_a_set_for_scripts() {
+    let node = TestNode::start();
+    let script = "redis.call('SADD', KEYS[1], 'c', 'a', 'b') return redis.call('SORT', KEYS[1], 'BY', 'none')";
+    assert_eq!(Script::new(script).key("s").invoke::<Vec<String>>(&mut node.connect()).unwrap(), ["a", "b", "c"]);
+}

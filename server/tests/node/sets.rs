@@ -83,3 +83,11 @@ fn absurd_counts_are_refused_without_using_memory() {
     assert!(refusal(&mut client, "SINTERCARD 3 s").contains("Number of keys can't be greater than number of args"));
     assert!(refusal(&mut client, "SINTERCARD 1 s LIMIT -1").contains("LIMIT can't be negative"));
 }
+
+#[test]
+fn sismember_with_xx_reports_a_missing_set() {
+    let node = TestNode::start();
+    let mut wire = super::wire::Wire::connect(&node);
+    wire.call("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
+    wire.call("SISMEMBER s a b", "-ERR syntax error|");
+}

@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::SET])
         .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::run(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Stores the members that all given sets have.", "O(N*M) at worst for M sets, the smallest of N members"),
-    command("sismember", 3, "1.0.0")
+    command("sismember", -3, "1.0.0")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::SET])
         .keys(&[K::one(1, &[A::RO])])

@@ -11,7 +11,12 @@ use rondache_store::{
     util::number,
 };
 
-use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx, registry};
+use super::super::{
+    CommandError, CommandResult,
+    args::Args,
+    ctx::{Ctx, Waiting},
+    registry,
+};
 use crate::acl::call::Call;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`
@@ -19,7 +24,7 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let query = Query::parse(args, true)?;
     check_patterns(ctx, args)?;
     let Some(store_at) = query.store_at else { return answer(ctx, args, &query) };
-    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), &query)?;
+    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), &query, true)?;
     let mut list = List::new();
     for_each_output(ctx.ks, &sorted, &query, |value| {
         list.push_back(value.unwrap_or_default(), &ctx.settings.encoding);
@@ -62,7 +67,7 @@ fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &Query<'_>) -> CommandResult {
-    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), query)?;
+    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), query, ctx.waiting == Waiting::Scripted)?;
     ctx.reply.array(sorted.len() * query.gets.len().max(1));
     let reply = &mut ctx.reply;
     for_each_output(ctx.ks, &sorted, query, |value| reply.optional_bulk(value));
@@ -186,6 +191,7 @@ fn sorted_elements<'k>(
     ks: &'k Keyspace<'_>,
     key: &rondache_store::key::Key<'_>,
     query: &Query<'_>,
+    needs_order: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut elements: Vec<Item<'k>> = Vec::new();
     let mut is_set = false;
@@ -199,8 +205,8 @@ fn sorted_elements<'k>(
         }
         Some(_) => return Err(WrongType.into()),
     }
-    // A set has no defined order, but every replica must store the same list. So sort it.
-    let (is_alpha, by, keeps_order) = if query.keeps_order && is_set && query.store_at.is_some() {
+    // A set has no defined order, but every replica must store the same list, and scripts rely on an order.
+    let (is_alpha, by, keeps_order) = if query.keeps_order && is_set && needs_order {
         (true, None, false)
     } else {
         (query.is_alpha, query.by, query.keeps_order)

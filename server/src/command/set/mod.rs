@@ -77,12 +77,18 @@ fn srem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `SISMEMBER key member`
+/// `SISMEMBER key member [XX]`
+///
+/// With XX a missing set gives -1, so that a client can tell a set that is not cached from a missing member.
 fn sismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let if_missing = match args.len() {
+        3 => 0,
+        4 if args.is(3, "xx") => -1,
+        _ => return Err(CommandError::Syntax),
+    };
     let key = ctx.key(args, 1);
     let set = ctx.ks.read_object::<Set>(&key)?;
-    let is_member = set.is_some_and(|set| set.contains(args.get(2)));
-    ctx.reply.integer(is_member.into());
+    ctx.reply.integer(set.map_or(if_missing, |set| set.contains(args.get(2)).into()));
     Ok(())
 }
 
