@@ -197,9 +197,7 @@ impl Engine {
             return Ok(());
         }
         let connection = &mut self.connections[index];
-        for _ in 0..count {
-            connection.encode(workload);
-        }
+        let count: u64 = (0..count).map(|_| connection.encode(workload)).sum();
         connection.outstanding += count;
         connection.due.push_back((now_ns, count));
         self.outstanding += count;
@@ -222,10 +220,10 @@ impl Engine {
                 continue;
             }
             skipped = 0;
-            connection.encode(workload);
-            connection.outstanding += 1;
-            connection.due.push_back((due_ns, 1));
-            self.outstanding += 1;
+            let count = connection.encode(workload);
+            connection.outstanding += count;
+            connection.due.push_back((due_ns, count));
+            self.outstanding += count;
             self.schedule.advance();
         }
         for index in 0..self.connections.len() {
@@ -336,13 +334,14 @@ impl Engine {
 }
 
 impl Connection {
-    /// Appends a request. Only the last request's body may be sent without being copied.
-    fn encode(&mut self, workload: &mut impl Workload) {
+    /// Appends an operation, and returns its number of requests. Only the last body may be sent without being copied.
+    fn encode(&mut self, workload: &mut impl Workload) -> u64 {
         if let Some(body) = self.body.take() {
             self.out.extend_from_slice(&body);
         }
         workload.encode(&mut self.out);
         self.body = workload.take_body();
+        workload.requests()
     }
 
     fn has_unsent(&self) -> bool {

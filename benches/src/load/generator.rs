@@ -7,8 +7,9 @@ use crate::load::Workload;
 use crate::load::distribution::{Distribution, DistributionKind};
 use crate::load::keys::KeyFormat;
 use crate::load::operation::{Mix, Operation};
+use crate::load::prepare::LIMITER_SHA;
 use crate::load::values::{SizeRange, SizeSpread, ValuePool};
-use crate::net::encode::{push_bulk, push_bulk_header, push_decimal, push_header};
+use crate::net::encode::{push_bulk, push_bulk_header, push_decimal, push_header, push_request};
 
 /// Values of at least this size, if all have the same size, are all the same bytes and are sent without copying them.
 const SHARED_VALUE_BYTES_MIN: usize = 8 << 10;
@@ -49,6 +50,10 @@ pub struct Generator {
     shared_value: Option<Arc<[u8]>>,
     /// Whether the last encoded request ends with that value.
     ends_in_shared_value: bool,
+    /// The number of requests of the last operation.
+    requests: u64,
+    /// The last id that a consumer has acknowledged.
+    acknowledged: u64,
 }
 
 impl Generator {
@@ -73,6 +78,8 @@ impl Generator {
             distribution: Distribution::new(config.distribution, config.keys),
             shared_value: is_shared.then(|| [values.cut(max, &mut rng), b"\r\n"].concat().into()),
             ends_in_shared_value: false,
+            requests: 1,
+            acknowledged: 0,
             values,
             mix: config.mix.clone(),
             ttl_arguments,
@@ -174,6 +181,25 @@ impl Generator {
         }
     }
 
+    fn push_consume(&mut self, out: &mut Vec<u8>) {
+        self.acknowledged += 1;
+        push_request(out, &[b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"1", b"STREAMS", b"myqueue", b">"]);
+        push_request(out, &[b"XACK", b"myqueue", b"g", self.acknowledged.to_string().as_bytes()]);
+        self.requests = 2;
+    }
+
+    fn push_transaction(&mut self, sets: u32, out: &mut Vec<u8>) {
+        let tag = self.distribution.draw(&mut self.rng) / u64::from(sets);
+        push_request(out, &[b"MULTI"]);
+        for nth in 0..sets {
+            out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n");
+            push_bulk(out, format!("{{{tag}}}:{nth}").as_bytes());
+            self.values.push(&mut self.rng, out);
+        }
+        push_request(out, &[b"EXEC"]);
+        self.requests = u64::from(sets) + 2;
+    }
+
     fn push_many(&mut self, n: u32, with_values: bool, out: &mut Vec<u8>) {
         push_header(out, 1 + n as usize * if with_values { 2 } else { 1 });
         out.extend_from_slice(if with_values { b"$4\r\nMSET\r\n" } else { b"$4\r\nMGET\r\n" });
@@ -188,6 +214,7 @@ impl Generator {
 
 impl Workload for Generator {
     fn encode(&mut self, out: &mut Vec<u8>) {
+        self.requests = 1;
         match self.mix.draw(&mut self.rng) {
             Operation::Get => self.push_keyed(out, b"*2\r\n$3\r\nGET\r\n"),
             Operation::Set => self.push_set(out),
@@ -206,13 +233,33 @@ impl Workload for Generator {
             }
             Operation::Mget(n) => self.push_many(n, false, out),
             Operation::Mset(n) => self.push_many(n, true, out),
+            Operation::Xadd => push_xadd(out, b"mystream", b"*"),
+            Operation::Xrange(n) => {
+                push_request(out, &[b"XRANGE", b"myqueue", b"-", b"+", b"COUNT", n.to_string().as_bytes()])
+            }
+            Operation::Consume => self.push_consume(out),
+            Operation::Limiter => {
+                let key = format!("limit:{}", self.distribution.draw(&mut self.rng));
+                push_request(out, &[b"EVALSHA", LIMITER_SHA, b"1", key.as_bytes(), b"3600"]);
+            }
+            Operation::Multi(n) => self.push_transaction(n, out),
             other => self.push_collection(other, out),
         }
+    }
+
+    fn requests(&self) -> u64 {
+        self.requests
     }
 
     fn take_body(&mut self) -> Option<Arc<[u8]>> {
         if std::mem::take(&mut self.ends_in_shared_value) { self.shared_value.clone() } else { None }
     }
+}
+
+/// Appends an XADD with five fields of 10 B.
+pub(super) fn push_xadd(out: &mut Vec<u8>, key: &[u8], id: &[u8]) {
+    let value = b"abcdefghij";
+    push_request(out, &[b"XADD", key, id, b"f1", value, b"f2", value, b"f3", value, b"f4", value, b"f5", value]);
 }
 
 /// Appends `n` in `width` digits, zero-padded.

@@ -47,6 +47,17 @@ pub enum Operation {
     Mget(u32),
     /// `MSET` of n keys.
     Mset(u32),
+    /// `XADD mystream * …`, with five fields of 10 B.
+    Xadd,
+    /// `XRANGE myqueue - + COUNT n`, of a stream that was filled before.
+    Xrange(u32),
+    /// `XREADGROUP` of one entry, and `XACK` of an earlier one: two requests. The stream is filled for
+    /// [`QUEUE_ENTRIES`](super::prepare::QUEUE_ENTRIES) of them.
+    Consume,
+    /// `EVALSHA` of a rate limiter, which calls three commands on one key.
+    Limiter,
+    /// `MULTI`, n times `SET` in one slot, and `EXEC`: n + 2 requests.
+    Multi(u32),
 }
 
 /// Largest number of elements in one operation.
@@ -70,6 +81,8 @@ impl FromStr for Operation {
             "lrange" => return counted(Self::Lrange, 100),
             "mget" => return counted(Self::Mget, 10),
             "mset" => return counted(Self::Mset, 10),
+            "xrange" => return counted(Self::Xrange, 100),
+            "multi" => return counted(Self::Multi, 10),
             _ if !count.is_empty() => return Err(format!("{name:?} takes no count")),
             _ => {}
         }
@@ -92,6 +105,9 @@ impl FromStr for Operation {
             "sismember" => Self::Sismember,
             "zadd" => Self::Zadd,
             "zscore" => Self::Zscore,
+            "xadd" => Self::Xadd,
+            "consume" => Self::Consume,
+            "limiter" => Self::Limiter,
             _ => return Err(format!("{name:?} is no operation of the load generator")),
         })
     }

@@ -2,7 +2,7 @@
 
 use crate::error::{BenchError, Result};
 use crate::load::engine::{Engine, LoadPlan};
-use crate::load::generator::{Generator, GeneratorConfig};
+use crate::load::generator::{Generator, GeneratorConfig, push_xadd};
 use crate::load::operation::Mix;
 use crate::load::operation::Operation;
 use crate::load::outcome::Outcome;
@@ -12,7 +12,14 @@ use crate::net::encode::push_request;
 
 /// Elements in the list that LRANGE reads.
 pub const LIST_ELEMENTS: usize = 10_000;
-const COLLECTIONS: [&str; 4] = ["mylist", "myhash", "myset", "myzset"];
+/// Unread entries in the stream that consumers read. Its ids count from 1.
+pub const QUEUE_ENTRIES: u64 = 200_000;
+/// Entries that are pending at the start. More than are ever in flight, so that every XACK finds its entry.
+const PENDING_ENTRIES: u64 = 10_000;
+const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], ARGV[1], 'NX') \
+    return {n, redis.call('PTTL', KEYS[1])}";
+pub(super) const LIMITER_SHA: &[u8] = b"98e5a2fe5f91cb789bc8ed12358439f0308b8aa7";
+const COLLECTIONS: [&str; 6] = ["mylist", "myhash", "myset", "myzset", "mystream", "myqueue"];
 
 /// Bytes of values that a fill has in flight on a connection.
 const FILL_BYTES_MAX: u64 = 256 << 10;
@@ -31,7 +38,7 @@ pub fn fill(plan: &LoadPlan, config: &GeneratorConfig, on_progress: impl FnMut(u
     Ok(outcome)
 }
 
-/// Deletes the collections of earlier loads and builds the list that LRANGE reads when `mix` needs it.
+/// Deletes the collections of earlier loads and creates the list, stream and script that `mix` needs.
 ///
 /// # Errors
 /// [`BenchError::Refused`] when the server refuses a command, or the connection's error.
@@ -51,5 +58,24 @@ pub fn collections(client: &mut Client, mix: &Mix, config: &GeneratorConfig) -> 
             client.pipeline(&request, 1, |_| ())?;
         }
     }
+    if mix.operations().any(|operation| matches!(operation, Operation::Xrange(_) | Operation::Consume)) {
+        fill_queue(client)?;
+    }
+    if mix.operations().any(|operation| operation == Operation::Limiter) {
+        client.call_ok(&["SCRIPT", "LOAD", LIMITER])?;
+    }
+    Ok(())
+}
+
+fn fill_queue(client: &mut Client) -> Result<()> {
+    const BATCH: usize = 1000;
+    for first in (1..=PENDING_ENTRIES + QUEUE_ENTRIES).step_by(BATCH) {
+        let mut requests = Vec::new();
+        (first..).take(BATCH).for_each(|id| push_xadd(&mut requests, b"myqueue", id.to_string().as_bytes()));
+        client.pipeline(&requests, BATCH, |_| ())?;
+    }
+    client.call_ok(&["XGROUP", "CREATE", "myqueue", "g", "0"])?;
+    let count = PENDING_ENTRIES.to_string();
+    client.call_ok(&["XREADGROUP", "GROUP", "g", "c", "COUNT", &count, "STREAMS", "myqueue", ">"])?;
     Ok(())
 }

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 
 use crate::commands::servers::parse_bytes;
 use crate::load::operation::Operation;
+use crate::load::prepare::QUEUE_ENTRIES;
 
 /// Longer values are rejected: several of them must fit into memory.
 const VALUE_BYTES_MAX: usize = 64 << 20;
@@ -89,6 +90,10 @@ impl Cell {
     pub(crate) fn default_requests(&self) -> u64 {
         match self {
             Cell::Load { operation: Operation::Lrange(_) | Operation::Mget(_) | Operation::Mset(_), .. } => 500_000,
+            Cell::Load { operation: Operation::Consume | Operation::Limiter, .. } => QUEUE_ENTRIES,
+            Cell::Load { operation: Operation::Xrange(_), .. } => 20_000,
+            Cell::Load { operation: Operation::Multi(_), .. } => 100_000,
+            Cell::Load { operation: Operation::Xadd, .. } => 500_000,
             Cell::Load { pipeline: 1, .. } => 300_000,
             Cell::Load { pipeline: 2..=31, .. } => 1_500_000,
             _ => 3_000_000,
@@ -106,6 +111,8 @@ pub enum Suite {
     Strings,
     /// The other types, 16 deep.
     Types,
+    /// Streams, a script and a transaction, 16 deep.
+    Applications,
     /// Bytes per key.
     Memory,
     /// Memory and CPU by value size, from 10 B to 10 MB.
@@ -122,18 +129,22 @@ const MANY_CONNECTIONS: usize = 5000;
 impl Suite {
     /// The suite's cells.
     pub fn cells(self) -> Vec<Cell> {
-        use Operation::{Get, Hset, Incr, Lpush, Lrange, Mget, Sadd, Set, Zadd};
+        use Operation::{Consume, Get, Hset, Incr, Limiter, Lpush, Lrange, Mget, Multi, Sadd, Set, Xadd, Xrange, Zadd};
         let load = |operation, pipeline| Cell::Load { operation, pipeline, connections: None };
         let many =
             || [Get, Set].map(|operation| Cell::Load { operation, pipeline: 1, connections: Some(MANY_CONNECTIONS) });
         let values = || VALUE_SIZES.into_iter().map(Cell::Value);
         let strings = || [1, 16, 64].into_iter().flat_map(move |depth| [load(Get, depth), load(Set, depth)]);
         let types = || [Incr, Lpush, Hset, Zadd, Sadd, Mget(10), Lrange(100)].into_iter().map(move |op| load(op, 16));
+        let applications = || [Xadd, Xrange(100), Consume, Limiter, Multi(10)].map(|op| load(op, 16));
         let memory = || [false, true].into_iter().map(|with_ttl| Cell::Memory { with_ttl });
         match self {
-            Suite::Full => strings().chain(many()).chain(types()).chain(memory()).chain(values()).collect(),
+            Suite::Full => {
+                strings().chain(many()).chain(types()).chain(applications()).chain(memory()).chain(values()).collect()
+            }
             Suite::Strings => strings().collect(),
             Suite::Types => types().collect(),
+            Suite::Applications => applications().into(),
             Suite::Memory => memory().collect(),
             Suite::Values => values().collect(),
         }
