@@ -40,6 +40,8 @@ pub enum Merge {
     Replicas,
     /// The entry node's report, with the key counts of all nodes that replied (INFO).
     Keyspace,
+/// The keys with the highest sums of their rates (HOTKEYS GET).
+HotKeys,
 }
 
 /// The effect of a command on its connection.

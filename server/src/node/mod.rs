@@ -7,6 +7,7 @@ pub mod cluster_status;
 mod evicting;
 mod files;
 pub mod histogram;
+pub mod hot_keys;
 pub mod housekeeping;
 pub mod hub;
 mod incidents;
@@ -19,7 +20,7 @@ pub mod progress;
 pub mod quiet;
 pub mod sampler;
 pub(crate) mod secret;
-pub mod slowlog;
+pub mod command_log;
 mod sockets;
 pub mod start;
 pub mod stats;
@@ -83,9 +84,11 @@ pub struct Node {
     pub scripts: Scripts,
     /// Commands and bytes per second.
     pub rates: sampler::Rates,
-    /// Slow commands.
-    pub slowlog: slowlog::SlowLog,
-    /// Slow events.
+    /// Slow and large commands.
+pub command_logs: command_log::CommandLogs,
+    /// The keys that commands use most.
+pub hot_keys: hot_keys::HotKeys,
+/// Slow events.
     pub latency: latency::LatencyMonitor,
     /// Log lines about clients.
     pub incidents: incidents::Incidents,
@@ -139,8 +142,8 @@ impl Node {
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
             rates: sampler::Rates::default(),
-            slowlog: slowlog::SlowLog::default(),
-            latency: latency::LatencyMonitor::default(),
+            command_logs: command_log::CommandLogs::default(),
+            hot_keys: hot_keys::HotKeys::default(),latency: latency::LatencyMonitor::default(),
             incidents: incidents::Incidents::default(),
             records,
             settings_changed: Notify::new(),

@@ -10,7 +10,7 @@ use rondache_protocol::{
 };
 
 use super::{batch::RemoteBatch, error::ForwardFailure};
-use crate::command::server::info::keyspace;
+use crate::command::server::{hotkeys, info::keyspace};
 
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ impl Gather {
             // Handled in `write`, which knows which parts failed.
             Merge::Replicas | Merge::Keyspace => reply.integer(0),
             Merge::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
-            Merge::First => {
+            Merge::HotKeys => hotkeys::merge(replies, reply),Merge::First => {
                 let found = replies.iter().find(|part| part.starts_with(b"$") && !part.starts_with(b"$-"));
                 match found {
                     Some(found) => reply.raw(found),
@@ -141,7 +141,7 @@ pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
 }
 
 /// The number in a reply's first line, and what follows the line.
-pub(super) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
+pub(crate) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
     let end = memchr::memchr(b'\r', reply)?;
     let number = std::str::from_utf8(reply.get(1..end)?).ok()?.parse().ok()?;
     Some((number, reply.get(end + 2..)?))

@@ -20,6 +20,7 @@ mod login;
 pub(crate) mod long_replies;
 pub mod mailbox;
 mod nested;
+pub(crate) mod observe;
 pub(crate) mod redirect;
 pub(crate) mod timing;
 pub mod transaction;

@@ -40,9 +40,7 @@ impl<'w> BatchTimer<'w> {
         Self {
             started: Instant::now(),
             told_ms: 0,
-            is_precise: (0..PRECISE_BELOW_US).contains(&settings.slowlog_threshold_us)
-                || settings.latency_threshold_ms > 0,
-            is_tracking: settings.latency_tracking,
+            is_precise: is_precise(settings),is_tracking: settings.latency_tracking,
             single_ns: 0,
             shared,
         }
@@ -101,8 +99,7 @@ pub(crate) fn tell(
     ns: u64,
 ) {
     let us = ns / 1000;
-    let is_slow = settings.slowlog_threshold_us >= 0 && us >= settings.slowlog_threshold_us.unsigned_abs();
-    let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
+    let is_slow = us >= settings.slow_log.amount_min();let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
     // A command for operators may have changed the thresholds. The new ones apply to it.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         tell_slow(node, session, spec, args, us);
@@ -113,11 +110,7 @@ pub(crate) fn tell(
 fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
     let time_s = clock::unix_ms() / 1000;
-    let threshold_us = settings.slowlog_threshold_us;
-    if threshold_us >= 0 && us >= threshold_us.unsigned_abs() && !spec.flags.contains(Flags::SKIP_SLOWLOG) {
-        node.slowlog.push(spec, args, &session.client, time_s, us, settings.slowlog_len_max);
-    }
-    if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
+    node.command_logs.slow.offer(spec, args, &session.client, us, settings.slow_log);if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.latency.add(kind, time_s, us / 1000);
     }
@@ -126,8 +119,11 @@ fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &
 /// Whether a command of a script is timed by itself. The time of the others counts as their script's alone.
 #[inline]
 pub(super) fn is_timed_nested(settings: &Settings, spec: &CommandSpec) -> bool {
-    settings.latency_threshold_ms > 0 || !is_quick(spec)
-}
+    is_precise(settings) || !is_quick(spec) }
+
+/// Whether every command is measured individually.
+#[inline]
+fn is_precise(settings: &Settings) -> bool { (0..PRECISE_BELOW_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0 }
 
 /// Whether a command costs less than reading the clock twice.
 #[inline]

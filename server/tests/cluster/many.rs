@@ -1,6 +1,6 @@
 //! Commands that use several slots, or all nodes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::{Duration, Instant}};
 
 use rondache_protocol::slot::slot_of;
 use rondache_server::cluster::routing::Route;
@@ -159,4 +159,25 @@ fn info_counts_the_same_keys_as_dbsize() {
         while client.line() != ":1" {}
         client.expect(":1\r\n+PONG\r\n:3\r\n");
     }
+}
+
+#[test]
+fn any_node_reports_the_hot_keys_of_all_nodes() {
+    let cluster = Cluster::start_with(3, |settings| { settings.hot_keys.top_k = 2; settings.hot_keys.sampling_percent = 100; });
+    let keys = [0, 1, 2].map(|owner| cluster.key_of(owner, 0));
+    let reads = format!("EXISTS {}", [2, 2, 2, 2, 1, 1, 0].map(|owner| keys[owner].as_str()).join(" "));
+    let (mut reader, mut operator) = (cluster.connect(1), cluster.connect(0));
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        reader.call(&reads, ":0\r\n");
+        let len: usize = operator.ask("HOTKEYS GET")[1..].parse().expect("an array");
+        let entries: Vec<Vec<String>> = (0..len).map(|_| (0..11).map(|_| operator.line()).collect()).collect();
+        assert!(len <= 2 && Instant::now() < deadline, "{entries:?}");
+        if entries.iter().map(|entry| &entry[4]).eq([&keys[2], &keys[1]]) {
+            assert_eq!([2, 6, 7, 9].map(|at| entries[0][at].as_str()), ["key", "db", ":0", "qps"]);
+            break;
+        }
+    }
+    operator.call("HOTKEYS RESET", "+OK\r\n");
+    reader.call("HOTKEYS GET", "*0\r\n");
 }

@@ -122,3 +122,22 @@ fn probes_of_tools_and_libraries_get_replies() {
     assert_ne!(field(&report, "used_memory_startup"), "0");
     wire.call("LASTSAVE", &format!(":{}|", field(&report, "rdb_last_save_time")));
 }
+
+#[test]
+fn commandlog_has_large_requests_and_replies_with_their_sizes() {
+    type Entry = (u64, u64, u64, Vec<String>, String, String);
+    let node = TestNode::start_with(&["--commandlog-execution-slower-than", "0"]);
+    let mut client = node.connect();
+    for (key, len) in [("small", 1_000_000), ("large", 2_000_000)] {
+        redis::cmd("SET").arg(key).arg(vec![b'x'; len]).exec(&mut client).unwrap();
+        redis::cmd("GET").arg(key).exec(&mut client).unwrap();
+    }
+    redis::cmd("EVAL").arg("redis.call('ECHO', 'nested')").arg(0).exec(&mut client).unwrap();
+    let mut log = |name: &str| {
+        let entries: Vec<Entry> = redis::cmd("COMMANDLOG").arg(&["GET", "2", name]).query(&mut client).unwrap();
+        entries.into_iter().map(|entry| (entry.3[..2].join(" "), entry.2)).collect::<Vec<_>>()
+    };
+    assert_eq!(log("slow")[1].0, "ECHO nested");
+    assert_eq!(log("large-request"), [("SET large".to_owned(), 2_000_036)]);
+    assert_eq!(log("large-reply"), [("GET large".to_owned(), 2_000_012)]);
+}

@@ -1,6 +1,6 @@
 //! The subcommands of the commands about the server.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
+use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Server, since)
@@ -41,6 +41,14 @@ pub(super) const COMMAND: &[CommandSpec] = &[
         .docs("Lists the commands' names, all or filtered.", "O(N) for N commands"),
 ];
 
+/// COMMANDLOG's subcommands.
+pub(super) const COMMANDLOG: &[CommandSpec] = &[
+command("get", 4, "8.1.0").flags(&[F::ADMIN, F::LOADING, F::STALE]).tips(&["request_policy:all_nodes", "nondeterministic_output"]).docs("Returns the newest entries of a log.", "O(N) for N entries"),
+command("help", 2, "8.1.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
+command("len", 3, "8.1.0").flags(&[F::ADMIN, F::LOADING, F::STALE]).tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]).docs("Counts the entries of a log.", "O(1)"),
+command("reset", 3, "8.1.0").flags(&[F::ADMIN, F::LOADING, F::STALE]).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).docs("Empties a log.", "O(N) for N entries"),
+];
+
 /// CONFIG's subcommands.
 pub(super) const CONFIG: &[CommandSpec] = &[
     command("get", -3, "2.0.0")
@@ -59,6 +67,13 @@ pub(super) const CONFIG: &[CommandSpec] = &[
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::IDEMPOTENT])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Changes settings while the server runs.", "O(N) for N settings"),
+];
+
+/// HOTKEYS's subcommands.
+pub(super) const HOTKEYS: &[CommandSpec] = &[
+command("get", 2, "9.2.0").flags(&[F::ADMIN, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT]).tips(&["request_policy:all_nodes", "response_policy:special", "nondeterministic_output"]).spread(Spread::AllNodes(Merge::HotKeys)).docs("Returns the most used keys, with their accesses per second.", "O(N) for N keys returned"),
+command("help", 2, "9.2.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
+command("reset", 2, "9.2.0").flags(&[F::ADMIN, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT]).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).spread(Spread::AllNodes(Merge::AllOk)).docs("Forgets which keys were used.", "O(1)"),
 ];
 
 /// LATENCY's subcommands.

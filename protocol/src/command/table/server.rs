@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output_order"])
         .docs("Describes all commands. Also the container for the commands about commands.", "O(N) for N commands")
         .subcommands(super::introspection::COMMAND),
-    command("config", -2, "2.0.0")
+    command("commandlog", -2, "8.1.0").docs("Container for the commands about the logs of slow and large commands.", "By subcommand").subcommands(super::introspection::COMMANDLOG),command("config", -2, "2.0.0")
         .docs("Container for the commands about settings.", "By subcommand")
         .subcommands(super::introspection::CONFIG),
     command("dbsize", 1, "1.0.0")
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .spread(Spread::AllNodes(Merge::Flushed))
         .docs("Removes all keys of the database.", "O(N) for N keys"),
-    command("info", -1, "1.0.0")
+    command("hotkeys", -2, "9.2.0").docs("Container for the commands about the most used keys.", "By subcommand").subcommands(super::introspection::HOTKEYS),command("info", -1, "1.0.0")
         .flags(&[F::LOADING, F::STALE, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::DANGEROUS])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])

@@ -4,11 +4,12 @@ mod command;
 mod config;
 pub(crate) mod debug;
 pub(crate) mod info;
+pub(crate) mod hotkeys;
 mod keyspace;
 mod latency;
 mod memory;
 mod process;
-mod slowlog;
+mod command_log;
 
 use super::registry::HandlerList;
 
@@ -18,12 +19,12 @@ pub(crate) const REDIS_VERSION: &str = "7.4.0";
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
     ("command", command::command),
-    ("config", config::config),
+    ("commandlog", command_log::commandlog),("config", config::config),
     ("dbsize", keyspace::dbsize),
     ("debug", debug::debug),
     ("flushall", keyspace::flushall),
     ("flushdb", keyspace::flushdb),
-    ("info", info::info),
+    ("hotkeys", hotkeys::hotkeys),("info", info::info),
     ("lastsave", process::lastsave),
     ("latency", latency::latency),
     ("lolwut", process::lolwut),
@@ -32,7 +33,7 @@ pub(super) const HANDLERS: HandlerList = &[
     ("replicaof", process::replicaof),
     ("shutdown", process::shutdown),
     ("slaveof", process::replicaof),
-    ("slowlog", slowlog::slowlog),
+    ("slowlog", command_log::slowlog),
     ("time", process::time),
     ("swapdb", keyspace::swapdb),
 ];

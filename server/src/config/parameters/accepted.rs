@@ -68,7 +68,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     integer("maxmemory-samples", 1, 64, "5"),
     integer("max-new-connections-per-cycle", 1, 1000, "10"),
     count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
-    switch("no-appendfsync-on-rewrite", "no"),
+    count("min-string-size-avoid-copy-reply", "16384"),switch("no-appendfsync-on-rewrite", "no"),
     text("pidfile", "").fixed(),
     switch("rdbchecksum", "yes").fixed(),
     switch("rdbcompression", "yes"),

@@ -1,13 +1,13 @@
-//! The slow log: slow commands, the latest first.
+//! The logs of slow commands, of large requests and of large replies. A node logs the commands that it executes.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use rondache_protocol::command::CommandSpec;
+use rondache_protocol::command::{CommandSpec, Flags};
 
 use crate::{
     command::{args::Args, redact},
-    session::client::Client,
+    session::client::Client,config::settings::LogLimits, node::clock,
 };
 
 /// The number of arguments that are stored. The last one contains the number of those left out.
@@ -15,15 +15,26 @@ const ARGS_MAX: usize = 32;
 /// The number of bytes that are stored of each argument.
 const ARG_LEN_MAX: usize = 128;
 
-/// A slow command.
+/// The three logs.
+#[derive(Debug, Default)]
+pub struct CommandLogs {
+/// Commands by their duration in µs. This is also the log of SLOWLOG.
+pub slow: CommandLog,
+/// Commands by the bytes of their request.
+pub large_requests: CommandLog,
+/// Commands by the bytes of their reply.
+pub large_replies: CommandLog,
+}
+
+/// A logged command.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// Counts up from 0 since the start of the node.
     pub id: u64,
     /// When it was executed (Unix time in seconds).
     pub time_s: u64,
-    /// Its duration in µs.
-    pub duration_us: u64,
+    /// Its duration or size.
+    pub amount: u64,
     /// Its arguments, shortened.
     pub args: Vec<Vec<u8>>,
     /// The client's address.
@@ -32,10 +43,10 @@ pub struct Entry {
     pub client_name: String,
 }
 
-/// The slow log. Bound: `slowlog-max-len`. The oldest entry is removed first.
+/// One log. Bound: [`LogLimits::len_max`]. The oldest entry is removed first.
 #[derive(Debug, Default)]
-pub struct SlowLog {
-    /// Guards the entries. Locked only for slow commands.
+pub struct CommandLog {
+    /// Guards the entries. Locked only for commands that are logged.
     inner: Mutex<Inner>,
 }
 
@@ -46,25 +57,19 @@ struct Inner {
     entries: VecDeque<Entry>,
 }
 
-impl SlowLog {
-    /// Adds a command, and removes the oldest entries beyond `len_max`.
-    pub fn push(
-        &self,
-        spec: &CommandSpec,
-        args: &Args<'_>,
-        client: &Client,
-        time_s: u64,
-        duration_us: u64,
-        len_max: usize,
-    ) {
-        let args = trimmed(spec, args);
+impl CommandLog {
+    /// Adds a command if its duration or size reaches the threshold.
+pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
+if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) { return; }
+let time_s = clock::unix_ms() / 1000;
+let args = trimmed(spec, args);
         let (client_addr, _) = client.shown_addrs();
         let client_name = client.facts.lock().name.clone();
         let mut inner = self.inner.lock();
         let id = inner.next_id;
         inner.next_id += 1;
-        inner.entries.push_front(Entry { id, time_s, duration_us, args, client_addr, client_name });
-        inner.entries.truncate(len_max);
+        inner.entries.push_front(Entry { id, time_s, amount, args, client_addr, client_name });
+        inner.entries.truncate(limits.len_max);
     }
 
     /// The latest entries.
