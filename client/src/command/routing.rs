@@ -66,7 +66,7 @@ impl Cmd {
             None => Ok(Routing::Any),
             Some(slot) if !differ => Ok(Routing::Slot(slot)),
             Some(_) if merge_of(spec).is_some() => Ok(Routing::Split),
-            Some(_) if spec.spread == Spread::FirstReady => Ok(Routing::Any),
+            Some(_) if matches!(spec.spread, Spread::FirstReady | Spread::SplitCounted(_)) => Ok(Routing::Any),
             Some(_) => Err(RequestError::CrossSlot(String::from_utf8_lossy(self.name()).into_owned())),
         }
     }

@@ -9,6 +9,9 @@ pub enum Spread {
     /// It handles each key independently, so it runs as one part per slot. All of its arguments are keys, or keys with
     /// their values.
     Split(Merge),
+    /// As `Split`, but its arguments are a count, that many keys with their values, and options that every part gets.
+    /// With a condition among the options, its keys must be in one slot.
+    SplitCounted(Merge),
     /// It waits until one of its keys has an element, and takes that. Its last argument is the timeout.
     FirstReady,
     /// It runs on the entry node and on every owner.
@@ -26,6 +29,8 @@ pub enum Merge {
     Sum,
     /// OK if every part returns OK (MSET).
     AllOk,
+    /// All parts return the same reply (MSETEX).
+    Same,
     /// OK if at least one part returns OK (SCRIPT KILL).
     AnyOk,
     /// Each element goes to the position of its key (MGET).
@@ -40,8 +45,8 @@ pub enum Merge {
     Replicas,
     /// The entry node's report, with the key counts of all nodes that replied (INFO).
     Keyspace,
-/// The keys with the highest sums of their rates (HOTKEYS GET).
-HotKeys,
+    /// The keys with the highest sums of their rates (HOTKEYS GET).
+    HotKeys,
 }
 
 /// The effect of a command on its connection.

@@ -553,12 +553,17 @@ fn write_word(word: &[u8], out: &mut Vec<u8>) {
 
 /// Encodes the part of a command for one slot, whose keys are `of_slot`: see [`keys_by_slot`].
 pub(crate) fn write_split(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
-    write_header(b'*', 1 + of_slot.len() * split.step, out);
+    let keys = split.key_args(args);
+    write_header(b'*', args.len() - keys.len() + of_slot.len() * split.step, out);
     write_word(args.get(0), out);
+    if split.count.is_some() {
+        write_word(itoa::Buffer::new().format(of_slot.len()).as_bytes(), out);
+    }
     for (_, key) in of_slot {
-        let first = 1 + *key as usize * split.step;
+        let first = keys.start + *key as usize * split.step;
         (first..first + split.step).for_each(|index| write_word(args.get(index), out));
     }
+    args.from(keys.end).for_each(|option| write_word(option, out));
 }
 
 /// Adds one part per slot: the same command with the slot's keys.

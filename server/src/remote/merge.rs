@@ -91,7 +91,9 @@ impl Gather {
             // Handled in `write`, which knows which parts failed.
             Merge::Replicas | Merge::Keyspace => reply.integer(0),
             Merge::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
-            Merge::HotKeys => hotkeys::merge(replies, reply),Merge::First => {
+            Merge::Same => reply.raw(replies.first().copied().unwrap_or_default()),
+            Merge::HotKeys => hotkeys::merge(replies, reply),
+            Merge::First => {
                 let found = replies.iter().find(|part| part.starts_with(b"$") && !part.starts_with(b"$-"));
                 match found {
                     Some(found) => reply.raw(found),

@@ -47,12 +47,32 @@ pub(crate) struct Split {
     pub(crate) merge: Merge,
     /// The number of arguments per key.
     pub(crate) step: usize,
+    /// The number of keys, if it is the first argument.
+    pub(crate) count: Option<u32>,
 }
 
 /// How to divide a command over slots. `None` if that is not possible.
-pub(crate) fn split_of(spec: &CommandSpec, argc: usize) -> Option<Split> {
-    let Spread::Split(merge) = spec.spread else { return None };
-    (!spec.lacks_last_value(argc)).then_some(Split { merge, step: spec.legacy_keys.step as usize })
+pub(crate) fn split_of(spec: &CommandSpec, args: &Args<'_>) -> Option<Split> {
+    match spec.spread {
+        Spread::Split(merge) if !spec.lacks_last_value(args.len()) => {
+            Some(Split { merge, step: spec.legacy_keys.step as usize, count: None })
+        }
+        Spread::SplitCounted(merge) => {
+            let split = Split { merge, step: 2, count: Some(args.integer(1).ok()?.try_into().ok()?) };
+            // Every part repeats the options, so they are limited to one with a number.
+            let options = split.key_args(args).end..args.len();
+            let is_repeatable = |at| args.get(at).len() <= 20 && !args.is(at, "nx") && !args.is(at, "xx");
+            (options.start <= options.end && options.len() <= 2 && options.clone().all(is_repeatable)).then_some(split)
+        }
+        _ => None,
+    }
+}
+
+impl Split {
+    /// The indexes of the keys and their values.
+    pub(crate) fn key_args(self, args: &Args<'_>) -> std::ops::Range<usize> {
+        self.count.map_or(1..args.len(), |count| 2..2 + count as usize * self.step)
+    }
 }
 
 /// The slots of a command's keys, as far as routing needs them.
@@ -125,7 +145,7 @@ impl Executor<'_, '_> {
             Slots::None => Ok(Place::Here),
             Slots::One(_) if runs_here => Ok(Place::Here),
             Slots::One(slot) => Ok(Place::Owner(slot)),
-            Slots::Many => match split_of(spec, args.len()) {
+            Slots::Many => match split_of(spec, args) {
                 Some(_) if runs_here => Ok(Place::Here),
                 Some(split) => Ok(Place::Split(split)),
                 None if spec.spread == Spread::FirstReady => Ok(Place::FirstReady),
@@ -187,7 +207,7 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<(), CommandError> {
-        if slots_of(db, spec, args, |_| {}) == Slots::Many && split_of(spec, args.len()).is_none() {
+        if slots_of(db, spec, args, |_| {}) == Slots::Many && split_of(spec, args).is_none() {
             return Err(CROSS_SLOT);
         }
         // In a transaction, INFO reports on the node that executes it.
@@ -204,8 +224,8 @@ impl Executor<'_, '_> {
 
 /// The keys of a command that is to be divided: the slot of each and its index among the keys, sorted by slot.
 pub(crate) fn keys_by_slot(db: Database, args: &Args<'_>, split: Split) -> Vec<(u16, u32)> {
-    let count = (args.len() - 1) / split.step;
-    let mut keys: Vec<_> = (0..count).map(|at| (db.slot_of(args.get(1 + at * split.step)), at as u32)).collect();
+    let indexes = split.key_args(args).step_by(split.step);
+    let mut keys: Vec<_> = indexes.map(|index| db.slot_of(args.get(index))).zip(0..).collect();
     keys.sort_unstable();
     keys
 }

@@ -131,7 +131,7 @@ impl Units {
                 Part { unit: index, element: unit.len - 1 }
             };
             let (mut parts, mut gather) = (Vec::new(), None);
-            match (slots_of(database.other(db), spec, &args, |_| {}), split_of(spec, args.len())) {
+            match (slots_of(database.other(db), spec, &args, |_| {}), split_of(spec, &args)) {
                 (Slots::Many, Some(split)) => {
                     let keys = keys_by_slot(database.other(db), &args, split);
                     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {

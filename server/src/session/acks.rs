@@ -60,7 +60,7 @@ impl Executor<'_, '_> {
         }
         let place = match slots {
             Slots::One(slot) => Some(Place::Owner(slot)),
-            _ => split_of(spec, args.len()).map(Place::Split),
+            _ => split_of(spec, args).map(Place::Split),
         };
         match place {
             Some(place) if self.is_clustered && awaited.possible() >= wanted => Ok(Some(place)),

@@ -54,7 +54,9 @@ impl SlotCursor {
         Self::unpack(crate::util::number::parse_u64(cursor).unwrap_or(0))
     }
 
-    fn unpack(number: u64) -> Self {
+    /// The position that a number of [`Keyspace::scan_slots`] stands for.
+    #[must_use]
+    pub fn unpack(number: u64) -> Self {
         if number & Self::FLAG == 0 || number >> 47 != 0 {
             return Self { slot: 0, position: 0 };
         }

@@ -1,6 +1,9 @@
 //! Commands that use several slots, or all nodes.
 
-use std::{collections::BTreeSet, time::{Duration, Instant}};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use rondache_protocol::slot::slot_of;
 use rondache_server::cluster::routing::Route;
@@ -163,7 +166,10 @@ fn info_counts_the_same_keys_as_dbsize() {
 
 #[test]
 fn any_node_reports_the_hot_keys_of_all_nodes() {
-    let cluster = Cluster::start_with(3, |settings| { settings.hot_keys.top_k = 2; settings.hot_keys.sampling_percent = 100; });
+    let cluster = Cluster::start_with(3, |settings| {
+        settings.hot_keys.top_k = 2;
+        settings.hot_keys.sampling_percent = 100;
+    });
     let keys = [0, 1, 2].map(|owner| cluster.key_of(owner, 0));
     let reads = format!("EXISTS {}", [2, 2, 2, 2, 1, 1, 0].map(|owner| keys[owner].as_str()).join(" "));
     let (mut reader, mut operator) = (cluster.connect(1), cluster.connect(0));
@@ -180,4 +186,56 @@ fn any_node_reports_the_hot_keys_of_all_nodes() {
     }
     operator.call("HOTKEYS RESET", "+OK\r\n");
     reader.call("HOTKEYS GET", "*0\r\n");
+}
+
+#[test]
+fn msetex_is_split_unless_it_has_a_condition() {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.connect(0);
+    client.call("MSETEX 4 a 1 b nx c 3 {a}x 4 EXAT 9000000000", ":1\r\n");
+    client.send(&["MULTI", "MSETEX 2 a 5 c 6 KEEPTTL", "EXEC"]);
+    client.expect("+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    assert!(client.ask("MSETEX 2 a 7 b 7 XX").starts_with("-CROSSSLOT"));
+    assert!(client.ask("MSETEX 2 a 7 b 7 EX 0").starts_with("-ERR invalid expire time"));
+    for (key, value) in [("a", "5"), ("b", "nx"), ("c", "6"), ("{a}x", "4")] {
+        client.call(&format!("EXPIRETIME {key}"), ":9000000000\r\n");
+        client.call(&format!("DELIFEQ {key} {value}"), ":1\r\n");
+    }
+}
+
+/// The keys of a whole CLUSTERSCAN, with a new connection for each call.
+fn cluster_scan(options: &str, connect: impl Fn() -> Client) -> BTreeSet<String> {
+    let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
+    for _ in 0..200 {
+        let mut client = connect();
+        assert_eq!(client.ask(&format!("CLUSTERSCAN {cursor} {options}")), "*2");
+        client.line();
+        cursor = client.line();
+        let len: usize = client.line()[1..].parse().expect("an array");
+        keys.extend((0..2 * len).map(|_| client.line()).filter(|line| !line.starts_with('$')));
+        if cursor == "0" {
+            return keys;
+        }
+    }
+    panic!("the scan does not end");
+}
+
+#[test]
+fn clusterscan_visits_the_keys_of_all_nodes() {
+    let cluster = Cluster::start(3);
+    let keys: BTreeSet<String> = (0..50).map(|number| format!("k{number}")).collect();
+    for db in [0, 8] {
+        let connect = || {
+            let mut client = cluster.connect(1);
+            client.call(&format!("SELECT {db}"), "+OK\r\n");
+            client
+        };
+        let mut client = connect();
+        keys.iter().for_each(|key| client.call(&format!("SET {key} v"), "+OK\r\n"));
+        assert_eq!(cluster_scan("COUNT 7", connect), keys);
+        assert_eq!(cluster_scan("MATCH k1?", connect).len(), 10);
+    }
+    let of_slot = cluster_scan(&format!("SLOT {}", slot_of(b"k7")), || cluster.connect(0));
+    assert_eq!(of_slot, ["k7".to_owned()].into());
+    cluster.connect(0).call("CLUSTERSCAN 5", "-ERR Invalid cursor\r\n");
 }

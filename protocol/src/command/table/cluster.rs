@@ -1,7 +1,7 @@
 //! The cluster: what cluster clients and operators ask for. Also the commands by which Redis builds a cluster by hand:
 //! they are in the table so that their error can say what to do instead.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group};
+use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Cluster, since)
@@ -17,6 +17,12 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WHOLE_KEYSPACE])
         .docs("Container for the commands about the cluster.", "By subcommand")
         .subcommands(CLUSTER),
+    command("clusterscan", -2, "9.1.0")
+        .flags(&[F::READONLY, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
+        .acl(&[C::KEYSPACE])
+        .keys(&[K::one(1, &[A::NOT_KEY])])
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .docs("Returns some keys of the cluster, and a cursor that clients route like a key.", "O(1) a call"),
     command("readonly", 1, "3.0.0")
         .flags(&[F::FAST, F::LOADING, F::STALE, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])

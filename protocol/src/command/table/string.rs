@@ -109,6 +109,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::STRING])
         .keys(&[K::counted_pairs(1, &[A::OW, A::UPDATE])])
+        .spread(Spread::SplitCounted(Merge::Same))
         .docs("Stores several strings at once, with a TTL or a condition.", "O(N) for N keys"),
     command("psetex", 4, "2.6.0")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])

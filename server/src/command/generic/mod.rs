@@ -19,6 +19,7 @@ use super::registry::HandlerList;
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
+    ("clusterscan", scan::clusterscan),
     ("copy", copy::copy),
     ("del", existence::del),
     ("dump", dump::dump),
