@@ -14,7 +14,7 @@
 mod busy;
 mod convert;
 mod engine;
-mod flags;
+pub(crate) mod flags;
 mod functions;
 mod host;
 mod json;
@@ -54,6 +54,16 @@ pub struct Scripts {
 }
 
 impl Scripts {
+    /// The flags of the script with this digest, if the node knows it.
+    pub(crate) fn flags_of_script(&self, digest: &[u8]) -> Option<flags::ScriptFlags> {
+        Some(self.texts.find(&texts::parse_digest(digest)?)?.flags)
+    }
+
+    /// The flags of the function with this name, if there is one.
+    pub(crate) fn flags_of_function(&self, name: &[u8]) -> Option<flags::ScriptFlags> {
+        self.libraries.find(name).map(|(library, place)| library.functions[place].flags)
+    }
+
     /// The memory of all threads' interpreters, in bytes.
     #[must_use]
     pub fn interpreter_bytes(&self) -> i64 {

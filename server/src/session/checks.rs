@@ -8,11 +8,11 @@ use super::{
     client::LastCommand,
     execute::{Executor, Outcome, Planned},
     keys::named_subcommand,
-    transaction::Transaction,
+    transaction::{self, Transaction},
 };
 use crate::{
     acl::{audit::Event, call::Call, log::Context},
-    command::{CommandError, CommandResult, args::Args, registry::Command, server::debug},
+    command::{CommandError, CommandResult, args::Args, registry::Command, scripting, server::debug},
 };
 
 /// Commands that CLIENT PAUSE … WRITE delays.
@@ -34,6 +34,13 @@ impl Executor<'_, '_> {
         if let Some(refusal) = self.node.scripts.busy.refusal()
             && !(spec.flags | named_subcommand(spec, args).flags).contains(Flags::ALLOW_BUSY)
         {
+            if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
+                // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
+                transaction::end(session, self.ks);
+                return Err(CommandError::Other(
+                    format!("EXECABORT Transaction discarded because of: {refusal}").into(),
+                ));
+            }
             return Err(refusal);
         }
         if session.is_listening_only() && !spec.connection.suits_subscribers() {
@@ -42,12 +49,16 @@ impl Executor<'_, '_> {
                 spec.name
             )));
         }
-        if self.is_held_back(session, spec) {
+        if self.is_held_back(session, spec, args) {
             return Ok(Some(Outcome::Paused));
         }
         if session.transaction.is_none() {
             self.node.observe_command(session, spec, args);
             return Ok(None);
+        }
+        if named_subcommand(spec, args).flags.contains(Flags::NO_MULTI) {
+            let name = LastCommand::of(index, args).name();
+            return Err(CommandError::err(format_args!("Command '{name}' not allowed inside a transaction")));
         }
         match spec.connection {
             ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
@@ -92,9 +103,6 @@ impl Executor<'_, '_> {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
-        if spec.flags.contains(Flags::NO_MULTI) {
-            return Err(CommandError::err("Command not allowed inside a transaction"));
-        }
         if spec.flags.contains(Flags::PROTECTED) {
             // Checked here, because another node that runs the transaction would not know the client's address.
             debug::check_allowed(self.settings, &session.client)?;
@@ -122,10 +130,15 @@ impl Executor<'_, '_> {
     }
 
     /// Whether CLIENT PAUSE delays the command.
-    fn is_held_back(&self, session: &Session, spec: &'static CommandSpec) -> bool {
+    fn is_held_back(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
         let pause = &self.node.pause;
-        let queued = || session.transaction.as_ref().is_some_and(|transaction| transaction.has_any(REPLICATED));
-        let writes = || spec.flags.intersects(REPLICATED) || spec.connection == ConnectionEffect::Executes && queued();
+        let may_write = |spec, args: &Args<'_>| {
+            named_subcommand(spec, args).flags.intersects(REPLICATED)
+                && !scripting::declares_no_writes(self.node, spec, args)
+        };
+        let queued =
+            || session.transaction.iter().flat_map(|open| open.specs()).any(|(spec, args)| may_write(spec, &args));
+        let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
         pause.is_set() && pause.holds(writes(), self.ks.now_ms())
     }
 }

@@ -88,9 +88,6 @@ impl Transaction {
 
 /// `MULTI`
 pub(crate) fn multi(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    if ctx.session.transaction.is_some() {
-        return Err(CommandError::err("MULTI calls can not be nested"));
-    }
     let users_version = ctx.session.users_version;
     ctx.session.transaction = Some(Box::new(Transaction { users_version, ..Transaction::default() }));
     ctx.session.refresh_mode();
@@ -111,9 +108,6 @@ pub(crate) fn discard(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `WATCH key [key …]`
 pub(crate) fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    if ctx.session.transaction.is_some() {
-        return Err(CommandError::err("WATCH inside MULTI is not allowed"));
-    }
     let db = ctx.session.db;
     let watch = ctx.session.watch.get_or_insert_with(Watch::default);
     for bytes in args.from(1) {

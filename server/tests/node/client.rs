@@ -172,3 +172,22 @@ fn list_and_kill_select_clients_by_the_same_filters() {
     admin.call("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
     other.expect_end();
 }
+
+#[test]
+fn commands_that_cannot_be_queued_abort_the_transaction() {
+    let node = TestNode::start();
+    let mut wire = Wire::connect(&node);
+    for line in ["MULTI", "WATCH k", "CLIENT REPLY OFF", "HOTKEYS GET"] {
+        wire.call(&format!("MULTI|{line}|EXEC"), "+OK|-ERR Command '");
+        wire.read_until("' not allowed inside a transaction|");
+        wire.expect("-EXECABORT Transaction discarded because of previous errors.|");
+    }
+}
+
+#[test]
+fn pause_of_writes_lets_scripts_without_writes_run() {
+    let node = TestNode::start();
+    let mut wire = Wire::connect(&node);
+    let eval = r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##;
+    wire.call(&format!("CLIENT PAUSE 600000 WRITE|{eval}|MULTI|{eval}|EXEC"), "+OK|:7|+OK|+QUEUED|*1|:7|");
+}

@@ -60,7 +60,7 @@ pub(super) const CLIENT: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .docs("Delays the commands of all clients for some time.", "O(1)"),
     command("reply", 3, "3.2.0")
-        .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])
+        .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::NO_MULTI])
         .acl(&[C::CONNECTION])
         .connection(ConnectionEffect::Configures)
         .docs("Sets whether the connection gets replies.", "O(1)"),

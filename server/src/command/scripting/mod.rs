@@ -3,8 +3,16 @@
 mod function;
 mod script;
 
+use rondache_protocol::command::CommandSpec;
+
 use super::{CommandError, CommandResult, args::Args, registry::HandlerList};
-use crate::script::{Call, call_function, eval};
+use crate::{
+    node::Node,
+    script::{
+        Call, call_function, eval,
+        flags::{ScriptFlags, read_first_line},
+    },
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
@@ -17,6 +25,17 @@ pub(super) const HANDLERS: HandlerList = &[
     ("function", function::function),
     ("script", script::script),
 ];
+
+/// Whether a command runs a script or a function with the flag `no-writes`.
+pub(crate) fn declares_no_writes(node: &Node, spec: &CommandSpec, args: &Args<'_>) -> bool {
+    let flags = match spec.name {
+        "eval" => read_first_line(args.get(1)).ok().map(|(flags, _)| flags),
+        "evalsha" => node.scripts.flags_of_script(args.get(1)),
+        "fcall" => node.scripts.flags_of_function(args.get(1)),
+        _ => None,
+    };
+    flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES))
+}
 
 /// Checks the option of a FLUSH, ASYNC or SYNC. It has no effect, because there is little to free.
 fn check_flush(args: &Args<'_>, refusal: CommandError) -> CommandResult {
