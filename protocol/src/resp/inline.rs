@@ -5,10 +5,10 @@ use super::request::ProtocolError;
 /// Splits a line (without its line end) into words.
 ///
 /// Words are separated by blanks. A double-quoted part may hold blanks and the escapes `\n \r \t \b \a \xHH` and `\` +
-/// any other byte for that byte; a single-quoted part has only the escape `\'`. A closing quote must end its word.
+/// any other byte for that byte; a single-quoted part has only the escape `\'`. A word may have several parts.
 ///
 /// # Errors
-/// [`ProtocolError::UnbalancedQuotes`] if a quote isn't closed, or is closed in the middle of a word.
+/// [`ProtocolError::UnbalancedQuotes`] if a quote isn't closed.
 pub(crate) fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -36,8 +36,8 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Pro
             [] => return Ok(rest),
             // Vertical tab and form feed separate words but do not end one, as in Redis.
             [b' ' | b'\n' | b'\r' | b'\t', tail @ ..] => return Ok(tail),
-            [b'"', tail @ ..] => return take_double_quoted(tail, word),
-            [b'\'', tail @ ..] => return take_single_quoted(tail, word),
+            [b'"', tail @ ..] => rest = take_double_quoted(tail, word)?,
+            [b'\'', tail @ ..] => rest = take_single_quoted(tail, word)?,
             [byte, tail @ ..] => {
                 word.push(*byte);
                 rest = tail;
@@ -50,7 +50,7 @@ fn take_double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a 
     loop {
         let (byte, tail) = match rest {
             [] => return Err(ProtocolError::UnbalancedQuotes),
-            [b'"', tail @ ..] => return closed(tail),
+            [b'"', tail @ ..] => return Ok(tail),
             [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex_value(*high) << 4 | hex_value(*low), tail)
             }
@@ -66,20 +66,12 @@ fn take_single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a 
     loop {
         let (byte, tail) = match rest {
             [] => return Err(ProtocolError::UnbalancedQuotes),
-            [b'\'', tail @ ..] => return closed(tail),
+            [b'\'', tail @ ..] => return Ok(tail),
             [b'\\', b'\'', tail @ ..] => (b'\'', tail),
             [byte, tail @ ..] => (*byte, tail),
         };
         word.push(byte);
         rest = tail;
-    }
-}
-
-/// Checks that a closing quote also ends its word.
-fn closed(tail: &[u8]) -> Result<&[u8], ProtocolError> {
-    match tail.first() {
-        Some(byte) if !is_blank(*byte) => Err(ProtocolError::UnbalancedQuotes),
-        _ => Ok(tail),
     }
 }
 
@@ -131,7 +123,8 @@ mod tests {
     #[test]
     fn a_quote_may_open_in_the_middle_of_a_word_but_must_end_it() {
         assert_eq!(words(br#"ab"c d""#), ["abc d"]);
-        for line in [&br#""a"b"#[..], b"'a'b", b"\"a", b"'a", b"\"a\\", b"a\"\\x4"] {
+        assert_eq!(words(br#""a"b'c'"#), ["abc"]);
+        for line in [&b"\"a"[..], b"'a", b"\"a\\", b"a\"\\x4"] {
             assert_eq!(split_words(line), Err(ProtocolError::UnbalancedQuotes), "{}", line.escape_ascii());
         }
     }

@@ -111,7 +111,7 @@ pub enum ProtocolError {
     /// The line doesn't end within [`RequestLimits::inline_len_max`].
     #[error("too big inline request")]
     TooBigInline,
-    /// A quote of an inline request isn't closed, or is closed in the middle of a word.
+    /// A quote of an inline request isn't closed.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
 }

@@ -66,7 +66,7 @@ impl CommandError {
             Self::OutOfMemory => Cow::Borrowed("OOM"),
             Self::NoAuth => Cow::Borrowed("NOAUTH"),
             Self::ExecAbort => Cow::Borrowed("EXECABORT"),
-            Self::Other(text) => Cow::Owned(text.split(' ').next().unwrap_or("ERR").to_owned()),
+            Self::Other(text) => Cow::Owned(text.split([' ', '\r', '\n']).next().unwrap_or("ERR").to_owned()),
             _ => Cow::Borrowed("ERR"),
         }
     }

@@ -141,7 +141,11 @@ impl ExpiryRounds {
         }
         blocking::serve_removed(node, &mut ks);
         self.stats.add_keyspace(&ks.take_counts());
-        node.housekeeping.busy_us.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
+        let us = started.elapsed().as_micros() as u64;
+        node.housekeeping.busy_us.fetch_add(us, Relaxed);
+        if (1..=us / 1000).contains(&node.settings.load().latency_threshold_ms) {
+            node.latency.add("expire-cycle", ks.now_ms() / 1000, us / 1000);
+        }
         slice
     }
 }

@@ -56,7 +56,8 @@ pub(crate) fn read_first_line(text: &[u8]) -> Result<(ScriptFlags, usize), Comma
     let mut words = line.split_ascii_whitespace();
     let engine = words.next().unwrap_or_default();
     if engine != "#!lua" {
-        return Err(CommandError::err(format_args!("Unexpected engine in script shebang: {engine}")));
+        let name = engine.trim_start_matches("#!");
+        return Err(CommandError::err(format_args!("Could not find scripting engine '{name}'")));
     }
     let mut flags = ScriptFlags::empty();
     for word in words {

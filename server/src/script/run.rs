@@ -383,7 +383,7 @@ impl Run<'_, '_, '_> {
             Ended::Returned(value) => self.write(engine, &value),
             Ended::Raised(Value::Table(table)) => {
                 let (mut text, is_counted) =
-                    engine.names.error_of(&table).unwrap_or((b"ERR execution failure".into(), false));
+                    engine.names.error_of(&table).unwrap_or((b"ERR unknown error".into(), false));
                 let source = table.raw_get::<Option<String>>("source").ok().flatten();
                 let line = table.raw_get::<Option<i64>>("line").ok().flatten();
                 if let (Some(source), Some(line)) = (source, line) {

@@ -187,6 +187,8 @@ pub struct ClientFacts {
     pub is_tracking: bool,
     /// Whether it does so in broadcast mode (BCAST).
     pub is_broadcast: bool,
+    /// READONLY
+    pub is_readonly: bool,
     /// CLIENT NO-EVICT
     pub no_evict: bool,
     /// CLIENT NO-TOUCH

@@ -72,6 +72,7 @@ pub(crate) fn flags(client: &Client, facts: &ClientFacts) -> String {
         ('R', facts.is_tracking && client.has_broken_redirect.load(Relaxed)),
         ('B', facts.is_broadcast),
         ('A', client.mailbox.is_closing()),
+        ('r', facts.is_readonly),
         ('e', facts.no_evict),
         ('T', facts.no_touch),
     ]

@@ -11,6 +11,7 @@ pub(super) fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `READONLY`
 pub(super) fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.session.reads_copies = true;
+    ctx.session.client.facts.lock().is_readonly = true;
     ctx.reply.ok();
     Ok(())
 }
@@ -18,6 +19,7 @@ pub(super) fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `READWRITE`
 pub(super) fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.session.reads_copies = false;
+    ctx.session.client.facts.lock().is_readonly = false;
     ctx.reply.ok();
     Ok(())
 }

@@ -25,6 +25,7 @@ pub(super) fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     session.db = 0;
     session.no_touch = false;
     session.reads_copies = false;
+    session.client.facts.lock().is_readonly = false;
     session.reply_mode = ReplyMode::On;
     session.log_out(&ctx.node.settings.load().users);
     {

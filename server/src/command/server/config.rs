@@ -50,16 +50,17 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // Not the batch's snapshot, because an earlier command of the batch may have changed a setting.
     let settings = ctx.node.settings.load();
     let matches = |name: &str| args.from(2).any(|pattern| glob::matches(pattern, name.as_bytes(), true));
-    let open = ctx.reply.begin();
-    let mut pairs = 0;
-    for parameter in parameters::all().filter(|parameter| !parameter.is_hidden) {
-        for name in parameter.names().filter(|name| matches(name)) {
-            ctx.reply.bulk(name.as_bytes());
-            ctx.reply.bulk(parameter.get(&settings).as_bytes());
-            pairs += 1;
-        }
+    let mut found: Vec<_> = parameters::all()
+        .filter(|parameter| !parameter.is_hidden)
+        .flat_map(|parameter| parameter.names().map(move |name| (name, parameter)))
+        .filter(|(name, _)| matches(name))
+        .collect();
+    found.sort_unstable_by_key(|(name, _)| *name);
+    ctx.reply.map(found.len());
+    for (name, parameter) in found {
+        ctx.reply.bulk(name.as_bytes());
+        ctx.reply.bulk(parameter.get(&settings).as_bytes());
     }
-    ctx.reply.end_map(open, pairs);
     Ok(())
 }
 
