@@ -10,6 +10,7 @@ mod lookup;
 mod scope;
 mod spec;
 mod spread;
+mod syntax;
 mod table;
 
 pub use flags::{AclCategories, Flags, Group};
@@ -18,6 +19,7 @@ pub use lookup::lookup;
 pub use scope::{ChannelArgs, DatabaseArgs};
 pub use spec::{CommandSpec, Deprecation, LegacyKeys, Timeout};
 pub use spread::{ConnectionEffect, Merge, Spread};
+pub use syntax::{Argument, ArgumentKind};
 pub use table::COUNT;
 
 use table::COMMANDS;

@@ -43,6 +43,8 @@ pub struct CommandSpec {
     pub since: &'static str,
     /// Its description, in one sentence.
     pub summary: &'static str,
+    /// Its arguments after the name, such as `key [NX | XX] <score member>…`.
+    pub syntax: &'static str,
     /// Its complexity.
     pub complexity: &'static str,
     /// If it is deprecated: since which version, and what replaces it.
@@ -125,6 +127,7 @@ impl CommandSpec {
             acl: AclCategories::SLOW,
             since,
             summary: "",
+            syntax: "",
             complexity: "",
             deprecated: None,
             subcommands: &[],
@@ -218,6 +221,12 @@ impl CommandSpec {
     /// Sets its effect on the connection.
     pub(crate) const fn connection(mut self, connection: ConnectionEffect) -> Self {
         self.connection = connection;
+        self
+    }
+
+    /// Sets the arguments, in the notation of `syntax.rs`.
+    pub(crate) const fn syntax(mut self, syntax: &'static str) -> Self {
+        self.syntax = syntax;
         self
     }
 

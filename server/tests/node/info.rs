@@ -141,3 +141,19 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
     assert_eq!(log("large-request"), [("SET large".to_owned(), 2_000_036)]);
     assert_eq!(log("large-reply"), [("GET large".to_owned(), 2_000_012)]);
 }
+
+#[test]
+fn command_docs_describe_the_arguments() {
+    let node = TestNode::start();
+    let mut wire = super::wire::Wire::connect(&node);
+    wire.send("COMMAND DOCS lmpop|PING");
+    wire.read_until("arguments|*4|");
+    let reply = wire.read_until("+PONG");
+    let words: Vec<_> = reply.split('|').filter(|line| !line.starts_with(['$', '*'])).collect();
+    let expected = "name numkeys type integer display_text numkeys \
+        name key type key display_text key key_spec_index :0 flags +multiple \
+        name left_right type oneof arguments \
+        name left type pure-token display_text left token LEFT name right type pure-token display_text right token RIGHT \
+        name count type integer display_text count token COUNT flags +optional +PONG";
+    assert_eq!(words.join(" "), expected);
+}

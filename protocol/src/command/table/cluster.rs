@@ -18,6 +18,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Container for the commands about the cluster.", "By subcommand")
         .subcommands(CLUSTER),
     command("clusterscan", -2, "9.1.0")
+        .syntax("tagged-cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]")
         .flags(&[F::READONLY, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::NOT_KEY])])
@@ -47,10 +48,12 @@ const CLUSTER: &[CommandSpec] = &[
     command("addslotsrange", -4, "7.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
     command("bumpepoch", 2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
     command("count-failure-reports", 3, "3.0.0")
+        .syntax("node-id")
         .flags(&[F::ADMIN, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Returns 1 for a member that is suspected or dead, otherwise 0.", "O(N) for N nodes"),
     command("countkeysinslot", 3, "3.0.0")
+        .syntax("slot")
         .flags(&[F::STALE])
         .docs("Counts the keys in a slot.", "O(N) for N keys in a shard"),
     command("delslots", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
@@ -59,6 +62,7 @@ const CLUSTER: &[CommandSpec] = &[
     command("flushslots", 2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
     command("forget", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
     command("getkeysinslot", 4, "3.0.0")
+        .syntax("slot count")
         .flags(&[F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists keys in a slot.", "O(N) for N keys in a shard"),
@@ -67,7 +71,10 @@ const CLUSTER: &[CommandSpec] = &[
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Reports on the cluster's state.", "O(1)"),
-    command("keyslot", 3, "3.0.0").flags(&[F::STALE]).docs("Returns the slot of a key.", "O(N) for N bytes of the key"),
+    command("keyslot", 3, "3.0.0")
+        .syntax("key")
+        .flags(&[F::STALE])
+        .docs("Returns the slot of a key.", "O(N) for N bytes of the key"),
     command("leave", 2, "7.4.0")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .docs("Hands the node's slots over to other nodes, and ends it (an extension).", "O(1)"),
@@ -86,6 +93,7 @@ const CLUSTER: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs("Lists the nodes with their slots, as text.", "O(N) for N nodes"),
     command("replicas", 3, "5.0.0")
+        .syntax("node-id")
         .flags(&[F::ADMIN, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists the nodes that replicate all slots of an owner.", "O(N) for N nodes"),
@@ -99,11 +107,13 @@ const CLUSTER: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs("Lists the owners with their slots and their state.", "O(N) for N nodes"),
     command("slaves", 3, "3.0.0")
+        .syntax("node-id")
         .flags(&[F::ADMIN, F::STALE])
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`")
         .docs("An older name of CLUSTER REPLICAS.", "O(N) for N nodes"),
     command("slot-stats", -4, "8.0.0")
+        .syntax("<SLOTSRANGE start end | ORDERBY metric [LIMIT count] [ASC | DESC]>")
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
         .docs("Counts the keys of slots that the node owns.", "O(N) for N keys"),
@@ -116,6 +126,7 @@ const CLUSTER: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs("Returns the state of the cluster as JSON (an extension).", "O(N) for N ranges of slots"),
     command("weight", -2, "7.4.0")
+        .syntax("[weight]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .docs("Returns or changes the node's weight (an extension).", "O(1)"),
 ];

@@ -9,6 +9,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("auth", -2, "1.0.0")
+        .syntax("[username] password")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .connection(ConnectionEffect::LogsIn)
@@ -17,15 +18,18 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Container for the commands about connections.", "By subcommand")
         .subcommands(super::client::CLIENT),
     command("echo", 2, "1.0.0")
+        .syntax("message")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .docs("Returns the given text.", "O(1)"),
     command("hello", -1, "6.0.0")
+        .syntax("[protover [AUTH username password] [SETNAME name]]")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .connection(ConnectionEffect::LogsIn)
         .docs("Sets the protocol version. Can also authenticate and name the connection.", "O(1)"),
     command("ping", -1, "1.0.0")
+        .syntax("[message]")
         .flags(&[F::FAST, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -43,6 +47,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .connection(ConnectionEffect::Resets)
         .docs("Resets the state of the connection.", "O(1)"),
     command("select", 2, "1.0.0")
+        .syntax("index")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .databases(DatabaseArgs::At(&[1]))

@@ -12,12 +12,14 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("copy", -3, "6.2.0")
+        .syntax("source destination [DB destination-db] [REPLACE]")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RO, A::ACCESS]), K::one(2, &[A::OW, A::UPDATE])])
         .databases(DatabaseArgs::Option)
         .docs("Stores a copy of a key's value under another key.", "O(N) for a value of N elements, O(1) for a string"),
     command("del", -2, "1.0.0")
+        .syntax("key…")
         .flags(&[F::WRITE, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
@@ -25,12 +27,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::Split(Merge::Sum))
         .docs("Removes keys and returns how many existed.", "O(N) for N keys, plus their elements"),
     command("dump", 2, "2.6.0")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output"])
         .docs("Returns a key's value in a serialized form that RESTORE reads.", "O(N) for a value of N bytes"),
     command("exists", -2, "1.0.0")
+        .syntax("key…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RO])])
@@ -38,12 +42,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::Split(Merge::Sum))
         .docs("Counts how many of the given keys exist; a key that is given twice counts twice.", "O(N) for N keys"),
     command("keys", 2, "1.0.0")
+        .syntax("pattern")
         .flags(&[F::READONLY, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .spread(Spread::AllNodes(Merge::Concat))
         .docs("Lists the keys whose names match a pattern.", "O(N) for a keyspace of N keys"),
     command("move", 3, "1.0.0")
+        .syntax("key db")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
@@ -59,6 +65,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::AllNodes(Merge::First))
         .docs("Returns a random key.", "O(1)"),
     command("rename", 3, "1.0.0")
+        .syntax("key newkey")
         .flags(&[F::WRITE])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::DELETE]), K::one(2, &[A::OW, A::UPDATE])])
@@ -67,22 +74,26 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(1), plus removing the replaced value",
         ),
     command("renamenx", 3, "1.0.0")
+        .syntax("key newkey")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::DELETE]), K::one(2, &[A::OW, A::INSERT])])
         .docs("Renames a key unless the new name exists.", "O(1)"),
     command("restore", -4, "2.6.0")
+        .syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .keys(&[K::one(1, &[A::OW, A::UPDATE])])
         .docs("Creates a key from a value that DUMP serialized.", "O(N*log(N)) at worst for a value of N elements"),
     command("scan", -2, "2.8.0")
+        .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
         .flags(&[F::READONLY, F::TOUCHES_ARBITRARY_KEYS, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .spread(Spread::Cursor)
         .docs("Iterates over the keys in small steps, with a cursor.", "O(1) per call, O(N) for all of N keys"),
     command("sort", -2, "1.0.0")
+        .syntax("key [BY pattern] [LIMIT offset count] [GET pattern]… [ASC | DESC] [ALPHA] [STORE destination]")
         .flags(&[F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SET, C::SORTEDSET, C::LIST, C::DANGEROUS])
         .keys(&[K::one(1, &[A::RO, A::ACCESS]), K::unknown(&[A::RO, A::ACCESS]), K::unknown(&[A::OW, A::UPDATE])])
@@ -92,6 +103,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N+M*log(M)) for N elements of which M are returned",
         ),
     command("sort_ro", -2, "7.0.0")
+        .syntax("key [BY pattern] [LIMIT offset count] [GET pattern]… [ASC | DESC] [ALPHA]")
         .flags(&[F::READONLY, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::SET, C::SORTEDSET, C::LIST, C::DANGEROUS])
         .keys(&[K::one(1, &[A::RO, A::ACCESS]), K::unknown(&[A::RO, A::ACCESS])])
@@ -100,6 +112,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N+M*log(M)) for N elements of which M are returned",
         ),
     command("touch", -2, "3.2.1")
+        .syntax("key…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RO])])
@@ -107,11 +120,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::Split(Merge::Sum))
         .docs("Marks keys as used now and returns how many exist.", "O(N) for N keys"),
     command("type", 2, "1.0.0")
+        .syntax("key")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(1, &[A::RO])])
         .docs("Returns the type of a key's value.", "O(1)"),
     command("unlink", -2, "4.0.0")
+        .syntax("key…")
         .flags(&[F::WRITE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
@@ -122,6 +137,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(1) a key, then O(N) in the background for N elements",
         ),
     command("wait", 3, "3.0.0")
+        .syntax("numreplicas milliseconds")
         .flags(&[F::BLOCKING])
         .acl(&[C::CONNECTION])
         .timeout(Timeout::Millis(2))
@@ -133,12 +149,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 /// The subcommands of OBJECT.
 const OBJECT: &[CommandSpec] = &[
     command("encoding", 3, "2.2.3")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(2, &[A::RO])])
         .tips(&["nondeterministic_output"])
         .docs("Returns the internal encoding of a value.", "O(1)"),
     command("freq", 3, "4.0.0")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(2, &[A::RO])])
@@ -149,12 +167,14 @@ const OBJECT: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE])
         .docs("Explains the subcommands.", "O(1)"),
     command("idletime", 3, "2.2.3")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(2, &[A::RO])])
         .tips(&["nondeterministic_output"])
         .docs("Returns the number of seconds since a key was last used.", "O(1)"),
     command("refcount", 3, "2.2.3")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
         .keys(&[K::one(2, &[A::RO])])

@@ -9,26 +9,34 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("geoadd", -5, "3.2.0")
+        .syntax("key [NX | XX] [CH] <longitude latitude member>…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
         .docs("Adds places with longitude and latitude to a geo index.", "O(log(N)) a place, for N places"),
     command("geodist", -4, "3.2.0")
+        .syntax("key member1 member2 [M | KM | FT | MI]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns the distance between two places.", "O(1)"),
     command("geohash", -2, "3.2.0")
+        .syntax("key [member]…")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns places' positions as geohash text.", "O(N) for N places requested"),
     command("geopos", -2, "3.2.0")
+        .syntax("key [member]…")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns places' longitudes and latitudes.", "O(N) for N places requested"),
     command("georadius", -6, "3.2.0")
+        .syntax(
+            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
+             [ASC | DESC] [STORE key | STOREDIST key]",
+        )
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::GEO])
         .keys(&[
@@ -43,6 +51,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N+log(M)) for N places near the circle and M in it",
         ),
     command("georadiusbymember", -5, "3.2.0")
+        .syntax(
+            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | \
+             DESC] [STORE key | STOREDIST key]",
+        )
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::GEO])
         .keys(&[
@@ -57,6 +69,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N+log(M)) for N places near the circle and M in it",
         ),
     command("georadiusbymember_ro", -5, "3.2.10")
+        .syntax(
+            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | \
+             DESC]",
+        )
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
@@ -66,17 +82,31 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N+log(M)) for N places near the circle and M in it",
         ),
     command("georadius_ro", -6, "3.2.10")
+        .syntax(
+            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
+             [ASC | DESC]",
+        )
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .deprecated("6.2.0", "`GEOSEARCH`, `BYRADIUS`")
         .docs("Finds the places within a distance of a point.", "O(N+log(M)) for N places near the circle and M in it"),
     command("geosearch", -7, "6.2.0")
+        .syntax(
+            "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX \
+             width height <M | KM | FT | MI> | BYPOLYGON count <longitude latitude>…> [ASC | DESC] [COUNT count \
+             [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        )
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Finds the places inside a circle or a box.", "O(N+log(M)) for N places near the shape and M in it"),
     command("geosearchstore", -8, "6.2.0")
+        .syntax(
+            "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | \
+             MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON count <longitude latitude>…> [ASC | DESC] \
+             [COUNT count [ANY]] [STOREDIST]",
+        )
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::GEO])
         .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::one(2, &[A::RO, A::ACCESS])])

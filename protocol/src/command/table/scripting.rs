@@ -48,6 +48,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 /// The subcommands of FUNCTION.
 const FUNCTION: &[CommandSpec] = &[
     command("delete", 3, "7.0.0")
+        .syntax("library")
         .flags(&[F::NOSCRIPT, F::WRITE, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -58,6 +59,7 @@ const FUNCTION: &[CommandSpec] = &[
         .acl(&[C::SCRIPTING])
         .docs("Answers all libraries in a serialized form that FUNCTION RESTORE reads.", "O(N) for N functions"),
     command("flush", -2, "7.0.0")
+        .syntax("[ASYNC | SYNC]")
         .flags(&[F::NOSCRIPT, F::WRITE, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -74,17 +76,20 @@ const FUNCTION: &[CommandSpec] = &[
         .spread(Spread::AllNodes(Merge::AnyOk))
         .docs("Ends a function that runs for too long.", "O(1)"),
     command("list", -2, "7.0.0")
+        .syntax("[LIBRARYNAME pattern] [WITHCODE]")
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .tips(&["nondeterministic_output_order"])
         .docs("Lists the libraries with their functions.", "O(N) for N functions"),
     command("load", -3, "7.0.0")
+        .syntax("[REPLACE] code")
         .flags(&[F::NOSCRIPT, F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .spread(Spread::AllNodes(Merge::First))
         .docs("Creates a library.", "O(1), plus compiling it"),
     command("restore", -3, "7.0.0")
+        .syntax("payload [FLUSH | APPEND | REPLACE]")
         .flags(&[F::NOSCRIPT, F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -100,15 +105,18 @@ const FUNCTION: &[CommandSpec] = &[
 /// The subcommands of SCRIPT.
 const SCRIPT: &[CommandSpec] = &[
     command("debug", 3, "3.2.0")
+        .syntax("<YES | SYNC | NO>")
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .docs("Would set the mode of the debugger, which this server does not have.", "O(1)"),
     command("exists", -3, "2.6.0")
+        .syntax("sha1…")
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .docs("Tells which of the given scripts are known.", "O(N) for N digests"),
     command("flush", -2, "2.6.0")
+        .syntax("[ASYNC | SYNC]")
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -125,12 +133,14 @@ const SCRIPT: &[CommandSpec] = &[
         .spread(Spread::AllNodes(Merge::AnyOk))
         .docs("Ends a script that runs for too long.", "O(1)"),
     command("load", 3, "2.6.0")
+        .syntax("script")
         .flags(&[F::NOSCRIPT, F::STALE])
         .acl(&[C::SCRIPTING])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .spread(Spread::AllNodes(Merge::First))
         .docs("Remembers a script, to be run by its digest.", "O(N) for a script of N bytes"),
     command("show", 3, "8.0.0")
+        .syntax("sha1")
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .docs("Answers the text of a script.", "O(1)"),

@@ -19,7 +19,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output_order"])
         .docs("Describes all commands. Also the container for the commands about commands.", "O(N) for N commands")
         .subcommands(super::introspection::COMMAND),
-    command("commandlog", -2, "8.1.0").docs("Container for the commands about the logs of slow and large commands.", "By subcommand").subcommands(super::introspection::COMMANDLOG),command("config", -2, "2.0.0")
+    command("commandlog", -2, "8.1.0")
+        .docs("Container for the commands about the logs of slow and large commands.", "By subcommand")
+        .subcommands(super::introspection::COMMANDLOG),
+    command("config", -2, "2.0.0")
         .docs("Container for the commands about settings.", "By subcommand")
         .subcommands(super::introspection::CONFIG),
     command("dbsize", 1, "1.0.0")
@@ -29,9 +32,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::AllNodes(Merge::Sum))
         .docs("Counts the keys of the database.", "O(1)"),
     command("debug", -2, "1.0.0")
+        .syntax("subcommand [argument]…")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::WHOLE_KEYSPACE, F::PROTECTED])
         .docs("Container for commands that tests use.", "By subcommand"),
     command("flushall", -1, "1.0.0")
+        .syntax("[ASYNC | SYNC]")
         .flags(&[F::WRITE, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .databases(DatabaseArgs::All)
@@ -39,12 +44,17 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::AllNodes(Merge::Flushed))
         .docs("Removes all keys of all databases.", "O(N) for N keys"),
     command("flushdb", -1, "1.0.0")
+        .syntax("[ASYNC | SYNC]")
         .flags(&[F::WRITE, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .spread(Spread::AllNodes(Merge::Flushed))
         .docs("Removes all keys of the database.", "O(N) for N keys"),
-    command("hotkeys", -2, "9.2.0").docs("Container for the commands about the most used keys.", "By subcommand").subcommands(super::introspection::HOTKEYS),command("info", -1, "1.0.0")
+    command("hotkeys", -2, "9.2.0")
+        .docs("Container for the commands about the most used keys.", "By subcommand")
+        .subcommands(super::introspection::HOTKEYS),
+    command("info", -1, "1.0.0")
+        .syntax("[section]…")
         .flags(&[F::LOADING, F::STALE, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::DANGEROUS])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -59,6 +69,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Container for the commands about slow events.", "By subcommand")
         .subcommands(super::introspection::LATENCY),
     command("lolwut", -1, "5.0.0")
+        .syntax("[VERSION version] [argument]…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .docs("Shows a picture made of text, and the version.", "O(1)"),
     command("memory", -2, "4.0.0")
@@ -72,12 +83,15 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .connection(ConnectionEffect::Monitors)
         .docs("Sends every command that the server executes to the connection.", "O(1)"),
     command("replicaof", 3, "5.0.0")
+        .syntax("NO ONE")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::STALE, F::NO_ASYNC_LOADING])
         .docs("Accepts NO ONE, because a node never follows a whole server.", "O(1)"),
     command("shutdown", -1, "1.0.0")
+        .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::NO_MULTI, F::ALLOW_BUSY])
         .docs("Stops the server.", "O(1)"),
     command("slaveof", 3, "1.0.0")
+        .syntax("NO ONE")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::STALE, F::NO_ASYNC_LOADING])
         .deprecated("5.0.0", "`REPLICAOF`")
         .docs("The old name of REPLICAOF.", "O(1)"),
@@ -85,6 +99,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Container for the commands about the log of slow commands.", "By subcommand")
         .subcommands(super::introspection::SLOWLOG),
     command("swapdb", 3, "4.0.0")
+        .syntax("index1 index2")
         .flags(&[F::WRITE, F::FAST, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .databases(DatabaseArgs::At(&[1, 2]))

@@ -11,6 +11,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("xack", -4, "5.0.0")
+        .syntax("key group id…")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
@@ -19,11 +20,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(log(N)) an entry, for N pending ones",
         ),
     command("xackdel", -6, "9.2.0")
+        .syntax("key group [KEEPREF | DELREF | ACKED] IDS numids id…")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
         .docs("Acknowledges pending entries, and removes them from the stream.", "O(G) an entry, for G groups"),
     command("xadd", -5, "5.0.0")
+        .syntax("key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> <field value>…")
         .flags(&[F::WRITE, F::DENYOOM, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
@@ -33,23 +36,30 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(1), plus O(N) for N trimmed entries",
         ),
     command("xautoclaim", -6, "6.2.0")
+        .syntax("key group consumer min-idle-time first-id [COUNT count] [JUSTID]")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::DELETE])])
         .tips(&["nondeterministic_output"])
         .docs("Gives entries that have been pending for long to another consumer.", "O(N) for N entries read"),
     command("xclaim", -6, "5.0.0")
+        .syntax(
+            "key group consumer min-idle-time id… [IDLE milliseconds] [TIME unix-time-milliseconds] [RETRYCOUNT \
+             count] [FORCE] [JUSTID] [LASTID id]",
+        )
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
         .tips(&["nondeterministic_output"])
         .docs("Gives the named pending entries to another consumer.", "O(log(N)) an entry, for N pending ones"),
     command("xdel", -3, "5.0.0")
+        .syntax("key id…")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::DELETE])])
         .docs("Removes entries from a stream.", "O(log(N)) an entry, for a stream of N entries"),
     command("xdelex", -5, "9.2.0")
+        .syntax("key [KEEPREF | DELREF | ACKED] IDS numids id…")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::DELETE])])
@@ -62,22 +72,26 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Container for the commands that describe streams.", "By subcommand")
         .subcommands(XINFO),
     command("xlen", 2, "5.0.0")
+        .syntax("key")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RO])])
         .docs("Counts the entries of a stream.", "O(1)"),
     command("xpending", -3, "5.0.0")
+        .syntax("key group [[IDLE min-idle-time] first-id last-id count [consumer]]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output"])
         .docs("Returns the pending entries of a consumer group, or a summary.", "O(N) for N entries read"),
     command("xrange", -4, "5.0.0")
+        .syntax("key first-id last-id [COUNT count]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns the entries in a range of ids.", "O(log(N)+M) for M of N entries"),
     command("xread", -4, "5.0.0")
+        .syntax("[COUNT count] [BLOCK milliseconds] STREAMS key… id…")
         .flags(&[F::READONLY, F::BLOCKING, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::halved("STREAMS", 1, &[A::RO, A::ACCESS])])
@@ -88,6 +102,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(N) for N entries returned",
         ),
     command("xreadgroup", -7, "5.0.0")
+        .syntax("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key… id…")
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::STREAM])
         .keys(&[K::halved("STREAMS", 4, &[A::RO, A::ACCESS])])
@@ -99,16 +114,19 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
             "O(M) for M entries returned",
         ),
     command("xrevrange", -4, "5.0.0")
+        .syntax("key last-id first-id [COUNT count]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns the entries in a range of ids, the last one first.", "O(log(N)+M) for M of N entries"),
     command("xsetid", -3, "5.0.0")
+        .syntax("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]")
         .flags(&[F::WRITE, F::DENYOOM, F::FAST])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
         .docs("Sets the last id of a stream, and its counters.", "O(1)"),
     command("xtrim", -4, "5.0.0")
+        .syntax("key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]")
         .flags(&[F::WRITE])
         .acl(&[C::STREAM])
         .keys(&[K::one(1, &[A::RW, A::DELETE])])
@@ -119,21 +137,25 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 /// The subcommands of XGROUP.
 const XGROUP: &[CommandSpec] = &[
     command("create", -5, "5.0.0")
+        .syntax("key group <id | $> [MKSTREAM] [ENTRIESREAD count]")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RW, A::INSERT])])
         .docs("Creates a consumer group.", "O(1)"),
     command("createconsumer", 5, "6.2.0")
+        .syntax("key group consumer")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RW, A::INSERT])])
         .docs("Creates a consumer in a group.", "O(1)"),
     command("delconsumer", 5, "5.0.0")
+        .syntax("key group consumer")
         .flags(&[F::WRITE])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RW, A::DELETE])])
         .docs("Removes a consumer and its pending entries.", "O(N) for N pending entries"),
     command("destroy", 4, "5.0.0")
+        .syntax("key group")
         .flags(&[F::WRITE])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RW, A::DELETE])])
@@ -143,6 +165,7 @@ const XGROUP: &[CommandSpec] = &[
         .acl(&[C::STREAM])
         .docs("Explains the subcommands.", "O(1)"),
     command("setid", -5, "5.0.0")
+        .syntax("key group <id | $> [ENTRIESREAD count]")
         .flags(&[F::WRITE])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RW, A::UPDATE])])
@@ -152,12 +175,14 @@ const XGROUP: &[CommandSpec] = &[
 /// The subcommands of XINFO.
 const XINFO: &[CommandSpec] = &[
     command("consumers", 4, "5.0.0")
+        .syntax("key group")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output"])
         .docs("Describes the consumers of a group.", "O(N) for N consumers"),
     command("groups", 3, "5.0.0")
+        .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RO, A::ACCESS])])
@@ -167,6 +192,7 @@ const XINFO: &[CommandSpec] = &[
         .acl(&[C::STREAM])
         .docs("Explains the subcommands.", "O(1)"),
     command("stream", -3, "5.0.0")
+        .syntax("key [FULL [COUNT count]]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STREAM])
         .keys(&[K::one(2, &[A::RO, A::ACCESS])])

@@ -31,6 +31,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .connection(ConnectionEffect::Unwatches)
         .docs("Stops watching all keys.", "O(N) for N watched keys"),
     command("watch", -2, "2.2.0")
+        .syntax("key…")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_MULTI, F::ALLOW_BUSY])
         .acl(&[C::TRANSACTION])
         .keys(&[K::run(1, -1, 1, &[A::RO])])

@@ -1,7 +1,7 @@
 //! COMMAND: describes the command table to clients.
 
 use rondache_protocol::{
-    command::{self, BeginSearch, CommandSpec, FindKeys, Flags, KeyAt, KeyFinder, KeySpec, keys_of},
+    command::{self, Argument, BeginSearch, CommandSpec, FindKeys, Flags, KeyAt, KeyFinder, KeySpec, keys_of},
     resp::writer::ReplyWriter,
 };
 use rondache_store::util::glob;
@@ -191,7 +191,7 @@ fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec
         texts.push(("complexity", spec.complexity));
     }
     let pairs = texts.len() + spec.deprecated.map_or(0, |_| 3) + usize::from(!spec.subcommands.is_empty());
-    reply.map(pairs);
+    reply.map(pairs + usize::from(!spec.syntax.is_empty()));
     for (name, text) in texts {
         reply.bulk(name.as_bytes());
         reply.bulk(text.as_bytes());
@@ -204,11 +204,52 @@ fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec
             reply.bulk(text.as_bytes());
         }
     }
+    if !spec.syntax.is_empty() {
+        explain_arguments(reply, spec, &spec.arguments(), &mut 0);
+    }
     if !spec.subcommands.is_empty() {
         reply.bulk(b"subcommands");
         reply.map(spec.subcommands.len());
         for subcommand in spec.subcommands {
             explain(reply, Some(spec.name), subcommand);
+        }
+    }
+}
+
+/// `keys` counts the keys among the arguments so far. They are in the order of the key specs.
+fn explain_arguments(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments: &[Argument], keys: &mut usize) {
+    reply.bulk(b"arguments");
+    reply.array(arguments.len());
+    for argument in arguments {
+        let (name, type_name, is_group) = (argument.name(), argument.type_name(), !argument.parts().is_empty());
+        let mut texts = vec![("name", name.as_str()), ("type", type_name)];
+        texts.extend((!is_group).then_some(("display_text", name.as_str())));
+        texts.extend(argument.token.map(|token| ("token", token)));
+        let flags = [
+            ("optional", argument.is_optional),
+            ("multiple", argument.is_multiple),
+            ("multiple_token", argument.repeats_token),
+        ];
+        let flags: Vec<_> = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
+        let is_key = type_name == "key" && spec.has_keys();
+        reply.map(texts.len() + usize::from(is_key) + usize::from(!flags.is_empty()) + usize::from(is_group));
+        for (field, text) in texts {
+            reply.bulk(field.as_bytes());
+            reply.bulk(text.as_bytes());
+        }
+        if is_key {
+            // SORT has a key spec for its patterns before that of its destination.
+            let last = spec.keys.len() - 1;
+            reply.bulk(b"key_spec_index");
+            reply.count(if name == "destination" && *keys > 0 { last } else { last.min(*keys) });
+            *keys += 1;
+        }
+        if !flags.is_empty() {
+            reply.bulk(b"flags");
+            names(reply, flags.into_iter());
+        }
+        if is_group {
+            explain_arguments(reply, spec, argument.parts(), keys);
         }
     }
 }

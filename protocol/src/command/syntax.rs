@@ -1,0 +1,182 @@
+//! The notation of [`CommandSpec::syntax`], from which COMMAND DOCS describes a command's arguments.
+//!
+//! | notation | meaning |
+//! |---|---|
+//! | `name` | a value. Its type follows from the name |
+//! | `WORD`, `WORD name` | a fixed word, alone or before a value |
+//! | `[a b]` | optional |
+//! | `<a b>` | a group |
+//! | `a…` | once or more |
+//!
+//! Within brackets of both kinds, a vertical bar separates alternatives.
+
+use super::CommandSpec;
+
+/// The names of values that are not plain strings, by type.
+const TYPES: [(&str, &str); 5] = [
+    ("key", "key key1 key2 newkey source destination"),
+    (
+        "integer",
+        "bit bits client-id count cursor db decrement destination-db end entries-added frequency increment index \
+         index1 index2 len limit milliseconds min-idle-time num-matches numfields numids numkeys numreplicas offset \
+         percent protover rank seconds slot start stop ttl",
+    ),
+    ("double", "float height latitude longitude radius score timeout weight width"),
+    ("unix-time", "unix-time-seconds unix-time-milliseconds"),
+    ("pattern", "pattern"),
+];
+
+/// An argument of a command, or several that belong together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Argument {
+    /// The fixed word with which it begins.
+    pub token: Option<&'static str>,
+    /// The rest of it.
+    pub kind: ArgumentKind,
+    /// Whether it may be left out.
+    pub is_optional: bool,
+    /// Whether it may be repeated.
+    pub is_multiple: bool,
+    /// Whether each repetition begins with the token.
+    pub repeats_token: bool,
+}
+
+/// The part of an [`Argument`] after its token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ArgumentKind {
+    /// Nothing.
+    Token,
+    /// A value with this name.
+    Value(&'static str),
+    /// One of these.
+    OneOf(Vec<Argument>),
+    /// All of these.
+    Block(Vec<Argument>),
+}
+
+impl Argument {
+    const fn new(kind: ArgumentKind) -> Self {
+        Self { token: None, kind, is_optional: false, is_multiple: false, repeats_token: false }
+    }
+
+    /// Its name. A group is named after its parts.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match (&self.kind, self.token) {
+            (ArgumentKind::Value(name), _) => (*name).to_owned(),
+            (_, Some(token)) => token.to_ascii_lowercase(),
+            _ => self.parts().iter().map(Self::name).collect::<Vec<_>>().join("_"),
+        }
+    }
+
+    /// Its type, in the words of COMMAND DOCS.
+    #[must_use]
+    pub fn type_name(&self) -> &'static str {
+        match self.kind {
+            ArgumentKind::Token => "pure-token",
+            ArgumentKind::OneOf(_) => "oneof",
+            ArgumentKind::Block(_) => "block",
+            ArgumentKind::Value(name) => {
+                let found = TYPES.iter().find(|(_, names)| names.split(' ').any(|known| known == name));
+                found.map_or("string", |(type_name, _)| type_name)
+            }
+        }
+    }
+
+    /// The arguments of a group.
+    #[must_use]
+    pub fn parts(&self) -> &[Self] {
+        match &self.kind {
+            ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) => parts,
+            ArgumentKind::Token | ArgumentKind::Value(_) => &[],
+        }
+    }
+}
+
+impl CommandSpec {
+    /// The arguments after the command's name.
+    #[must_use]
+    pub fn arguments(&self) -> Vec<Argument> {
+        Parser(self.syntax).sequence()
+    }
+}
+
+/// Holds the text that is not read yet.
+struct Parser(&'static str);
+
+impl Parser {
+    fn take(&mut self, sign: char) -> bool {
+        self.0 = self.0.trim_start();
+        self.0.strip_prefix(sign).map(|rest| self.0 = rest).is_some()
+    }
+
+    fn sequence(&mut self) -> Vec<Argument> {
+        let mut sequence: Vec<Argument> = Vec::new();
+        while let Some(mut next) = self.argument() {
+            if self.take('…') {
+                (next.is_multiple, next.repeats_token) = (true, next.token.is_some());
+            }
+            if next.token.is_none() && !next.is_optional {
+                let word = sequence.pop_if(|last| last.kind == ArgumentKind::Token && !last.is_optional);
+                next.token = word.and_then(|word| word.token);
+            }
+            sequence.push(next);
+        }
+        sequence
+    }
+
+    fn argument(&mut self) -> Option<Argument> {
+        if self.take('[') {
+            return Some(Argument { is_optional: true, ..self.group(']')? });
+        }
+        if self.take('<') {
+            return self.group('>');
+        }
+        let (word, rest) = self.0.split_at(self.0.find([' ', ']', '>', '|', '…']).unwrap_or(self.0.len()));
+        self.0 = rest;
+        Some(match word.chars().next()?.is_lowercase() {
+            true => Argument::new(ArgumentKind::Value(word)),
+            false => Argument { token: Some(word), ..Argument::new(ArgumentKind::Token) },
+        })
+    }
+
+    fn group(&mut self, end: char) -> Option<Argument> {
+        let mut alternatives = vec![grouped(self.sequence(), ArgumentKind::Block)];
+        while self.take('|') {
+            alternatives.push(grouped(self.sequence(), ArgumentKind::Block));
+        }
+        self.take(end).then(|| grouped(alternatives, ArgumentKind::OneOf))
+    }
+}
+
+fn grouped(mut parts: Vec<Argument>, kind: fn(Vec<Argument>) -> ArgumentKind) -> Argument {
+    if parts.len() == 1 { parts.remove(0) } else { Argument::new(kind(parts)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words_min(argument: &Argument) -> usize {
+        let parts = argument.parts().iter().map(words_min);
+        let rest = match argument.kind {
+            _ if argument.is_optional => return 0,
+            ArgumentKind::Value(_) => 1,
+            ArgumentKind::OneOf(_) => parts.min().unwrap_or(0),
+            ArgumentKind::Token | ArgumentKind::Block(_) => parts.sum(),
+        };
+        rest + usize::from(argument.token.is_some())
+    }
+
+    #[test]
+    fn syntax_is_well_formed_and_fits_the_arity() {
+        for command in crate::command::all() {
+            for (names, spec) in command.subcommands.iter().map(|sub| (2, sub)).chain([(1, command)]) {
+                let mut parser = Parser(spec.syntax);
+                let words = names + parser.sequence().iter().map(words_min).sum::<usize>();
+                assert_eq!(parser.0, "", "{} {}", command.name, spec.name);
+                assert!(!spec.has_keys() || spec.accepts(words), "{} {}", command.name, spec.name);
+            }
+        }
+    }
+}
