@@ -79,7 +79,9 @@ pub trait Backend: Send + Sync + 'static {
 
 impl Backend for Client {
     async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, BackendError> {
-        Ok(self.query(Cmd::new("GET").arg(&key[..])).await?)
+        // Under a rule of the shield GET may wait for a slow load, which would look like a cache that does not reply.
+        let mut values: Vec<Option<Bytes>> = self.query(Cmd::new("MGET").arg(&key[..])).await?;
+        Ok(values.pop().flatten())
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, BackendError> {

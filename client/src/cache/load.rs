@@ -175,7 +175,9 @@ impl Load {
             let Ok(Fetched { value, token }) = shared.fetch(key, options.wait).await else {
                 return Claimed::Load(Claim::Nothing);
             };
-            if let Some(envelope) = value.and_then(|bytes| self.newer::<B, C, T>(shared, &bytes)) {
+            if let Some(envelope) = value.and_then(|bytes| self.newer::<B, C, T>(shared, &bytes))
+                && !(token.is_some() && self.was_hidden(shared, &envelope, until))
+            {
                 shared.release(key, token).await;
                 return Claimed::Filled(envelope);
             }
@@ -192,6 +194,14 @@ impl Load {
             let poll = options.poll.max(Duration::from_millis(1));
             sleep(poll.mul_f64(0.5 + 0.5 * fastrand::f64())).await;
         }
+    }
+
+    /// Whether the value was there when the caller read nil. A rule of the shield asks for a new value in this way. A wrong
+    /// clock costs one load.
+    fn was_hidden<B>(&self, shared: &Shared<B>, envelope: &Envelope, until: Instant) -> bool {
+        let since_read = (until - self.options.load_timeout).elapsed() + shared.read_timeout;
+        let age = Duration::from_millis((shared.now_ms)().saturating_sub(envelope.created_ms));
+        self.refreshes_ms.is_none() && age > since_read
     }
 
     /// Reads the key again. Returns the value if it was stored after the caller's first read.

@@ -17,7 +17,7 @@ use rondache_client::{
 use serde::{Deserialize, Serialize};
 use tokio::{sync::oneshot, task::JoinSet};
 
-use super::{TestNode, until};
+use super::{PATIENCE, TestNode, until};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct User {
@@ -133,4 +133,30 @@ async fn the_cache_stands_on_the_near_cache_too() {
         cache.get::<User>("user:7", &options()).await.is_ok_and(|read| read.is_none())
     })
     .await;
+}
+
+/// A cache whose keys have a rule of the shield.
+async fn under_rule(node: &TestNode, options: &str) -> Cache {
+    let client = node.client().attempt_timeout(PATIENCE).build().await.expect("the node answers");
+    let rule = Cmd::new("SHIELD").arg("SET").arg("user:").args(options.split(' '));
+    client.query::<()>(rule).await.expect("a valid rule");
+    Cache::builder().read_timeout(Duration::from_secs(2)).build(client)
+}
+
+#[tokio::test]
+async fn a_slow_load_of_another_process_does_not_look_like_a_failed_cache() {
+    let node = TestNode::start();
+    let cache = under_rule(&node, "WAIT 30s LEASE 60s").await;
+    assert_eq!(node.connect().await.get::<Option<String>>("user:7").await.ok(), Some(None));
+    assert_eq!(cache.get::<User>("user:7", &options()).await.ok(), Some(None));
+}
+
+#[tokio::test]
+async fn a_value_that_the_node_finds_due_is_loaded_again() {
+    let node = TestNode::start();
+    let cache = under_rule(&node, "EARLY 25s JITTER 0").await;
+    assert!(cache.put("user:7", &1, &options()).await.is_ok());
+    assert!(cache.backend().query::<i64>(Cmd::new("EXPIRE").arg("user:7").arg(24)).await.is_ok());
+    let load = || async { Ok::<_, io::Error>(2) };
+    until("it is renewed", async || cache.get_or_load("user:7", &options(), load).await.ok() == Some(2)).await;
 }
