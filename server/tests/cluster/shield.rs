@@ -103,3 +103,11 @@ fn rules_belong_to_the_whole_cluster() {
         formed.nodes[1].node().settings.load().shield.of(b"user:1").is_some()
     });
 }
+
+#[test]
+fn replica_replies_itself_that_a_key_without_a_rule_is_missing() {
+    let formed = Formed::start(2, protect);
+    let mut reader = formed.connect_redirecting(formed.copy(slot_of(b"other")).expect("the slot has a replica"));
+    reader.call("READONLY", "+OK\r\n");
+    reader.call("GET other", NIL);
+}

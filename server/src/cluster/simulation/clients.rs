@@ -3,6 +3,7 @@
 
 mod ask;
 mod history;
+pub(super) mod look_aside;
 mod tags;
 
 use std::{
@@ -33,7 +34,7 @@ use crate::{
         entry::{Entry, Progress},
         links::RemoteBatchKey,
     },
-    session::Session,
+    session::{Session, batch::BatchEnd, blocking::Blocked},
 };
 
 /// The pause between two commands of a client.
@@ -41,12 +42,39 @@ const PAUSE_MS: u64 = 20;
 
 type Confirming = Pin<Box<dyn Future<Output = Vec<Withheld>>>>;
 
+/// Decides what clients send, and checks or records the replies.
+pub(super) trait Application {
+    /// The next requests of an idle client, if it has any.
+    fn next(
+        &mut self,
+        client: usize,
+        random: &mut fastrand::Rng,
+        options: &Options,
+        host: usize,
+        now: Now,
+    ) -> Option<Call>;
+
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now);
+}
+
+impl Application for History {
+    fn next(&mut self, _: usize, random: &mut fastrand::Rng, options: &Options, host: usize, now: Now) -> Option<Call> {
+        Some(self.draw(random, options, host, now))
+    }
+
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        self.note_answer(call, replies, now);
+    }
+}
+
 enum State {
     Idle {
         until_ms: u64,
     },
     /// The guard of a frozen node holds the command back.
     Held(Call),
+    /// A read waits at its entry node for another client's load, since this time.
+    Blocked(Call, Blocked, u64),
     Waiting(Call, RemoteBatchKey),
     Confirming(Call, RemoteBatchKey, Confirming),
 }
@@ -59,13 +87,14 @@ struct Connection {
 }
 
 pub(super) struct Client {
+    number: usize,
     connection: Option<Connection>,
     state: State,
 }
 
 impl Client {
-    pub(super) fn new(now: Now) -> Self {
-        Self { connection: None, state: State::Idle { until_ms: now.ms } }
+    pub(super) fn new(number: usize, now: Now) -> Self {
+        Self { number, connection: None, state: State::Idle { until_ms: now.ms } }
     }
 
     /// The host that the client is connected to.
@@ -91,7 +120,7 @@ impl Client {
         match state {
             State::Waiting(call, _) | State::Confirming(call, ..) => history.note_lost(&call, now),
             // The node has not executed it.
-            State::Idle { .. } | State::Held(_) => {}
+            State::Idle { .. } | State::Held(_) | State::Blocked(..) => {}
         }
     }
 
@@ -99,7 +128,7 @@ impl Client {
     pub(super) fn go_on(
         &mut self,
         node: &mut SimNode,
-        history: &mut History,
+        application: &mut dyn Application,
         now: Now,
         random: &mut fastrand::Rng,
         options: &Options,
@@ -109,11 +138,28 @@ impl Client {
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
-            State::Idle { .. } => {
-                self.ask(history.draw(random, options, connection.host, now), &mut connection, node, history, now)
+            State::Idle { .. } => match application.next(self.number, random, options, connection.host, now) {
+                Some(call) => self.ask(call, &mut connection, node, application, now),
+                None => State::Idle { until_ms: now.ms },
+            },
+            // As in `net/connection/waiting.rs`.
+            State::Blocked(call, mut blocked, since_ms) => {
+                if blocked.timeout_ms.is_some_and(|timeout_ms| now.ms >= since_ms + timeout_ms) {
+                    blocked.time_out(&node.node);
+                }
+                if let Ok(answer) = blocked.reply.try_recv() {
+                    blocked.leave(&node.node);
+                    application.take_replies(&call, &answer.reply, now);
+                    State::Idle { until_ms: now.ms + PAUSE_MS }
+                } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
+                    connection.session.waited_ms = (now.ms - since_ms) as u32;
+                    State::Held(call)
+                } else {
+                    State::Blocked(call, blocked, since_ms)
+                }
             }
-            State::Held(call) => self.ask(call, &mut connection, node, history, now),
-            State::Waiting(call, key) => self.go_on_with(call, key, &mut connection, node, history, now),
+            State::Held(call) => self.ask(call, &mut connection, node, application, now),
+            State::Waiting(call, key) => self.go_on_with(call, key, &mut connection, node, application, now),
             State::Confirming(call, key, mut confirming) => {
                 match confirming.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                     Poll::Pending => State::Confirming(call, key, confirming),
@@ -121,7 +167,7 @@ impl Client {
                         if let Some(remote) = node.worker.links.remote(key) {
                             remote.reject_unconfirmed(&unconfirmed);
                         }
-                        self.go_on_with(call, key, &mut connection, node, history, now)
+                        self.go_on_with(call, key, &mut connection, node, application, now)
                     }
                 }
             }
@@ -135,7 +181,7 @@ impl Client {
         call: Call,
         connection: &mut Connection,
         node: &mut SimNode,
-        history: &mut History,
+        application: &mut dyn Application,
         now: Now,
     ) -> State {
         if !node.node.cluster.guard.may_run(clock::boot_ms()) {
@@ -145,10 +191,12 @@ impl Client {
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
         let (end, remote) = entry.collect(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
-        assert!(end.is_some(), "a command panicked");
+        if let BatchEnd::Blocked(blocked) = end.expect("no command panics") {
+            return State::Blocked(call, blocked, now.ms);
+        }
         match remote {
             None => {
-                history.note_answer(&call, &out, now);
+                application.take_replies(&call, &out, now);
                 State::Idle { until_ms: now.ms + PAUSE_MS }
             }
             Some(key) => {
@@ -157,7 +205,7 @@ impl Client {
                     .remote(key)
                     .into_iter()
                     .for_each(|remote| std::mem::swap(&mut remote.local, &mut out));
-                self.go_on_with(call, key, connection, node, history, now)
+                self.go_on_with(call, key, connection, node, application, now)
             }
         }
     }
@@ -168,10 +216,11 @@ impl Client {
         key: RemoteBatchKey,
         connection: &mut Connection,
         node: &mut SimNode,
-        history: &mut History,
+        application: &mut dyn Application,
         now: Now,
     ) -> State {
-        let progress = Entry::new(&node.node, &mut connection.session, &mut node.worker).go_on(key, now.instant);
+        let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
+        let (progress, came_home) = (entry.go_on(key, now.instant), entry.came_home);
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Written(mut withheld) => {
@@ -187,7 +236,10 @@ impl Client {
                 let mut out = Vec::new();
                 remote.assemble(&mut out);
                 node.worker.links.give_back(remote);
-                history.note_answer(&call, &out, now);
+                if let Some(blocked) = came_home {
+                    return State::Blocked(call, blocked, now.ms);
+                }
+                application.take_replies(&call, &out, now);
                 State::Idle { until_ms: now.ms + PAUSE_MS }
             }
         }

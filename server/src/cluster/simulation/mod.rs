@@ -7,6 +7,7 @@
 //! | `faults` | the faults of a run |
 //! | `node` | the parts of one node, put together |
 //! | `partition` | a cluster that is cut in two, and which replies its minority may send |
+//! | `shield` | an application under a rule of the shield, while owners change |
 //! | `wires` | connections: they deliver in order, or break |
 //! | `world` | the hosts, the order of events, and the invariants |
 //!
@@ -16,8 +17,8 @@
 //!
 //! *Modelled* parts: the network; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus
 //! port; threads, which take turns here; and placements, because the real ones need 16384 slots. Clients send GET, SET,
-//! INCR and DEL, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. No command
-//! blocks.
+//! INCR and DEL, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Only reads
+//! under a rule of the shield block.
 //!
 //! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib cluster::simulation` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
@@ -26,6 +27,7 @@ mod clients;
 mod faults;
 mod node;
 mod partition;
+mod shield;
 mod wires;
 mod world;
 

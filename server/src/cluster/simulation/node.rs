@@ -21,7 +21,10 @@ use rondache_cluster::{
     simulation::{favourites::Favourites, seeds::shows_steps},
 };
 use rondache_protocol::bus::{hello::VERSIONS, identity::Identity, replicate::SlotPosition};
-use rondache_store::replicate::Role;
+use rondache_store::{
+    replicate::Role,
+    shield::rules::{self, Rules},
+};
 
 use self::{forwarding::Forwards, guarding::Guarding, streams::Streams};
 use super::world::Options;
@@ -120,7 +123,9 @@ impl SimNode {
             node_name: format!("host-{host}"),
             ..ClusterSettings::default()
         };
-        let settings = Settings { ttl_jitter_percent: 0, cluster, ..Settings::default() };
+        let rule = options.is_shielded.then(|| (Box::default(), rules::Options::default()));
+        let shield = Rules::new(rule, &Rules::default());
+        let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
         let policy = coordination::policy_of(&settings);
         let node = Node::new(settings);
         let identity = node.cluster.identity;

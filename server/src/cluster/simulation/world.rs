@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use self::verdict::Checks;
 use super::{
-    clients::{Client, History},
+    clients::{Application, Client, History, look_aside::LookAside},
     node::{Now, SimNode},
     wires::{Signal, Wires},
 };
@@ -60,6 +60,8 @@ pub(super) struct Options {
     pub(super) policy: PartitionPolicy,
     pub(super) asks: Asks,
     pub(super) read_from: ReadFrom,
+    /// Whether a rule protects all keys, and the clients are those of [`LookAside`].
+    pub(super) is_shielded: bool,
 }
 
 impl Default for Options {
@@ -73,6 +75,7 @@ impl Default for Options {
             policy: PartitionPolicy::Available,
             asks: Asks::One,
             read_from: ReadFrom::Owner,
+            is_shielded: false,
         }
     }
 }
@@ -119,6 +122,7 @@ pub(super) struct World {
     /// Whether more nodes were missing at a time than writes have replicas. Then acknowledged writes may be lost.
     pub(super) is_lossy: bool,
     pub(super) history: History,
+    pub(super) look_aside: LookAside,
     pub(super) network: Network,
     pub(super) hosts: Vec<Host>,
     pub(super) options: Options,
@@ -149,6 +153,7 @@ impl World {
             is_strict: false,
             is_lossy: false,
             history: History::default(),
+            look_aside: LookAside::default(),
             network: Network::default(),
             hosts: Vec::new(),
             options,
@@ -172,7 +177,7 @@ impl World {
     pub(super) fn start(&mut self, nodes: usize) {
         (0..nodes).for_each(|_| self.add_host());
         let now = self.now();
-        self.clients = (0..self.options.clients).map(|_| Client::new(now)).collect();
+        self.clients = (0..self.options.clients).map(|number| Client::new(number, now)).collect();
     }
 
     pub(super) fn run(&mut self, ms: u64) {
@@ -317,9 +322,11 @@ impl World {
             return;
         }
         let now = self.now();
+        let application: &mut dyn Application =
+            if self.options.is_shielded { &mut self.look_aside } else { &mut self.history };
         for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
             if self.are_clients_on || !client.is_idle() {
-                client.go_on(node, &mut self.history, now, &mut self.random, &self.options);
+                client.go_on(node, application, now, &mut self.random, &self.options);
             }
         }
         for timed in std::mem::take(&mut self.history.timed) {

@@ -46,7 +46,7 @@ pub(in crate::cluster::simulation) enum Ask {
 }
 
 /// The requests that a client has sent together.
-pub(super) struct Call {
+pub(in crate::cluster::simulation) struct Call {
     /// The client's number in histories. Each call has its own.
     pub(super) client: usize,
     pub(super) asks: Vec<Ask>,
@@ -239,7 +239,7 @@ fn read_of(found: &Value) -> Action {
     }
 }
 
-fn number_of(text: &Bytes) -> i64 {
+pub(super) fn number_of(text: &Bytes) -> i64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).expect("a number")
 }
 

@@ -1,0 +1,69 @@
+//! The shield through handoffs, failovers and cuts. `clients::look_aside` checks the replies.
+
+use std::collections::BTreeSet;
+
+use rondache_cluster::simulation::seeds;
+
+use super::{
+    SEEDS,
+    clients::look_aside::{CONVERGED_MS, WAIT_MS},
+    faults::SETTLE_MS,
+    world::{Options, World},
+};
+
+/// The number of these runs among the scenarios.
+const SCENARIO: u64 = 20;
+/// Seeds that have found a bug.
+const REGRESSIONS: [u64; 0] = [];
+/// The time for which a change of owner may delay any request.
+const HANDOFF_MS: u64 = 250;
+const CRASH_MS: u64 = 1_000;
+const CUT_MS: u64 = 3_500;
+
+#[test]
+fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
+    seeds::run_all(SCENARIO, &REGRESSIONS, SEEDS, |seed| {
+        let mut world =
+            World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
+        world.let_clients(false);
+        world.start(4);
+        world.settle(SETTLE_MS);
+        world.let_clients(true);
+        for is_unruly in [false, true] {
+            world.look_aside.is_unruly = is_unruly;
+            change_owners(&mut world);
+        }
+        world.trace()
+    });
+}
+
+/// Writers work until shortly after a fault. Readers continue until the cache must have converged, and a little longer.
+fn change_owners(world: &mut World) {
+    let (host, compared) = (world.some_host(), world.look_aside.compared);
+    world.look_aside.read_ms_max = WAIT_MS + HANDOFF_MS;
+    world.look_aside.is_writing = true;
+    // The cache cannot know of a DEL that is lost together with its entry node.
+    world.avoided.insert(host);
+    world.run(2_000);
+    match world.random.u8(..4) {
+        0 => world.leave(host),
+        1 => assert!(world.join()),
+        2 => {
+            world.look_aside.read_ms_max = WAIT_MS + CRASH_MS;
+            assert!(world.crash(host));
+        }
+        _ => {
+            world.look_aside.read_ms_max = WAIT_MS + CUT_MS;
+            world.cut_off(&BTreeSet::from([host]), false);
+        }
+    }
+    let ms = world.random.u64(..1_500);
+    world.run(ms);
+    world.look_aside.is_writing = false;
+    world.run(CONVERGED_MS + 1_000);
+    world.heal();
+    world.restart_all();
+    world.settle(SETTLE_MS);
+    world.avoided.clear();
+    assert!(world.look_aside.compared > compared + 50, "too few values were compared to show anything");
+}
