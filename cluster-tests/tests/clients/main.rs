@@ -14,6 +14,7 @@ mod redis_benchmark;
 mod redis_cli;
 mod redis_py;
 mod redis_rs;
+mod remember;
 mod secured;
 mod shared;
 mod tracking;

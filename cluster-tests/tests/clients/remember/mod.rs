@@ -1,0 +1,115 @@
+//! The caches of real frameworks, under the rules that docs/shield.md gives for them.
+//!
+//! Each program reads lines. For `forget` it deletes its page. For `read` it prints the page; if it must load it first, it
+//! prints `loading`, and takes the next line as the origin's value. So the test decides when a load ends.
+
+use std::{
+    collections::HashMap,
+    io::{BufRead, BufReader, Lines, Write},
+    process::{Child, ChildStdout, Command, Stdio},
+    time::Instant,
+};
+
+use redis::{Commands, Connection};
+use rondache_cluster_tests::process::{ClusterProcess, SETTLE_TIMEOUT};
+
+use super::{javascript::node_js_with, programs, shared};
+
+/// A process of an application.
+struct Program {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Program {
+    fn start(command: &mut Command) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+        let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
+        Self { child, lines }
+    }
+
+    fn send(&mut self, line: &str) {
+        writeln!(self.child.stdin.as_ref().expect("its input is a pipe"), "{line}").expect("it runs");
+    }
+
+    fn receive(&mut self) -> String {
+        self.lines.next().expect("it runs").expect("a line of text")
+    }
+
+    fn call(&mut self, line: &str) -> String {
+        self.send(line);
+        self.receive()
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn wait_until_one_waits(admin: &mut Connection, prefix: &str) {
+    let began = Instant::now();
+    let mut stats = || redis::cmd("SHIELD").arg("STATS").arg(prefix).query::<HashMap<String, u64>>(admin).unwrap();
+    while stats()["clients_waiting"] != 1 {
+        assert!(began.elapsed() < SETTLE_TIMEOUT, "no client waits");
+    }
+}
+
+/// Two processes read one page while it is missing, due, and changed.
+fn check(command: &mut Command, prefix: &str) {
+    let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s DOUBT 20s");
+    let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
+    let (mut admin, key) = (shared::connect(&cluster.nodes[0]), format!("{prefix}7"));
+    command.env("PORT", cluster.nodes[0].port().to_string());
+    let (mut first, mut second) = (Program::start(command), Program::start(command));
+
+    assert_eq!(first.call("read"), "loading");
+    second.send("read");
+    wait_until_one_waits(&mut admin, prefix);
+    assert_eq!([first.call("a"), second.receive()], ["a", "a"]);
+
+    assert!(admin.expire::<_, bool>(&key, 59).unwrap());
+    assert_eq!([first.call("read"), second.call("read")], ["loading", "a"]);
+    assert_eq!([first.call("b"), second.call("read")], ["b", "b"]);
+    assert!(admin.ttl::<_, i64>(&key).unwrap() > 800);
+
+    assert_eq!([second.call("forget"), first.call("read")], ["forgotten", "loading"]);
+    assert_eq!([second.call("forget"), first.call("outdated")], ["forgotten", "outdated"]);
+    assert!((0..=40).contains(&admin.ttl::<_, i64>(&key).unwrap()));
+}
+
+/// An interpreter that can run the given arguments.
+fn interpreter_with(name: &str, probe: [&str; 2]) -> Option<Command> {
+    let path = programs::find(name)?;
+    let works = Command::new(&path).args(probe).output().is_ok_and(|output| output.status.success());
+    if works { Some(path) } else { programs::skip(probe[1]) }.map(Command::new)
+}
+
+#[test]
+fn laravel_loads_once_and_keeps_no_outdated_value() {
+    let Some(mut php) = interpreter_with("php", ["-r", "require 'Illuminate/Redis/autoload.php';"]) else { return };
+    let script = include_str!("laravel.php").trim_start_matches("<?php");
+    check(php.args(["-r", script]), "laravel_database_laravel_cache:page:");
+}
+
+#[test]
+fn rails_loads_once_and_keeps_no_outdated_value() {
+    let Some(mut ruby) = interpreter_with("ruby", ["-e", "gem 'activesupport'; gem 'redis'"]) else { return };
+    check(ruby.args(["-e", include_str!("rails.rb")]), "page/");
+}
+
+#[test]
+fn django_loads_once_and_keeps_no_outdated_value() {
+    let Some(python) = programs::python_with("django_redis") else { return };
+    for backend in ["django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache"] {
+        check(Command::new(&python).args(["-c", include_str!("django_cache.py"), backend]), ":1:page/");
+    }
+}
+
+#[test]
+fn cache_manager_loads_once_and_keeps_no_outdated_value() {
+    let Some(mut node) = node_js_with("cache-manager") else { return };
+    check(node.args(["-e", include_str!("cache_manager.js")]), "page:");
+}

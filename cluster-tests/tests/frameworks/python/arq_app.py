@@ -1,0 +1,33 @@
+"""arq: results, a deferred job, and unique ids."""
+import asyncio
+import os
+import sys
+
+# arq needs an older redis-py than the other frameworks, so both are installed in a folder of their own.
+os.environ["PYTHONPATH"] = os.path.join(sys.prefix, "arq")
+sys.path.insert(0, os.environ["PYTHONPATH"])
+
+from arq.connections import RedisSettings, create_pool
+from support import PATIENCE_S, URL, run_jobs, slowly_double, worker
+
+
+async def double(_context, number):
+    return slowly_double(number)
+
+
+class Settings:
+    functions = [double]
+    redis_settings = RedisSettings.from_dsn(URL)
+
+
+if __name__ == "__main__":
+    run = asyncio.new_event_loop().run_until_complete
+    queue = run(create_pool(Settings.redis_settings))
+    with worker("arq", "arq_app.Settings"):
+        later = run(queue.enqueue_job("double", 21, _job_id="once", _defer_by=1))
+        assert run(queue.enqueue_job("double", 0, _job_id="once")) is None
+        run_jobs(
+            lambda number: run(queue.enqueue_job("double", number)),
+            lambda job: run(job.result(PATIENCE_S, poll_delay=0.02)),
+        )
+        assert run(later.result(PATIENCE_S)) == 42
