@@ -32,6 +32,8 @@ enum Subcommands {
     Pressure(commands::pressure::PressureArgs),
     /// Simulate a fleet whose keys expire together, and plot the load on its origin
     Avalanche(commands::avalanche::AvalancheArgs),
+    /// Show what PostgreSQL sees behind the shield and behind other servers, with unmodified clients
+    Shield(commands::shield::ShieldArgs),
     /// Measure the Rust client on a cluster of three nodes, also against redis-rs and fred
     Client(commands::client::ClientArgs),
     /// The load of one client for `client`, in a process of its own
@@ -55,6 +57,7 @@ impl Cli {
             Subcommands::Expire(args) => commands::expire::run(args),
             Subcommands::Pressure(args) => commands::pressure::run(args),
             Subcommands::Avalanche(args) => commands::avalanche::run(args),
+            Subcommands::Shield(args) => commands::shield::run(args),
             Subcommands::Client(args) => commands::client::run(args),
             Subcommands::ClientWorker(args) => commands::client::worker::run(args),
         };

@@ -11,3 +11,4 @@ pub mod pressure;
 pub mod replay;
 pub mod run;
 pub mod servers;
+pub mod shield;

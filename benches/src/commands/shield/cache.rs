@@ -1,0 +1,114 @@
+//! The cache that is measured: three nodes with a rule, or one process of another server.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::application::Plan;
+use super::failed;
+use crate::error::Result;
+use crate::net::{Client, Value};
+use crate::proc::affinity::Placement;
+use crate::proc::server::{Dialect, free_address};
+use crate::proc::{Server, ServerSpec, guard};
+
+const NODES: usize = 3;
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The default of `LEASE`.
+pub(super) const LEASE: Duration = Duration::from_secs(3);
+
+/// The servers. They end when the value is dropped.
+pub(super) struct Cache {
+    servers: Vec<Server>,
+    /// The number of calls of [`Cache::disturb`].
+    disturbances: u32,
+}
+
+impl Cache {
+    /// Starts the servers. `options` are those of the rule.
+    pub(super) fn start(spec: &ServerSpec, options: &str) -> Result<Self> {
+        let mut cache = Self { servers: Vec::new(), disturbances: 0 };
+        if spec.dialect != Dialect::Rondache {
+            cache.servers.push(Server::start(spec, &Placement::unpinned())?);
+            return Ok(cache);
+        }
+        let spec = spec.with_arguments(&["--shield-rules".to_owned(), format!("page: {options}")]);
+        let bus = free_address()?;
+        let first = spec.with_arguments(&[format!("--bus-listen={bus}"), "--new-cluster".to_owned()]);
+        cache.servers.push(Server::start(&first, &Placement::unpinned())?);
+        let joining = spec.with_arguments(&[format!("--join={}@{}", cache.servers[0].addr, bus.port())]);
+        for _ in 1..NODES {
+            cache.servers.push(Server::start(&joining, &Placement::unpinned())?);
+        }
+        let began = Instant::now();
+        while !cache.is_settled()? {
+            if began.elapsed() > SETTLE_TIMEOUT {
+                return Err(failed(&spec.name, "the nodes do not form a cluster"));
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        // Values are in doubt for this time after their slot has moved.
+        std::thread::sleep(LEASE);
+        Ok(cache)
+    }
+
+    fn is_settled(&self) -> Result<bool> {
+        for server in &self.servers {
+            let number = |field| server.client()?.info_number("cluster", field);
+            if number("cluster_members_alive")? != NODES as u64 || number("cluster_settled")? != 1 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn ports(&self) -> Vec<u16> {
+        self.servers.iter().map(|server| server.addr.port()).collect()
+    }
+
+    pub(super) fn client(&self) -> Result<Client> {
+        self.servers[0].client()
+    }
+
+    /// Stores version 0 of all pages at once.
+    pub(super) fn fill(&self, plan: Plan) -> Result<()> {
+        let mut client = self.client()?;
+        let requests: Vec<String> = (0..plan.keys).map(|id| format!("SET page:{id} 0 EX {}\r\n", plan.ttl_s)).collect();
+        requests.chunks(1000).try_for_each(|some| client.pipeline(some.concat().as_bytes(), some.len(), |_| {}))
+    }
+
+    /// Counts the pages whose cached value differs from its line in `versions`.
+    pub(super) fn count_wrong(&self, versions: &str) -> Result<u64> {
+        let (mut client, mut wrong) = (self.client()?, 0);
+        for (id, version) in versions.lines().enumerate() {
+            // GET would hide a value that is due.
+            let cached = client.call_ok(&["GETRANGE", &format!("page:{id}"), "0", "-1"])?;
+            wrong += u64::from(matches!(cached, Value::Bulk(text) if !text.is_empty() && text != version.as_bytes()));
+        }
+        Ok(wrong)
+    }
+
+    /// Kills all servers, and starts them again at their addresses.
+    pub(super) fn restart(&mut self) -> Result<()> {
+        let ended: Vec<(ServerSpec, SocketAddr)> =
+            self.servers.drain(..).map(|server| (server.spec.clone(), server.addr)).collect();
+        for (spec, addr) in ended {
+            self.servers.push(Server::start_at(&spec, &Placement::unpinned(), addr)?);
+        }
+        Ok(())
+    }
+
+    /// Makes the last node die, join, leave and join, in turns. A single server is left alone.
+    pub(super) fn disturb(&mut self) -> Result<()> {
+        let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
+        match self.disturbances % 4 {
+            0 => guard::end(last.pid),
+            2 => guard::ask_to_end(last.pid),
+            _ => {
+                guard::end(last.pid);
+                *last = Server::start_at(&last.spec, &Placement::unpinned(), last.addr)?;
+            }
+        }
+        self.disturbances += 1;
+        Ok(())
+    }
+}

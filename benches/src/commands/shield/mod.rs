@@ -1,0 +1,252 @@
+//! `rondache-bench shield`: what PostgreSQL sees behind a cache, with an application that only knows GET and SET.
+//!
+//! Each scenario starts each server anew and gives it the same application. PostgreSQL is found by the variables of
+//! libpq (`PGHOST` …), and its table `rondache_bench` is replaced. Debian's `pg_virtualenv` provides a temporary one.
+
+mod application;
+mod cache;
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum, value_parser};
+
+use self::application::{Application, Language, ORIGIN_CONNECTIONS, Plan, QUERY_MS, Sample};
+use self::cache::{Cache, LEASE};
+use super::servers::ServerArgs;
+use crate::error::{BenchError, Context, Result};
+use crate::output::svg::{Plot, Series};
+use crate::output::{self, Cell, Format, Table, note};
+use crate::proc::ServerSpec;
+
+/// A TTL that does not end during a run.
+const DAY_S: u32 = 86_400;
+
+/// Options of `shield`.
+#[derive(Debug, Clone, Args)]
+pub struct ShieldArgs {
+    /// The scenarios to run (default: all)
+    #[arg(value_enum)]
+    scenarios: Vec<Scenario>,
+    #[command(flatten)]
+    servers: ServerArgs,
+    /// The application's language
+    #[arg(long, value_enum, default_value = "node")]
+    language: Language,
+    /// Reads per second, of 200 readers together
+    #[arg(long, default_value_t = 5000, value_parser = value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Client objects that the readers share: each is a connection in Node.js, and a pool in Python
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=200))]
+    connections: u32,
+    /// How long `together` and `writers` run. `together` has this TTL, and 250 keys for each second of it
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(10..=3600))]
+    seconds: u32,
+    /// Options of the rule, instead of the scenario's own
+    #[arg(long)]
+    rule: Option<String>,
+    /// A directory for the plots
+    #[arg(long, value_name = "DIR")]
+    plots: Option<PathBuf>,
+    /// How the report is written
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Scenario {
+    /// A hot key reaches the end of its TTL
+    Expiry,
+    /// A hot key is deleted
+    Deletion,
+    /// Keys with one TTL were filled at once
+    Together,
+    /// The whole cache restarts empty
+    Restart,
+    /// Rows change while they are loaded
+    Writers,
+}
+
+/// The result of a scenario for one server.
+struct Outcome {
+    figures: Vec<(&'static str, Cell)>,
+    y_label: &'static str,
+    points: Vec<(f64, f64)>,
+}
+
+/// Runs the scenarios, and prints a table for each.
+///
+/// # Errors
+/// When a server, PostgreSQL or the application fails.
+pub fn run(args: &ShieldArgs) -> Result<()> {
+    let servers = args.servers.choose()?;
+    let scenarios = if args.scenarios.is_empty() { Scenario::value_variants() } else { &args.scenarios };
+    let tables = scenarios.iter().map(|scenario| scenario.compare(args, &servers)).collect::<Result<Vec<_>>>()?;
+    output::print(&tables, args.format)
+}
+
+impl Scenario {
+    /// Measures all servers, and writes the plot.
+    fn compare(self, args: &ShieldArgs, servers: &[ServerSpec]) -> Result<Table> {
+        let described = self.to_possible_value().unwrap_or_default();
+        let title = described.get_help().map(ToString::to_string).unwrap_or_default();
+        let rule = args.rule.clone().unwrap_or_else(|| self.rule(args));
+        let subtitle = format!(
+            "{} reads/s; PostgreSQL with {ORIGIN_CONNECTIONS} connections, {QUERY_MS} ms a query; SHIELD SET page: {rule}",
+            args.rate
+        );
+        let mut plot = Plot { title, subtitle, x_label: "seconds".into(), y_label: String::new(), series: Vec::new() };
+        let (mut columns, mut rows) = (Vec::new(), Vec::new());
+        for spec in servers {
+            note(&format!("{}: {}", plot.title, spec.name));
+            let Outcome { figures, y_label, points } = self.measure(args, Cache::start(spec, &rule)?)?;
+            let cells;
+            (columns, cells) = [("server", spec.name.as_str().into())].into_iter().chain(figures).unzip();
+            rows.push(cells);
+            y_label.clone_into(&mut plot.y_label);
+            plot.series.push(Series { label: spec.name.clone(), points });
+        }
+        if let Some(dir) = &args.plots {
+            let path = dir.join(format!("{}.svg", described.get_name()));
+            std::fs::create_dir_all(dir)
+                .and_then(|()| std::fs::write(&path, plot.to_svg()))
+                .context(|| format!("writing {}", path.display()))?;
+        }
+        let mut table = Table::new(plot.title, &columns);
+        rows.into_iter().for_each(|cells| table.row(cells));
+        Ok(table)
+    }
+
+    fn rule(self, args: &ShieldArgs) -> String {
+        match self {
+            Self::Expiry | Self::Deletion | Self::Writers => String::new(),
+            Self::Together => format!("JITTER 100 EARLY {}s LOADS 18", args.seconds / 5),
+            Self::Restart => "LOADS 20 WAIT 2s".to_owned(),
+        }
+    }
+
+    fn measure(self, args: &ShieldArgs, mut cache: Cache) -> Result<Outcome> {
+        let plan = match self {
+            Self::Expiry | Self::Deletion => Plan { keys: 1, ttl_s: DAY_S, writers: 0 },
+            Self::Together => Plan { keys: 250 * args.seconds, ttl_s: args.seconds, writers: 0 },
+            Self::Restart => Plan { keys: 5000, ttl_s: DAY_S, writers: 0 },
+            Self::Writers => Plan { keys: 200, ttl_s: DAY_S, writers: 10 },
+        };
+        application::create_rows(plan.keys)?;
+        cache.fill(plan)?;
+        let mut ports = cache.ports();
+        if self == Self::Writers {
+            // The third node will die. A DEL that never reaches the cache is the application's problem.
+            ports.truncate(2);
+        }
+        let mut application = Application::start(args, plan, &ports)?;
+        let mut outcome = match self {
+            Self::Expiry => hot_key(&cache, &mut application, &["EXPIRE", "page:0", "2"]),
+            Self::Deletion => hot_key(&cache, &mut application, &["DEL", "page:0"]),
+            Self::Together => together(&mut application, plan),
+            Self::Restart => restart(&mut cache, &mut application, plan),
+            Self::Writers => writers(&mut cache, &mut application, args.seconds),
+        }?;
+        let reads = sum(&application.samples, |sample| sample.hits + sample.loads);
+        outcome.figures.push(("reads/s", Cell::Number(reads as f64 / application.now_s(), 0)));
+        outcome.figures.push(("errors", sum(&application.samples, |sample| sample.errors).into()));
+        Ok(outcome)
+    }
+}
+
+fn sum(samples: &[Sample], count: impl Fn(&Sample) -> u64) -> u64 {
+    samples.iter().map(count).sum()
+}
+
+fn longest_queue(samples: &[Sample]) -> (&'static str, Cell) {
+    ("longest queue", samples.iter().map(|sample| sample.queue).max().unwrap_or(0).into())
+}
+
+/// An outcome whose plot shows the origin's queue.
+fn with_queue(figures: Vec<(&'static str, Cell)>, application: &Application) -> Outcome {
+    let points = application.samples.iter().map(|sample| (sample.at_s, sample.queue as f64)).collect();
+    Outcome { figures, y_label: "queries that run or wait", points }
+}
+
+fn hot_key(cache: &Cache, application: &mut Application, event: &[&str]) -> Result<Outcome> {
+    application.watch(2.0)?;
+    cache.client()?.call_ok(event)?;
+    let samples = application.watch(6.0)?;
+    let figures = vec![
+        ("loads", sum(samples, |sample| sample.loads).into()),
+        longest_queue(samples),
+        ("hits over 25 ms", sum(samples, |sample| sample.held).into()),
+        ("TTL at the end", cache.client()?.call_ok(&["TTL", "page:0"])?.to_text().into()),
+    ];
+    Ok(with_queue(figures, application))
+}
+
+/// Runs until all keys have reached the end of their first TTL, and half as long again.
+fn together(application: &mut Application, plan: Plan) -> Result<Outcome> {
+    let mut points = Vec::new();
+    while application.now_s() < 1.5 * f64::from(plan.ttl_s) {
+        let began_s = application.now_s();
+        let loads = sum(application.watch(0.95)?, |sample| sample.loads);
+        points.push((began_s, loads as f64 / (application.now_s() - began_s)));
+    }
+    let average = sum(&application.samples, |sample| sample.loads) as f64 / application.now_s();
+    let peak = points.iter().map(|point| point.1).fold(0.0, f64::max);
+    let figures = vec![
+        ("keys", u64::from(plan.keys).into()),
+        ("loads/s", Cell::Number(average, 0)),
+        ("in the worst second", Cell::Number(peak, 0)),
+        ("ratio", Cell::Number(peak / average, 2)),
+        longest_queue(&application.samples),
+    ];
+    Ok(Outcome { figures, y_label: "queries per second", points })
+}
+
+fn restart(cache: &mut Cache, application: &mut Application, plan: Plan) -> Result<Outcome> {
+    application.watch(2.0)?;
+    cache.restart()?;
+    let began_s = application.now_s();
+    let samples = application.watch(25.0)?;
+    let is_cold = |some: &&[Sample]| sum(some, |sample| sample.hits) <= 9 * sum(some, |sample| sample.loads);
+    let warm_s = samples.windows(5).rfind(is_cold).map_or(0.0, |some| some[2].at_s - began_s);
+    let origin_s = 0.9 * f64::from(plan.keys * QUERY_MS) / f64::from(1000 * ORIGIN_CONNECTIONS);
+    let figures = vec![
+        ("loads", sum(samples, |sample| sample.loads).into()),
+        longest_queue(samples),
+        ("90 % hits after s", Cell::Number(warm_s, 1)),
+        ("the origin needs s", Cell::Number(origin_s, 1)),
+    ];
+    Ok(with_queue(figures, application))
+}
+
+/// In each round the writers work, a node dies, joins or leaves, and the writers pause. `LEASE` + 2 × `DOUBT` later the
+/// cache is compared with the database. The readers never pause.
+fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Result<Outcome> {
+    let (mut wrong, mut rounds, mut points) = (0, 0, vec![(0.0, 0.0)]);
+    while application.now_s() < f64::from(seconds) {
+        application.is_writing = true;
+        application.watch(8.0)?;
+        cache.disturb()?;
+        application.watch(2.0 * fastrand::f64())?;
+        application.is_writing = false;
+        let until_s = application.now_s() + 30.0;
+        while application.sample()?.writers > 0 {
+            if application.now_s() > until_s {
+                return Err(failed("application", "a write has no end"));
+            }
+        }
+        application.watch(LEASE.as_secs_f64() + 2.0)?;
+        wrong += cache.count_wrong(&application::versions()?)?;
+        rounds += 1;
+        points.push((application.now_s(), wrong as f64));
+    }
+    let figures = vec![
+        ("rounds", Cell::from(rounds)),
+        ("writes", sum(&application.samples, |sample| sample.writes).into()),
+        ("loads", sum(&application.samples, |sample| sample.loads).into()),
+        ("wrong values", wrong.into()),
+    ];
+    Ok(Outcome { figures, y_label: "wrong values 5 s after the last write, summed", points })
+}
+
+fn failed(name: &str, reason: &str) -> BenchError {
+    BenchError::Server { name: name.to_owned(), reason: reason.trim().to_owned() }
+}
