@@ -1,0 +1,21 @@
+//! The whole site, with PostgreSQL, three nodes and a browser. browser.js has the checks.
+
+#[expect(dead_code, reason = "no Python is needed here")]
+#[path = "../../../server/tests/clients/programs.rs"]
+mod programs;
+
+use std::{env, path::PathBuf, process::Command};
+
+#[test]
+fn shield_protects_the_database_in_each_incident_of_the_page() {
+    let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip("playwright-core"));
+    let found = ["pg_virtualenv", "node", "chromium-headless-shell"].map(programs::find);
+    let (Some(modules), [Some(with_postgres), Some(node), Some(chromium)]) = (modules, found) else { return };
+    let status = Command::new(with_postgres)
+        .arg("-t")
+        .args([node, "tests/browser.js".into(), chromium])
+        .args([env!("CARGO_BIN_EXE_rondache-courses"), "--rate", "500", "--node-port", "16401"])
+        .env("NODE_PATH", modules)
+        .status();
+    assert!(status.expect("it starts").success());
+}
