@@ -143,19 +143,19 @@ impl<'a> Args<'a> {
     }
 
     /// A cheap upper bound of [`encoded_len`](Self::encoded_len).
-#[inline]
-pub(crate) fn encoded_len_bound(&self) -> usize {
-    if self.long.is_some() { usize::MAX } else { self.buf.len() + 16 * (self.len() + 1) }
-}
+    #[inline]
+    pub(crate) fn encoded_len_bound(&self) -> usize {
+        if self.long.is_some() { usize::MAX } else { self.buf.len() + 16 * (self.len() + 1) }
+    }
 
-/// The bytes of the request in RESP.
-pub(crate) fn encoded_len(&self) -> usize {
-    let header_len = |number: usize| itoa::Buffer::new().format(number).len() + 3;
-    let len = |index| self.storable(index).map_or_else(|| self.get(index).len(), |long| long.len());
-    header_len(self.len()) + (0..self.len()).map(len).map(|len| header_len(len) + len + 2).sum::<usize>()
-}
+    /// The bytes of the request in RESP.
+    pub(crate) fn encoded_len(&self) -> usize {
+        let header_len = |number: usize| itoa::Buffer::new().format(number).len() + 3;
+        let len = |index| self.storable(index).map_or_else(|| self.get(index).len(), |long| long.len());
+        header_len(self.len()) + (0..self.len()).map(len).map(|len| header_len(len) + len + 2).sum::<usize>()
+    }
 
-/// Copies the arguments into one buffer.
+    /// Copies the arguments into one buffer.
     #[must_use]
     pub fn to_owned(&self) -> OwnedArgs {
         let mut buf = Vec::with_capacity(self.from(0).map(<[u8]>::len).sum());

@@ -216,13 +216,13 @@ pub struct Settings {
     /// `notify-keyspace-events`
     pub notify_events: EventClass,
     /// `slowlog-log-slower-than` in µs, and `slowlog-max-len`.
-pub slow_log: LogLimits,
-/// `commandlog-request-larger-than` in bytes, and `commandlog-large-request-max-len`.
-pub request_log: LogLimits,
-/// `commandlog-reply-larger-than` in bytes, and `commandlog-large-reply-max-len`.
-pub reply_log: LogLimits,
-/// `hotkeys-…`
-pub hot_keys: HotKeySettings,
+    pub slow_log: LogLimits,
+    /// `commandlog-request-larger-than` in bytes, and `commandlog-large-request-max-len`.
+    pub request_log: LogLimits,
+    /// `commandlog-reply-larger-than` in bytes, and `commandlog-large-reply-max-len`.
+    pub reply_log: LogLimits,
+    /// `hotkeys-…`
+    pub hot_keys: HotKeySettings,
     /// `busy-reply-threshold` in ms; 0: off.
     pub busy_reply_ms: u64,
     /// `latency-monitor-threshold` in ms; 0: off.
@@ -280,28 +280,30 @@ impl Settings {
 /// How hot keys are detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HotKeySettings {
-/// The number of keys in a report. 0: none are detected.
-pub top_k: usize,
-/// The share of commands that is counted. At least 1.
-pub sampling_percent: u64,
-/// The time that a report describes. At least 1.
-pub window_s: u64,
+    /// The number of keys in a report. 0: none are detected.
+    pub top_k: usize,
+    /// The share of commands that is counted. At least 1.
+    pub sampling_percent: u64,
+    /// The time that a report describes. At least 1.
+    pub window_s: u64,
 }
 
 /// The limits of a log of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLimits {
-/// The duration or size from which a command is logged. Negative: none is.
-pub threshold: i64,
-/// The largest number of entries.
-pub len_max: usize,
+    /// The duration or size from which a command is logged. Negative: none is.
+    pub threshold: i64,
+    /// The largest number of entries.
+    pub len_max: usize,
 }
 
 impl LogLimits {
-/// The threshold, or a number that no command reaches.
-#[inline]
-#[must_use]
-pub fn amount_min(self) -> u64 { u64::try_from(self.threshold).unwrap_or(u64::MAX) }
+    /// The threshold, or a number that no command reaches.
+    #[inline]
+    #[must_use]
+    pub fn amount_min(self) -> u64 {
+        u64::try_from(self.threshold).unwrap_or(u64::MAX)
+    }
 }
 
 impl Default for Settings {
@@ -349,7 +351,10 @@ impl Default for Settings {
             bulk_len_max: 512 * 1024 * 1024,
             query_buffer_len_max: 1024 * 1024 * 1024,
             notify_events: EventClass::empty(),
-            hot_keys: HotKeySettings { top_k: 0, sampling_percent: 1, window_s: 1 },slow_log: LogLimits { threshold: 10_000, len_max: 128 },request_log: LogLimits { threshold: 1 << 20, len_max: 128 },reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
+            hot_keys: HotKeySettings { top_k: 0, sampling_percent: 1, window_s: 1 },
+            slow_log: LogLimits { threshold: 10_000, len_max: 128 },
+            request_log: LogLimits { threshold: 1 << 20, len_max: 128 },
+            reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
             busy_reply_ms: 5000,
             latency_threshold_ms: 0,
             hll_sparse_bytes_max: 3000,

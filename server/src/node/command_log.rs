@@ -7,7 +7,9 @@ use rondache_protocol::command::{CommandSpec, Flags};
 
 use crate::{
     command::{args::Args, redact},
-    session::client::Client,config::settings::LogLimits, node::clock,
+    config::settings::LogLimits,
+    node::clock,
+    session::client::Client,
 };
 
 /// The number of arguments that are stored. The last one contains the number of those left out.
@@ -18,12 +20,12 @@ const ARG_LEN_MAX: usize = 128;
 /// The three logs.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
-/// Commands by their duration in µs. This is also the log of SLOWLOG.
-pub slow: CommandLog,
-/// Commands by the bytes of their request.
-pub large_requests: CommandLog,
-/// Commands by the bytes of their reply.
-pub large_replies: CommandLog,
+    /// Commands by their duration in µs. This is also the log of SLOWLOG.
+    pub slow: CommandLog,
+    /// Commands by the bytes of their request.
+    pub large_requests: CommandLog,
+    /// Commands by the bytes of their reply.
+    pub large_replies: CommandLog,
 }
 
 /// A logged command.
@@ -59,10 +61,12 @@ struct Inner {
 
 impl CommandLog {
     /// Adds a command if its duration or size reaches the threshold.
-pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
-if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) { return; }
-let time_s = clock::unix_ms() / 1000;
-let args = trimmed(spec, args);
+    pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
+        if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
+            return;
+        }
+        let time_s = clock::unix_ms() / 1000;
+        let args = trimmed(spec, args);
         let (client_addr, _) = client.shown_addrs();
         let client_name = client.facts.lock().name.clone();
         let mut inner = self.inner.lock();

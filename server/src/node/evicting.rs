@@ -12,8 +12,8 @@ use std::{
 
 use tokio::time::MissedTickBehavior;
 
-use super::{Node, clock, stats::WorkerStats};
-use crate::session::blocking;
+use super::{Node, clock};
+use crate::{config::settings::Settings, session::blocking};
 
 /// How often the node measures its memory.
 const TICK: Duration = Duration::from_millis(100);
@@ -23,8 +23,6 @@ const REST: Duration = Duration::from_millis(1);
 
 /// Evicts until the node shuts down.
 pub(super) async fn run(node: Arc<Node>) {
-    let stats = node.stats.register();
-    let mut rng = fastrand::Rng::new();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -36,18 +34,26 @@ pub(super) async fn run(node: Arc<Node>) {
         node.memory.tick();
         let began = Instant::now();
         while began.elapsed() < TICK && !node.pause.holds_writes(clock::unix_ms()) && node.memory.lower_limit() {
-            evict(&node, &stats, &mut rng);
+            // If the policy permits no further eviction, writes are refused instead.
+            with_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
             tokio::time::sleep(REST).await;
         }
     }
 }
 
-/// Evicts keys until the node is within the present limit.
-fn evict(node: &Node, stats: &WorkerStats, rng: &mut fastrand::Rng) {
-    let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-    let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-    // If the policy permits no further eviction, writes are refused instead.
-    let _ = node.memory.make_room(&mut ks, &node.settings.load(), rng);
+/// Runs evictions that belong to no command. Returns `None` during CLIENT PAUSE, when no key may change.
+pub(crate) fn with_keyspace<R>(
+    node: &Node,
+    evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
+) -> Option<R> {
+    let now_ms = clock::unix_ms();
+    if node.pause.holds_writes(now_ms) {
+        return None;
+    }
+    let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances { db: 0, now_ms, client_id: 0, touch: false });
+    let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     blocking::serve_removed(node, &mut ks);
-    stats.add_keyspace(&ks.take_counts());
+    node.stats.add_background(&ks.take_counts());
+    node.hub.tracking.flush();
+    Some(result)
 }

@@ -54,7 +54,10 @@ impl HotKeys {
         windows.advance(settings, now_ms);
         *windows.present.entry(name).or_default() += 1;
         if windows.present.len() > COUNTERS_MAX {
-            windows.present.retain(|_, count| { *count -= 1; *count > 0 });
+            windows.present.retain(|_, count| {
+                *count -= 1;
+                *count > 0
+            });
         }
     }
 
@@ -69,7 +72,9 @@ impl HotKeys {
     }
 
     /// Forgets all samples.
-    pub(crate) fn reset(&self) { *self.0.lock() = Windows::default(); }
+    pub(crate) fn reset(&self) {
+        *self.0.lock() = Windows::default();
+    }
 }
 
 /// The keys with the highest rates, the highest first.

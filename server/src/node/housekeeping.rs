@@ -128,6 +128,7 @@ impl ExpiryRounds {
         let started = Instant::now();
         let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
         let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        ks.retention = node.settings.load().cluster.retention(clock::boot_ms());
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);

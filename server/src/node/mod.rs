@@ -4,7 +4,8 @@ mod access;
 mod advertise;
 pub mod clock;
 pub mod cluster_status;
-mod evicting;
+pub mod command_log;
+pub(crate) mod evicting;
 mod files;
 pub mod histogram;
 pub mod hot_keys;
@@ -20,7 +21,6 @@ pub mod progress;
 pub mod quiet;
 pub mod sampler;
 pub(crate) mod secret;
-pub mod command_log;
 mod sockets;
 pub mod start;
 pub mod stats;
@@ -85,10 +85,10 @@ pub struct Node {
     /// Commands and bytes per second.
     pub rates: sampler::Rates,
     /// Slow and large commands.
-pub command_logs: command_log::CommandLogs,
+    pub command_logs: command_log::CommandLogs,
     /// The keys that commands use most.
-pub hot_keys: hot_keys::HotKeys,
-/// Slow events.
+    pub hot_keys: hot_keys::HotKeys,
+    /// Slow events.
     pub latency: latency::LatencyMonitor,
     /// Log lines about clients.
     pub incidents: incidents::Incidents,
@@ -143,7 +143,8 @@ impl Node {
             scripts: Scripts::default(),
             rates: sampler::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
-            hot_keys: hot_keys::HotKeys::default(),latency: latency::LatencyMonitor::default(),
+            hot_keys: hot_keys::HotKeys::default(),
+            latency: latency::LatencyMonitor::default(),
             incidents: incidents::Incidents::default(),
             records,
             settings_changed: Notify::new(),

@@ -218,6 +218,8 @@ impl WorkerStats {
 #[derive(Debug, Default)]
 pub struct Stats {
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
+    /// The counters of evictions that belong to no command. The lock admits one writer at a time.
+    background: Mutex<Option<Arc<CachePadded<WorkerStats>>>>,
     /// Accepted connections.
     pub connections: AtomicU64,
     /// Refused connections.
@@ -234,6 +236,11 @@ impl Stats {
         let stats = Arc::new(CachePadded::new(WorkerStats::default()));
         self.workers.lock().push(stats.clone());
         stats
+    }
+
+    /// Counts changes of keys that belong to no command. Any thread may call it.
+    pub(crate) fn add_background(&self, counts: &KeyspaceCounts) {
+        self.background.lock().get_or_insert_with(|| self.register()).add_keyspace(counts);
     }
 
     /// The sum over all workers.

@@ -272,7 +272,7 @@ impl Permissions<'_> {
 
 /// Whether memory was over its limit when the command began, although evictions were tried.
 fn is_out_of_memory(ctx: &Ctx<'_, '_>) -> bool {
-    ctx.node.memory.is_limited() && !ctx.node.memory.has_room()
+    ctx.node.memory.is_exhausted()
 }
 
 /// Runs a script, and writes its reply.
@@ -469,7 +469,8 @@ impl Run<'_, '_, '_> {
         if self.reads_only && writes {
             return refused("ERR Write commands are not allowed from read-only scripts.");
         }
-        if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_out_of_memory(self.ctx) {
+        let is_full = || is_out_of_memory(self.ctx) || self.slot.is_some_and(|slot| self.ctx.ks.has_full_replica(slot));
+        if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
         if let Some(user) = &self.user {

@@ -2,13 +2,18 @@
 
 use std::ops::Range;
 
-use rondache_protocol::{command::CommandSpec, slot::Database};
+use rondache_protocol::{
+    command::{CommandSpec, Flags},
+    slot::Database,
+};
 use rondache_store::keyspace::Written;
 
 use super::{Session, execute::Executor, keys::slot_of_database};
 use crate::{
     cluster::replication::withheld::Withheld,
     command::{CommandError, args::Args},
+    config::settings::Settings,
+    node::Node,
     remote::place::{Place, Slots, slots_of, split_of},
 };
 
@@ -25,6 +30,11 @@ fn too_few(in_sync: usize, wanted: usize) -> CommandError {
         )
         .into(),
     )
+}
+
+/// Whether a write may be refused, or may have to wait for replicas.
+pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
+    settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_full_replica()
 }
 
 impl Executor<'_, '_> {
@@ -45,7 +55,7 @@ impl Executor<'_, '_> {
         if spec.is_flush() && slot_of_database(db, spec).is_none() {
             return self.check_flush(wanted);
         }
-        let mut fewest = wanted;
+        let (mut fewest, mut is_full) = (wanted, false);
         let slots = slots_of(db, spec, args, |slot| {
             if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
                 let copies = self.ks.listed_replicas(slot);
@@ -53,8 +63,12 @@ impl Executor<'_, '_> {
                     awaited.insert(slot);
                 }
                 fewest = fewest.min(copies);
+                is_full |= self.ks.has_full_replica(slot);
             }
         });
+        if is_full && spec.flags.contains(Flags::DENYOOM) {
+            return Err(CommandError::OutOfMemory);
+        }
         if slots == Slots::None || fewest >= wanted {
             return Ok(None);
         }

@@ -468,7 +468,7 @@ pub(crate) fn run_batch(
         // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
         ks.expiry_role = ExpiryRole::Copy;
     }
-    let guards_writes = worker.settings.cluster.write_acks > 0 || !node.cluster.may_write();
+    let guards_writes = super::acks::must_guard_writes(node, &worker.settings);
     let mut executor = Executor {
         shards: Vec::new(),
         node,
@@ -489,7 +489,8 @@ pub(crate) fn run_batch(
         lacks_copies: false,
         long: if session.caller.is_node() || guards_writes { None } else { worker.long.as_mut() },
         nth: None,
-        is_audited: false,observed_bytes_min: crate::session::observe::observed_bytes_min(&worker.settings),
+        is_audited: false,
+        observed_bytes_min: crate::session::observe::observed_bytes_min(&worker.settings),
     };
     let batch = &mut worker.batch;
     // A bug in a command must affect only its own client.

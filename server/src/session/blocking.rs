@@ -364,7 +364,7 @@ pub(crate) fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     let mut executor = Executor::alone(node, &settings, ks, &mut tools);
     // The key may exist again, and then the commands do what they always do.
     executor.is_clustered = node.cluster.routing.is_clustered();
-    executor.guards_writes = settings.cluster.write_acks > 0 || !node.cluster.may_write();
+    executor.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_ready(&mut executor);
 }
 

@@ -14,7 +14,8 @@ use super::{
     caller::{Caller, Served, take_silence},
     foreign,
     keys::{expire_keys_of, first_slot_of, named_subcommand},
-    observe::observed_bytes_min,long_replies::{LongReplies, StringReplies},
+    long_replies::{LongReplies, StringReplies},
+    observe::observed_bytes_min,
     timing::{self, BatchTimer, SharedRuns},
 };
 use crate::{
@@ -82,8 +83,8 @@ pub(crate) struct Executor<'e, 's> {
     pub(crate) nth: Option<usize>,
     /// Whether the running command belongs into the audit log.
     pub(crate) is_audited: bool,
-/// See [`observed_bytes_min`].
-pub(crate) observed_bytes_min: u64,
+    /// See [`observed_bytes_min`].
+    pub(crate) observed_bytes_min: u64,
 }
 
 /// A command that was looked up, with its hashed keys.
@@ -285,7 +286,8 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> (CommandResult, Option<BlockSpec>) {
         self.ks.circumstances.db = session.db;
         let changes_before = self.ks.counts.changes;
-        let (reply_from, bytes_before) = (out.len(), self.reply_bytes(out)); let mut ctx = Ctx {
+        let (reply_from, bytes_before) = (out.len(), self.reply_bytes(out));
+        let mut ctx = Ctx {
             reply: ReplyWriter::new(out, session.resp),
             strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
             ks: self.ks,
@@ -319,8 +321,11 @@ impl<'e, 's> Executor<'e, 's> {
             None => self.timer.share(slot),
         }
         ctx.conclude(args, changed, reply_from);
-        self.ks.forwarded = forwarded.or(self.ks.forwarded);let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
-if reply_len.max(args.encoded_len_bound()) as u64 >= self.observed_bytes_min && blocked.is_none() { self.observe(session, command.spec, args, reply_len); }
+        self.ks.forwarded = forwarded.or(self.ks.forwarded);
+        let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
+        if reply_len.max(args.encoded_len_bound()) as u64 >= self.observed_bytes_min && blocked.is_none() {
+            self.observe(session, command.spec, args, reply_len);
+        }
         (result, blocked)
     }
 
@@ -611,7 +616,8 @@ impl<'e, 's> Executor<'e, 's> {
             written: &mut tools.written,
             long: None,
             nth: None,
-            is_audited: false,observed_bytes_min: observed_bytes_min(settings),
+            is_audited: false,
+            observed_bytes_min: observed_bytes_min(settings),
         }
     }
 }

@@ -199,7 +199,7 @@ pub(crate) fn run_on(
         keyspace.set_rules(&settings.shield);
     }
     let mut executor = Executor::alone(node, &settings, &mut keyspace, tools);
-    executor.guards_writes = settings.cluster.write_acks > 0 || !node.cluster.may_write();
+    executor.guards_writes = super::acks::must_guard_writes(node, &settings);
     executor.reads_copies = settings.cluster.read_from != ReadFrom::Owner;
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();

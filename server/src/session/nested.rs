@@ -47,7 +47,9 @@ impl Ctx<'_, '_> {
         let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
         let result = (command.handler)(&mut nested, args);
         if let Some(began) = began {
-            let ns = began.elapsed().as_nanos() as u64; self.stats.add_time(counted_as, ns, 1, self.settings.latency_tracking); timing::tell(self.node, self.settings, nested.session, spec, args, ns);
+            let ns = began.elapsed().as_nanos() as u64;
+            self.stats.add_time(counted_as, ns, 1, self.settings.latency_tracking);
+            timing::tell(self.node, self.settings, nested.session, spec, args, ns);
         }
         self.stats.count_call(counted_as);
         let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;

@@ -15,7 +15,9 @@ pub(crate) fn observed_bytes_min(settings: &Settings) -> u64 {
 impl Executor<'_, '_> {
     #[cold]
     pub(super) fn observe(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
-        if self.caller == Caller::Replication { return; }
+        if self.caller == Caller::Replication {
+            return;
+        }
         let (logs, settings) = (&self.node.command_logs, self.settings);
         if args.encoded_len_bound() as u64 >= settings.request_log.amount_min() {
             logs.large_requests.offer(spec, args, &session.client, args.encoded_len() as u64, settings.request_log);

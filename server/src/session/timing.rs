@@ -40,7 +40,8 @@ impl<'w> BatchTimer<'w> {
         Self {
             started: Instant::now(),
             told_ms: 0,
-            is_precise: is_precise(settings),is_tracking: settings.latency_tracking,
+            is_precise: is_precise(settings),
+            is_tracking: settings.latency_tracking,
             single_ns: 0,
             shared,
         }
@@ -99,7 +100,8 @@ pub(crate) fn tell(
     ns: u64,
 ) {
     let us = ns / 1000;
-    let is_slow = us >= settings.slow_log.amount_min();let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
+    let is_slow = us >= settings.slow_log.amount_min();
+    let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
     // A command for operators may have changed the thresholds. The new ones apply to it.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         tell_slow(node, session, spec, args, us);
@@ -110,7 +112,8 @@ pub(crate) fn tell(
 fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
     let time_s = clock::unix_ms() / 1000;
-    node.command_logs.slow.offer(spec, args, &session.client, us, settings.slow_log);if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
+    node.command_logs.slow.offer(spec, args, &session.client, us, settings.slow_log);
+    if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.latency.add(kind, time_s, us / 1000);
     }
@@ -119,11 +122,14 @@ fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &
 /// Whether a command of a script is timed by itself. The time of the others counts as their script's alone.
 #[inline]
 pub(super) fn is_timed_nested(settings: &Settings, spec: &CommandSpec) -> bool {
-    is_precise(settings) || !is_quick(spec) }
+    is_precise(settings) || !is_quick(spec)
+}
 
 /// Whether every command is measured individually.
 #[inline]
-fn is_precise(settings: &Settings) -> bool { (0..PRECISE_BELOW_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0 }
+fn is_precise(settings: &Settings) -> bool {
+    (0..PRECISE_BELOW_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0
+}
 
 /// Whether a command costs less than reading the clock twice.
 #[inline]

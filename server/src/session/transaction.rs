@@ -280,7 +280,9 @@ impl Executor<'_, '_> {
         }
         let mut commands = Vec::with_capacity(transaction.len());
         commands.extend(transaction.looked_up(self.node.store.database(session.db)));
-        if commands.iter().any(|queued| queued.has(Flags::DENYOOM)) && !self.make_room() {
+        let has = |flag| commands.iter().any(|queued| queued.has(flag));
+        // A script cannot evict while it holds shards, so room is made for it here.
+        if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
             return Err(CommandError::coded(
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));

@@ -76,6 +76,10 @@ impl Sweeper {
         if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(Moment::at(now_ms))) {
             *loads = None;
         }
+        let retention = ks.retention;
+        if let Some(slots) = &mut ks.shard_mut(self.shard).slots {
+            slots.recent.trim(retention);
+        }
         if ks.expiry_role == ExpiryRole::Copy || ks.shard(self.shard).owned_slots().is_empty() {
             return swept;
         }

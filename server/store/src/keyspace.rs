@@ -311,7 +311,7 @@ impl<'s> Keyspace<'s> {
         let entry = self.take_at(&key, place);
         self.discard(entry);
         self.counts.evicted += 1;
-        self.queue_effect(&key, &[b"DEL", &bytes]);
+        self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
         self.changed_by_nobody(&key, EventClass::EVICTED, "evicted");
         self.circumstances.db = selected;
         key.hash

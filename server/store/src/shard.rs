@@ -237,11 +237,6 @@ impl Shard {
         (0..self.db_count()).filter_map(|db| self.db(db)).map(|db| db.table.len()).sum()
     }
 
-    /// Resets the eviction state of every slot.
-    pub(crate) fn clear_marks(&mut self) {
-        (0..self.db_count()).filter_map(|db| self.db(db)).for_each(Db::clear_marks);
-    }
-
     /// Finds a key of the small queue by the part of its hash that the queue's records contain.
     pub(crate) fn find_small(&self, partial_hash: u64) -> Option<(usize, Place)> {
         (0..self.db_count())

@@ -8,6 +8,9 @@ mod kind {
     pub(super) const SHED: u8 = 3;
 }
 
+/// The share of [`Ack::Shed`] that stands for all keys.
+pub const SHARE_ALL: u32 = 1_000_000_000;
+
 /// Why a replica refused a record and dropped its data of the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -47,12 +50,12 @@ pub enum Ack {
         /// The reason.
         reason: Refusal,
     },
-    /// The replica is short of memory, and asks the owner to evict from a slot.
+    /// The replica is short of memory, and asks the owner to evict.
     Shed {
-        /// The slot.
-        slot: u16,
-        /// Roughly how many bytes to evict.
-        bytes: u64,
+        /// The share of the replicated keys to evict, in parts of [`SHARE_ALL`].
+        share: u32,
+        /// Whether the replica has no room for further writes. It repeats the request while this holds.
+        is_full: bool,
     },
 }
 
@@ -71,10 +74,10 @@ pub fn put_ack(buf: &mut Vec<u8>, ack: &Ack) {
             buf.extend_from_slice(&at.seq.to_le_bytes());
             buf.push(*reason as u8);
         }
-        Ack::Shed { slot, bytes } => {
+        Ack::Shed { share, is_full } => {
             buf.push(kind::SHED);
-            buf.extend_from_slice(&slot.to_le_bytes());
-            buf.extend_from_slice(&bytes.to_le_bytes());
+            buf.extend_from_slice(&share.to_le_bytes());
+            buf.push(u8::from(*is_full));
         }
     }
 }
@@ -100,7 +103,7 @@ impl<'a> Acks<'a> {
                 at: SlotPosition { epoch: reader.u64()?, seq: reader.u64()? },
                 reason: Refusal::from_byte(reader.u8()?).ok_or(ReplicateError::Field(kind::REFUSED))?,
             },
-            kind::SHED => Ack::Shed { slot: reader.slot()?, bytes: reader.u64()? },
+            kind::SHED => Ack::Shed { share: reader.u32()?, is_full: reader.u8()? != 0 },
             unknown => return Err(ReplicateError::UnknownKind(unknown)),
         })
     }

@@ -14,7 +14,7 @@ mod record;
 mod tests;
 
 pub use self::{
-    ack::{Ack, Acks, Refusal, put_ack},
+    ack::{Ack, Acks, Refusal, SHARE_ALL, put_ack},
     record::{
         Effect, EffectHead, EffectWords, Entry, PART_LEN_MAX, Record, Records, Row, Write, put_caught_up, put_digest,
         put_drop, put_effect, put_effect_words, put_entry, put_fill_begin, put_fill_end, put_handoff, put_heartbeat,

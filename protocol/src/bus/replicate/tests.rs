@@ -89,7 +89,7 @@ fn acknowledgements_are_decoded_unchanged() {
     let acks = [
         Ack::Applied { position: 4 },
         Ack::Refused { slot: 3, position: 2, at: SlotPosition { epoch: 1, seq: 2 }, reason: Refusal::Gap },
-        Ack::Shed { slot: 3, bytes: 1 << 40 },
+        Ack::Shed { share: 1 << 20, is_full: true },
     ];
     let mut buf = Vec::new();
     acks.iter().for_each(|ack| put_ack(&mut buf, ack));

@@ -23,6 +23,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     DATABASES, SHARDS,
+    evict::EVICTION_EFFECT,
     keyspace::{Circumstances, ExpiryRole, Keyspace, Ttl},
     observer::NoObserver,
     rdb::{self, Restored},
@@ -42,7 +43,6 @@ use crate::{
         args::Args,
         ctx::{HashedKey, Waiting},
     },
-    config::settings::{EvictionPolicy, Settings},
     node::{Node, clock},
     remote::place::{Slots, slots_of},
     session::{
@@ -73,26 +73,8 @@ struct Scratch {
     out: Vec<u8>,
     /// Slots of the current frame that were refused already.
     refused: Vec<u16>,
-    /// Whether the node is short of memory and may ask owners to evict keys.
-    is_short: bool,
-    /// If so: the slots that grow with the current frame, and by about how many bytes.
-    grown: Vec<(u16, u64)>,
-}
-
-impl Scratch {
-    fn note_growth(&mut self, slot: u16, bytes: usize) {
-        match self.grown.last_mut() {
-            Some((last, grown)) if *last == slot => *grown += bytes as u64,
-            _ => self.grown.push((slot, bytes as u64)),
-        }
-    }
-}
-
-/// Whether the policy may evict any key. An owner that evicts on behalf of a replica ignores whether keys have a
-/// deadline, so this must hold.
-fn evicts_any_key(settings: &Settings) -> bool {
-    use EvictionPolicy::{AllKeysLfu, AllKeysLru, AllKeysRandom, AllKeysS3Fifo};
-    matches!(settings.maxmemory_policy, AllKeysS3Fifo | AllKeysLru | AllKeysLfu | AllKeysRandom)
+    /// The effects of the current frame that have the form of an eviction.
+    deleted: usize,
 }
 
 impl Drop for Applier {
@@ -194,7 +176,6 @@ impl Applier {
         ks.retention = settings.cluster.retention(clock::boot_ms());
         let mut executor = Executor::alone(node, &settings, &mut ks, &mut self.tools);
         self.scratch.refused.clear();
-        self.scratch.is_short = evicts_any_key(&settings) && node.memory.must_evict();
         let mut frame = Frame {
             replication: &self.replication,
             executor: &mut executor,
@@ -209,14 +190,12 @@ impl Applier {
         let applied = frame.apply_all(Records::new(records), Some(&mut parts));
         frame.inbound.parts = parts;
         applied?;
-        // Ask the owners to evict as much as these records added, so that the replicas do not grow.
-        for (slot, bytes) in self.scratch.grown.drain(..) {
-            put_ack(acks, &Ack::Shed { slot, bytes });
-        }
         if self.scratch.out.capacity() > OUT_KEPT_MAX {
             self.scratch.out = Vec::new();
         }
         ks.release();
+        while node.store.age_newcomers() {}
+        node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
         Ok(())
     }
 }
@@ -389,9 +368,7 @@ impl Frame<'_, '_, '_> {
         let retention = ks.retention;
         ks.shard_mut(shard).accept_effect(head.slot, head.at, retention, head.write.as_ref())?;
         ks.circumstances.now_ms = head.now_ms;
-        if self.scratch.is_short && spec.flags.contains(Flags::DENYOOM) {
-            self.scratch.note_growth(head.slot, args.from(0).map(<[u8]>::len).sum());
-        }
+        self.scratch.deleted += usize::from(args.get(0) == EVICTION_EFFECT);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
         out.clear();
@@ -415,9 +392,6 @@ impl Frame<'_, '_, '_> {
             tracing::error!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
         })?;
-        if self.scratch.is_short {
-            self.scratch.note_growth(entry.slot, entry.key.len() + entry.payload.len());
-        }
         let ks = &mut *self.executor.ks;
         ks.hold_one(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;

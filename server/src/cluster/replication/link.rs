@@ -17,10 +17,11 @@ use rondache_protocol::bus::{
 use rondache_store::replicate::outgoing::{Frame, Outgoing};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
-use super::{Replication, apply::Applier};
+use super::{Replication, apply::Applier, shedding::ShedRequests};
+
 /// The kind of frames with records.
 pub const KIND_RECORDS: u8 = frame::KINDS_FROM;
 /// The kind of frames with acknowledgements and refusals.
@@ -128,6 +129,8 @@ pub async fn receive(
     let mut applier = Applier::new(replication, from, stream, session);
     let mut records = FrameReader::new(READ_LEN);
     let (mut payload, mut out) = (Vec::new(), Vec::new());
+    let mut requests = ShedRequests::new(&replication.node);
+    let mut deadline = Instant::now() + SILENCE_MAX;
     applier.put_refusals(&mut payload);
     loop {
         put_ack(&mut payload, &Ack::Applied { position: applier.applied() });
@@ -135,8 +138,16 @@ pub async fn receive(
         payload.clear();
         timeout(SILENCE_MAX, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
         out.clear();
-        timeout(SILENCE_MAX, records.read(&mut connection)).await.map_err(|_| LinkError::Silent)??;
-        records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
+        tokio::select! {
+            biased;
+            read = timeout_at(deadline, records.read(&mut connection)) => {
+                read.map_err(|_| LinkError::Silent)??;
+                records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
+                deadline = Instant::now() + SILENCE_MAX;
+            }
+            () = requests.due() => {}
+        }
+        requests.put(&replication.node, &mut payload);
         replication.node.memory.publish();
     }
 }

@@ -10,6 +10,7 @@
 //! | [`pace`] | limits the bytes per second |
 //! | [`link`] | carries a stream over a connection |
 //! | `reach` | which peers the streams reach |
+//! | `shedding` | eviction for a replica that is short of memory |
 //! | `withheld` | replies that wait for acknowledgements: `write-acks` |
 //!
 //! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] and the mover's thread do I/O
@@ -23,6 +24,7 @@ pub mod mover;
 pub mod pace;
 pub mod plane;
 mod reach;
+mod shedding;
 #[cfg(test)]
 mod tests;
 pub(crate) mod withheld;
@@ -221,7 +223,9 @@ impl Replication {
 
     /// Forwards the events of streams that have no connection. Call it some times a second.
     pub fn tick(&self) {
-        for stream in self.streams() {
+        let streams = self.streams();
+        self.node.memory.set_has_full_replica(streams.iter().any(|stream| stream.is_replica_full()));
+        for stream in streams {
             if stream.take_overflow() {
                 self.losses.lock().has_overflowed = true;
             }
@@ -288,7 +292,7 @@ impl Replication {
             match ack? {
                 Ack::Applied { position } => outgoing.acknowledge(position),
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
-                Ack::Shed { slot, bytes } => self.shed(slot, bytes),
+                Ack::Shed { share, is_full } => self.shed(outgoing, share, is_full),
             }
         }
         self.forward_events(outgoing);
@@ -306,10 +310,11 @@ impl Replication {
             match ack? {
                 Ack::Applied { position } => {
                     outgoing.resume(position);
+                    outgoing.set_replica_full(false);
                     has_resumed = true;
                 }
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
-                // Sent only for frames that were applied on this connection, and there are none yet.
+                // The replica asks again if it stays short of memory.
                 Ack::Shed { .. } => {}
             }
         }

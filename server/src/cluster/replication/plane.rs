@@ -8,10 +8,7 @@ use std::{
 
 use rondache_cluster::plane::{Claim, DataPlane, Follow, Held, PlaneEvent, Position, Row, Start};
 use rondache_protocol::bus::{identity::Identity, replicate};
-use rondache_store::{
-    keyspace::{Circumstances, Keyspace},
-    replicate::{Role, control::SlotControl, outgoing::Outgoing},
-};
+use rondache_store::replicate::{Role, control::SlotControl, outgoing::Outgoing};
 
 use super::Replication;
 use crate::{cluster::routing::Route, node::clock};
@@ -269,13 +266,5 @@ impl Replication {
     pub(super) fn lost_before_it_began(&self, slot: u16, to: Identity) {
         let epoch = self.node.store.control(slot, |control| control.position()).epoch;
         self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
-    }
-
-    /// Evicts about this many bytes of a slot, because one of its replicas is short of memory.
-    pub(super) fn shed(&self, slot: u16, bytes: u64) {
-        let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-        let mut ks = Keyspace::new(&self.node.store, &self.node.hub, circumstances);
-        let keys = ks.shed(slot, bytes, &mut fastrand::Rng::new());
-        tracing::debug!(slot, bytes, keys, "evicted on behalf of a copy");
     }
 }

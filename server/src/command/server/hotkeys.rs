@@ -7,7 +7,11 @@ use std::collections::BTreeMap;
 
 use rondache_protocol::resp::{value::split_value, writer::ReplyWriter};
 
-use crate::{command::{CommandResult, args::Args, ctx::Ctx, help, subcommand}, node::hot_keys::{Name, hottest}, remote::merge::header};
+use crate::{
+    command::{CommandResult, args::Args, ctx::Ctx, help, subcommand},
+    node::hot_keys::{Name, hottest},
+    remote::merge::header,
+};
 
 /// `HOTKEYS GET | RESET | HELP`
 pub(super) fn hotkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -20,8 +24,18 @@ pub(super) fn hotkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 false => write(&mut ctx.reply, &rates),
             }
         }
-        "reset" => { ctx.node.hot_keys.reset(); ctx.reply.ok(); }
-        _ => help::reply(ctx, args, &[("GET", "Show the most used keys of the last window. Set hotkeys-top-k first."), ("RESET", "Forget all samples.")]),
+        "reset" => {
+            ctx.node.hot_keys.reset();
+            ctx.reply.ok();
+        }
+        _ => help::reply(
+            ctx,
+            args,
+            &[
+                ("GET", "Show the most used keys of the last window. Set hotkeys-top-k first."),
+                ("RESET", "Forget all samples."),
+            ],
+        ),
     }
     Ok(())
 }
@@ -30,9 +44,12 @@ fn write(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
     reply.array(rates.len());
     for ((db, key), rate) in rates {
         reply.map(3);
-        reply.bulk(b"key"); reply.bulk(key);
-        reply.bulk(b"db"); reply.count(*db);
-        reply.bulk(b"qps"); reply.integer(*rate as i64);
+        reply.bulk(b"key");
+        reply.bulk(key);
+        reply.bulk(b"db");
+        reply.count(*db);
+        reply.bulk(b"qps");
+        reply.integer(*rate as i64);
     }
 }
 
@@ -41,7 +58,9 @@ fn write_part(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)], top_k: usize) 
     reply.array(1 + 3 * rates.len());
     reply.count(top_k);
     for ((db, key), rate) in rates {
-        reply.bulk(key); reply.count(*db); reply.integer(*rate as i64);
+        reply.bulk(key);
+        reply.count(*db);
+        reply.integer(*rate as i64);
     }
 }
 

@@ -1,15 +1,15 @@
 //! The server itself: <https://valkey.io/commands/?group=server>.
 
 mod command;
+mod command_log;
 mod config;
 pub(crate) mod debug;
-pub(crate) mod info;
 pub(crate) mod hotkeys;
+pub(crate) mod info;
 mod keyspace;
 mod latency;
 mod memory;
 mod process;
-mod command_log;
 
 use super::registry::HandlerList;
 
@@ -19,12 +19,14 @@ pub(crate) const REDIS_VERSION: &str = "7.4.0";
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
     ("command", command::command),
-    ("commandlog", command_log::commandlog),("config", config::config),
+    ("commandlog", command_log::commandlog),
+    ("config", config::config),
     ("dbsize", keyspace::dbsize),
     ("debug", debug::debug),
     ("flushall", keyspace::flushall),
     ("flushdb", keyspace::flushdb),
-    ("hotkeys", hotkeys::hotkeys),("info", info::info),
+    ("hotkeys", hotkeys::hotkeys),
+    ("info", info::info),
     ("lastsave", process::lastsave),
     ("latency", latency::latency),
     ("lolwut", process::lolwut),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `meters` | how much memory the node's threads have allocated |
 //! | `limit` | how much they may allocate |
+//! | `pressure` | divides eviction between the node's own keys and its replicas |
 //! | `freeing` | frees flushed keys in the background |
 //!
 //! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
@@ -13,10 +14,12 @@
 mod freeing;
 mod limit;
 mod meters;
+pub(crate) mod pressure;
 
+use rondache_protocol::bus::identity::Identity;
 use rondache_store::{
     Store,
-    evict::{Scope, sampled::Criterion},
+    evict::{Candidates, Scope, sampled::Criterion},
     keyspace::Keyspace,
 };
 use std::sync::{
@@ -28,7 +31,7 @@ use parking_lot::Mutex;
 use rustix::thread::disable_transparent_huge_pages;
 use tikv_jemalloc_ctl::{epoch, stats};
 
-use self::{freeing::Freeing, limit::Limit, meters::Meters};
+use self::{freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
 use crate::config::settings::{EvictionPolicy, Settings};
 
 /// The number of keys that a sampled policy compares for each eviction.
@@ -45,11 +48,14 @@ const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 pub struct Memory {
     meters: Meters,
     freeing: Freeing,
+    pressure: Pressure,
     limit: Mutex<Limit>,
     /// The limit in force. 0: no limit. Only written while `limit` is locked.
     limit_bytes: AtomicU64,
     /// The limit for the buffers of all clients together. 0: no limit.
     client_bytes_max: AtomicU64,
+    /// Whether the last attempt to evict a key has failed.
+    lacks_victims: AtomicBool,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
     /// Whether huge pages are to be enabled once the node uses enough memory.
@@ -108,6 +114,13 @@ impl Memory {
         limit_bytes == 0 || self.held().by_keys() <= limit_bytes
     }
 
+    /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
+    /// moments, too.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.lacks_victims.load(Relaxed) && !self.has_room()
+    }
+
     /// Whether the clients' buffers exceed `maxmemory-clients`.
     #[inline]
     #[must_use]
@@ -127,9 +140,17 @@ impl Memory {
     /// shard.
     pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         while !self.has_room() {
-            if !self.freeing.await_progress() && !evict_one(ks, settings, rng) {
+            if self.freeing.await_progress() {
+                continue;
+            }
+            let has_failed = !evict_one(ks, settings, None, rng);
+            if self.lacks_victims.load(Relaxed) != has_failed {
+                self.lacks_victims.store(has_failed, Relaxed);
+            }
+            if has_failed {
                 return false;
             }
+            self.pressure.note_evicted_by_write();
         }
         true
     }
@@ -160,6 +181,7 @@ impl Memory {
         if let Some(return_free_pages) = self.return_free_pages.get() {
             return_free_pages();
         }
+        self.tick_pressure();
         if !self.is_limited() || epoch::advance().is_err() {
             return;
         }
@@ -170,11 +192,18 @@ impl Memory {
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
-    /// Lowers the limit in force by one step. Returns `false` if it need not fall any further.
+    /// Lowers the limit in force by one step. Returns whether the caller has to evict, and then to call this again.
     pub(super) fn lower_limit(&self) -> bool {
         let limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
         if now <= wanted {
+            return false;
+        }
+        if self.pressure.has_owners() {
+            // One step per tick, within the margin, so that the owners evict their shares.
+            let margin = pressure::margin_bytes(now);
+            let next = now.min(self.held().by_keys() + margin).saturating_sub(margin / 2);
+            self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;
         }
         let next = now.min(self.held().by_keys()).saturating_sub(PORTION_BYTES).max(wanted);
@@ -183,20 +212,28 @@ impl Memory {
     }
 }
 
-fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
-    let decay_minutes = settings.lfu_decay_minutes;
-    let (scope, criterion) = match settings.maxmemory_policy {
-        EvictionPolicy::NoEviction => return false,
-        EvictionPolicy::AllKeysS3Fifo => return ks.evict_s3fifo(Scope::All, rng),
-        EvictionPolicy::VolatileS3Fifo => return ks.evict_s3fifo(Scope::Volatile, rng),
-        EvictionPolicy::AllKeysLru => (Scope::All, Criterion::Idle),
-        EvictionPolicy::VolatileLru => (Scope::Volatile, Criterion::Idle),
-        EvictionPolicy::AllKeysLfu => (Scope::All, Criterion::Rare(decay_minutes)),
-        EvictionPolicy::VolatileLfu => (Scope::Volatile, Criterion::Rare(decay_minutes)),
-        EvictionPolicy::AllKeysRandom => (Scope::All, Criterion::Random),
-        EvictionPolicy::VolatileRandom => (Scope::Volatile, Criterion::Random),
-        EvictionPolicy::VolatileTtl => (Scope::Volatile, Criterion::Deadline),
+/// The keys that a policy may evict. `None`: it evicts nothing.
+fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
+    use EvictionPolicy::*;
+    match policy {
+        NoEviction => None,
+        AllKeysS3Fifo | AllKeysLru | AllKeysLfu | AllKeysRandom => Some(Scope::All),
+        VolatileS3Fifo | VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl => Some(Scope::Volatile),
+    }
+}
+
+/// Evicts one key by the policy. `replica`: see [`Candidates`].
+fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
+    use EvictionPolicy::*;
+    let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+    let candidates = Candidates { scope, replica };
+    let (criterion, samples) = match settings.maxmemory_policy {
+        NoEviction => return false,
+        AllKeysS3Fifo | VolatileS3Fifo => return ks.evict_s3fifo(candidates, rng),
+        AllKeysLru | VolatileLru => (Criterion::Idle, SAMPLES),
+        AllKeysLfu | VolatileLfu => (Criterion::Rare(settings.lfu_decay_minutes), SAMPLES),
+        AllKeysRandom | VolatileRandom => (Criterion::Random, 1),
+        VolatileTtl => (Criterion::Deadline, SAMPLES),
     };
-    let samples = if criterion == Criterion::Random { 1 } else { SAMPLES };
-    ks.evict_sampled(scope, criterion, samples, rng)
+    ks.evict_sampled(candidates, criterion, samples, rng)
 }

@@ -10,7 +10,9 @@
 //! - A new key that the ghost remembers joins main at once.
 //!
 //! A hit touches only the bucket that the lookup has loaded anyway. The state is divided into four *domains* with
-//! separate locks. Each decision uses the fuller of two random domains.
+//! separate locks. A key's hash selects its ring and ghost, and each decision uses the fuller of two random rings. A
+//! key's shard selects its hand, and each hand evicts in proportion to its keys (`census`). A very large shard has a
+//! hand of its own.
 //!
 //! The parameters come from replays of four real traces at eight cache sizes, compared with exact LRU, Valkey's sampled
 //! LRU and LFU, ARC, SIEVE, W-TinyLFU and exact S3-FIFO (`rondache-bench hitratio`). They showed:
@@ -24,28 +26,35 @@
 //!
 //! The policies with Redis's names ([`sampled`]) evict the worst key of a sample, as Redis does.
 
+pub mod census;
 mod ghost;
 mod ring;
 mod s3fifo;
 pub mod sampled;
-mod shed;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::{
-    AtomicBool, AtomicU32, AtomicUsize,
+    AtomicBool, AtomicUsize,
     Ordering::{Acquire, Relaxed, Release},
 };
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
+use rondache_protocol::bus::identity::Identity;
 
 use self::{
+    census::{BUCKETS_PER_LOCK_MAX, Recent},
     ghost::Ghost,
     ring::{Record, Ring},
 };
 use super::{
-    SHARDS, Store,
+    DATABASES, SHARDS, Store,
     bucket::{META_FREQUENCY, META_SMALL},
 };
+
+/// The command by which replicas learn of an eviction.
+pub const EVICTION_EFFECT: &[u8] = b"DEL";
 
 /// The number of domains.
 const DOMAINS: usize = 4;
@@ -69,7 +78,16 @@ pub enum Scope {
     Volatile,
 }
 
-/// The eviction state of some shards. Shard *s* belongs to domain *s* mod [`DOMAINS`].
+/// The keys among which a policy chooses. They are always in slots that this node owns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Candidates {
+    /// Whether they need a TTL.
+    pub scope: Scope,
+    /// If set, only keys of the slots that have this node as a replica.
+    pub replica: Option<Identity>,
+}
+
+/// A part of the eviction state. Shard *s* belongs to domain *s* mod [`DOMAINS`].
 #[derive(Debug, Default)]
 struct Domain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.
@@ -79,7 +97,7 @@ struct Domain {
     /// The number of entries in the domain's shards.
     entries: AtomicUsize,
     /// The hand's shard, counted within the domain.
-    hand: AtomicU32,
+    hand: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +112,8 @@ pub(crate) struct Evictor {
     is_on: AtomicBool,
     volatile_only: AtomicBool,
     domains: [CachePadded<Domain>; DOMAINS],
+    /// At most one for each kind of candidates. No other lock is taken while it is held.
+    censuses: Mutex<Vec<Recent>>,
 }
 
 impl Evictor {
@@ -105,11 +125,11 @@ impl Evictor {
 
     /// Records a new key. Returns the eviction state for its slot. The key's shard must be locked.
     pub(super) fn admit(&self, shard: usize, hash: u64, is_volatile: bool) -> u8 {
-        let domain = &self.domains[shard % DOMAINS];
-        domain.entries.fetch_add(1, Relaxed);
+        self.domains[shard % DOMAINS].entries.fetch_add(1, Relaxed);
         if !is_volatile && self.volatile_only.load(Relaxed) {
             return 0;
         }
+        let domain = self.domain_of(hash);
         let mut queues = domain.queues.lock();
         if queues.ghost.take(hash) {
             return FREQUENCY_GHOST_HIT;
@@ -147,15 +167,19 @@ impl Evictor {
         record
     }
 
-    fn remember(&self, shard: usize, hash: u64) {
-        let domain = &self.domains[shard % DOMAINS];
-        domain.queues.lock().ghost.put(hash, domain.entries.load(Relaxed));
+    fn remember(&self, hash: u64) {
+        self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / DOMAINS);
     }
 
-    /// The fuller of two random domains.
-    fn fuller(&self, random: u64, fill: impl Fn(&Domain) -> usize) -> usize {
+    /// The domain with a key's ring and ghost. Neither the table nor the ghost uses these bits of the hash.
+    fn domain_of(&self, hash: u64) -> &Domain {
+        &self.domains[(hash >> 24) as usize % DOMAINS]
+    }
+
+    /// Of two random domains, the one with the longer ring.
+    fn fuller(&self, random: u64) -> usize {
         let (a, b) = (random as usize % DOMAINS, (random >> 32) as usize % DOMAINS);
-        if fill(&self.domains[a]) >= fill(&self.domains[b]) { a } else { b }
+        std::cmp::max_by_key(a, b, |&domain| self.domains[domain].ring_len.load(Relaxed))
     }
 }
 
@@ -173,32 +197,44 @@ impl Store {
         }
         if on {
             for shard in 0..SHARDS {
-                let mut guard = self.lock(shard);
-                guard.clear_marks();
-                self.evictor.domains[shard % DOMAINS].entries.fetch_add(guard.len(), Relaxed);
+                (0..DATABASES).for_each(|db| self.clear_marks(shard, db));
+                self.evictor.domains[shard % DOMAINS].entries.fetch_add(self.lock(shard).len(), Relaxed);
+            }
+        }
+    }
+
+    /// Resets the eviction state of a table's keys, in steps.
+    fn clear_marks(&self, shard: usize, db: usize) {
+        for from in (0..).step_by(BUCKETS_PER_LOCK_MAX) {
+            let guard = self.lock(shard);
+            let Some(content) = guard.db(db).filter(|content| from < content.table.bucket_count()) else { return };
+            for at in (from..content.table.bucket_count()).take(BUCKETS_PER_LOCK_MAX) {
+                let bucket = content.table.bucket(at);
+                bucket.occupied().for_each(|lane| bucket.set_meta(lane, 0));
             }
         }
     }
 
     /// Moves the oldest new keys to main if the small queue is too long, which happens while memory fills. No shard may
-    /// be locked by the caller.
-    pub fn age_newcomers(&self) {
+    /// be locked by the caller. Returns whether more are due.
+    pub fn age_newcomers(&self) -> bool {
         let evictor = &self.evictor;
         if !evictor.is_on.load(Acquire) {
-            return;
+            return false;
         }
         for _ in 0..AGED_PER_BATCH_MAX {
             let len_max = (evictor.entries() * SMALL_PERCENT_MAX / 100).max(SMALL_LEN_MIN);
             if evictor.ring_len() <= len_max {
-                return;
+                return false;
             }
             let fullest = (0..DOMAINS).max_by_key(|&domain| evictor.domains[domain].ring_len.load(Relaxed));
-            let Some(record) = fullest.and_then(|domain| evictor.pop(domain)) else { return };
+            let Some(record) = fullest.and_then(|domain| evictor.pop(domain)) else { return false };
             let mut shard = self.lock(record.shard());
             if let Some((db, place)) = shard.find_small(record.partial_hash()) {
                 let bucket = shard.db_mut(db).table.bucket(place.bucket);
                 bucket.set_meta(place.lane, bucket.meta(place.lane) & META_FREQUENCY);
             }
         }
+        true
     }
 }

@@ -1,8 +1,15 @@
 //! The policies with Redis's names: evict the worst key of a sample. See <https://valkey.io/topics/lru-cache/>.
 
 use super::{
-    super::{SHARDS, entry::ACCESS_MAX, entry::EntryRef, keyspace::Keyspace, lfu, table::Place},
-    Scope,
+    Candidates,
+    census::{BUCKETS_PER_LOCK_MAX, DRAWS_MAX, Filter},
+};
+use crate::{
+    entry::{ACCESS_MAX, EntryRef},
+    keyspace::Keyspace,
+    lfu,
+    shard::Shard,
+    table::Place,
 };
 
 /// The criterion for the worst key of a sample.
@@ -18,82 +25,48 @@ pub enum Criterion {
     Random,
 }
 
-/// After this many random shards without a candidate, all shards are searched in order.
-const TRIES_MAX: usize = 64;
-
 impl Keyspace<'_> {
     /// Evicts the worst of about `samples` keys. Returns `false` if there is none to evict. Releases all shards, before
     /// and after.
     pub fn evict_sampled(
         &mut self,
-        scope: Scope,
+        candidates: Candidates,
         criterion: Criterion,
         samples: usize,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        self.release();
-        let first = rng.usize(..SHARDS);
-        for step in 0..TRIES_MAX + SHARDS {
-            // Random shards first. If there are so few keys that those are empty, all shards in order.
-            let shard = if step < TRIES_MAX { rng.usize(..SHARDS) } else { (first + step) % SHARDS };
+        let (census, now_ms) = (self.census(candidates), self.now_ms());
+        for _ in 0..DRAWS_MAX {
+            let Some(shard) = census.draw(rng) else { break };
             self.hold_one(shard);
-            let victim = self.worst_in(shard, scope, criterion, samples, rng);
-            if let Some((db, place)) = victim {
-                self.evict_at(shard, db, place);
-            }
-            self.release();
-            if victim.is_some() {
+            let locked = self.shard(shard);
+            let sample = sample(locked, Filter::new(locked, candidates), samples, rng);
+            let worst = sample.max_by_key(|&(_, _, entry)| badness(entry, criterion, now_ms));
+            let victim = worst.map(|(db, place, _)| (db, place));
+            if self.evict_and_release(shard, victim) {
                 return true;
             }
         }
-        false
+        self.evict_any(candidates, rng)
     }
+}
 
-    fn worst_in(
-        &mut self,
-        shard: usize,
-        scope: Scope,
-        criterion: Criterion,
-        samples: usize,
-        rng: &mut fastrand::Rng,
-    ) -> Option<(usize, Place)> {
-        let now_ms = self.now_ms();
-        let guarded = self.shard_mut(shard);
-        let owned = guarded.owned_slots();
-        if owned.is_empty() {
-            return None;
-        }
-        let mut worst: Option<(u64, usize, Place)> = None;
-        for db in 0..guarded.db_count() {
-            let Some(content) = guarded.db(db) else { continue };
-            if scope == Scope::Volatile && content.volatile == 0 {
-                continue;
-            }
-            let mut left = samples;
-            let start = rng.usize(..content.table.bucket_count());
-            for step in 0..content.table.bucket_count() {
-                let at = (start + step) % content.table.bucket_count();
-                for lane in content.table.bucket(at).occupied() {
-                    let place = Place { bucket: at, lane };
-                    let entry = content.table.entry(place);
-                    if scope == Scope::Volatile && entry.deadline_ms().is_none()
-                        || !owned.has_key(content.database, entry.key())
-                    {
-                        continue;
-                    }
-                    let badness = badness(entry, criterion, now_ms);
-                    if worst.is_none_or(|(most, ..)| badness > most) {
-                        worst = Some((badness, db, place));
-                    }
-                    left = left.saturating_sub(1);
-                }
-                if left == 0 {
-                    break;
-                }
-            }
-        }
-        worst.map(|(_, db, place)| (db, place))
-    }
+/// About `len` candidates of a shard. Each database contributes in proportion to its candidates.
+fn sample<'s>(
+    shard: &'s Shard,
+    filter: Filter,
+    len: usize,
+    rng: &mut fastrand::Rng,
+) -> impl Iterator<Item = (usize, Place, EntryRef<'s>)> {
+    let databases = (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?)));
+    let total = databases.clone().map(|(_, content)| filter.count(content)).sum::<usize>().max(1);
+    databases.flat_map(move |(db, content)| {
+        let (candidates, count) = (filter.count(content), content.table.bucket_count());
+        let first = rng.usize(..count);
+        let buckets = (first..count).chain(0..first).take((BUCKETS_PER_LOCK_MAX * candidates).div_ceil(total));
+        let places = filter.places(content, buckets).take((len * candidates + rng.usize(..total)) / total);
+        places.map(move |place| (db, place, content.table.entry(place)))
+    })
 }
 
 fn badness(entry: EntryRef<'_>, criterion: Criterion, now_ms: u64) -> u64 {

@@ -159,6 +159,13 @@ impl<'s> Keyspace<'s> {
         self.shard(usize::from(slot) % SHARDS).listed_replicas(slot)
     }
 
+    /// Whether the slot's shard is locked, and one of its replicas has no memory for further writes.
+    #[must_use]
+    pub fn has_full_replica(&self, slot: u16) -> bool {
+        let shard = usize::from(slot) % SHARDS;
+        self.holds(shard) && self.shard(shard).has_full_replica(slot)
+    }
+
     /// The fate of a remote write that is retried, and was first sent `age_ms` ago. The slot's shard must be
     /// locked.
     #[must_use]

@@ -343,6 +343,19 @@ impl Shard {
         self.slots.as_ref().map_or(ShardSlots::ALL, |slots| ShardSlots(slots.owned))
     }
 
+    /// The owned slots that have this node as a replica.
+    pub(crate) fn slots_replicated_by(&self, replica: Identity) -> ShardSlots {
+        let Some(slots) = &self.slots else { return ShardSlots(0) };
+        let is_replicated = |&index: &usize| slots.states[index].replicas.iter().any(|link| link.to() == replica);
+        ShardSlots(self.owned_slots().indexes().filter(is_replicated).fold(0, |bits, index| bits | 1 << index))
+    }
+
+    /// Whether a replica of the slot has no memory for further writes.
+    pub(crate) fn has_full_replica(&self, slot: u16) -> bool {
+        let mut links = self.slots.iter().flat_map(|slots| &slots.states[index_of(slot)].replicas);
+        links.any(|link| link.outgoing.is_replica_full())
+    }
+
     /// The number of replicas that could take the slot over.
     pub fn listed_replicas(&self, slot: u16) -> usize {
         self.slots.as_ref().map_or(0, |slots| slots.states[index_of(slot)].listed().count())

@@ -17,7 +17,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -87,6 +87,7 @@ pub struct Outgoing {
     /// The id of this run of the stream. A replica that knows another id must start again.
     pub session: u64,
     acked: AtomicU64,
+    is_replica_full: AtomicBool,
     /// Lock order: after a shard. No other lock is taken while it is held.
     buffer: Mutex<Buffer>,
 }
@@ -153,7 +154,14 @@ impl Outgoing {
             has_overflowed: false,
             spare: Vec::new(),
         };
-        Arc::new(Self { to, stream, session: fastrand::u64(..), acked: AtomicU64::new(0), buffer: Mutex::new(buffer) })
+        Arc::new(Self {
+            to,
+            stream,
+            session: fastrand::u64(..),
+            acked: AtomicU64::new(0),
+            is_replica_full: AtomicBool::new(false),
+            buffer: Mutex::new(buffer),
+        })
     }
 
     /// The number of overflows so far. A replica that is started now is lost when this changes.
@@ -232,6 +240,17 @@ impl Outgoing {
     #[must_use]
     pub fn take_overflow(&self) -> bool {
         std::mem::take(&mut self.buffer.lock().has_overflowed)
+    }
+
+    /// Sets whether the replica has no memory for further writes.
+    pub fn set_replica_full(&self, is_full: bool) {
+        self.is_replica_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Whether the replica has no memory for further writes.
+    #[must_use]
+    pub fn is_replica_full(&self) -> bool {
+        self.is_replica_full.load(Ordering::Relaxed)
     }
 
     /// Wakes the sender if it is asleep.

@@ -71,8 +71,11 @@ impl RecentWrites {
                 || self.writes.len() >= LEN_MAX
                 || self.replies.len() + reply_len > REPLIES_LEN_MAX)
         {
-            self.forgotten_before_ms = self.forgotten_before_ms.max(oldest.time_ms + 1);
             self.drop_oldest();
+        }
+        if self.writes.len() == self.writes.capacity() {
+            // All shards grow at about the same time. Doubling would evict many keys at once.
+            self.writes.reserve_exact(self.writes.len() / 8 + 4);
         }
         self.replies.extend(reply.unwrap_or_default());
         self.writes.push_back(Remembered {
@@ -84,8 +87,20 @@ impl RecentWrites {
         });
     }
 
+    /// Removes the writes that are too old, and frees the room that a past burst of writes has needed.
+    pub(crate) fn trim(&mut self, Retention { now_boot_ms, kept_ms }: Retention) {
+        while self.writes.front().is_some_and(|oldest| oldest.time_ms + kept_ms < now_boot_ms) {
+            self.drop_oldest();
+        }
+        if self.writes.len() * 3 < self.writes.capacity() {
+            self.writes.shrink_to_fit();
+            self.replies.shrink_to_fit();
+        }
+    }
+
     fn drop_oldest(&mut self) {
         if let Some(oldest) = self.writes.pop_front() {
+            self.forgotten_before_ms = self.forgotten_before_ms.max(oldest.time_ms + 1);
             self.replies.drain(..oldest.reply_len as usize);
         }
     }
@@ -181,6 +196,17 @@ mod tests {
         assert_eq!((recent.writes.len(), recent.replies.len()), (1, 4));
         assert_eq!(recent.find(1, id(1), 10), Retried::Forgotten);
         assert_eq!(recent.find(1, id(3), 11), Retried::NotExecuted);
+    }
+
+    #[test]
+    fn old_writes_are_freed_without_a_new_write() {
+        let mut recent = RecentWrites::default();
+        recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
+        recent.trim(at(10 + KEPT_MS));
+        assert_eq!(recent.find(1, id(1), 10), Retried::Done(b":1\r\n".to_vec()));
+        recent.trim(at(11 + KEPT_MS));
+        assert_eq!((recent.writes.capacity(), recent.replies.capacity()), (0, 0));
+        assert_eq!(recent.find(1, id(1), 10), Retried::Forgotten);
     }
 
     #[test]

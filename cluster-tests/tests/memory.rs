@@ -1,0 +1,142 @@
+//! The memory limit of nodes that hold replicas.
+
+use std::ops::Range;
+
+use redis::{Cmd, Connection, RedisResult};
+use rondache_cluster_tests::process::{ClusterProcess, NodeProcess};
+
+const MIB: u64 = 1 << 20;
+/// The memory of an empty node, which does not count against `maxmemory`.
+const EMPTY_BYTES: u64 = 4 * MIB;
+const VALUE: &[u8] = &[b'v'; 4000];
+
+fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
+    // With `write-acks`, the writes on their way to a replica are limited on a busy machine, too.
+    ClusterProcess::start(count, &[&["--threads", "2", "--write-acks", "1"], arguments].concat())
+}
+
+fn connect(node: &NodeProcess) -> Connection {
+    let client = redis::Client::open(format!("redis://{}", node.addr())).expect("a well-formed address");
+    client.get_connection().expect("the node accepts connections")
+}
+
+fn configure(node: &NodeProcess, name: &str, value: &str) {
+    redis::cmd("CONFIG").arg(&["SET", name, value]).exec(&mut connect(node)).expect("a valid setting");
+}
+
+fn info(node: &NodeProcess, field: &str) -> u64 {
+    let info: redis::InfoDict = redis::cmd("INFO").arg("memory").query(&mut connect(node)).expect("INFO");
+    info.get(field).expect("a number")
+}
+
+fn own_keys(node: &NodeProcess) -> u64 {
+    let (_, metrics) = node.admin("/metrics").expect("metrics");
+    metrics.lines().find_map(|line| line.strip_prefix("rondache_keys ")?.parse().ok()).expect("a number of keys")
+}
+
+/// Runs a command for each key, up to the first error.
+fn write(node: &NodeProcess, keys: Range<u32>, command: impl Fn(u32) -> Cmd) -> RedisResult<()> {
+    let mut connection = connect(node);
+    keys.collect::<Vec<_>>().chunks(25).try_for_each(|keys| {
+        let mut pipe = redis::pipe();
+        for &key in keys {
+            pipe.add_command(command(key));
+        }
+        pipe.exec(&mut connection)
+    })
+}
+
+fn set(key: u32) -> Cmd {
+    Cmd::set(key, VALUE)
+}
+
+fn set_by_script(key: u32) -> Cmd {
+    redis::cmd("EVAL").arg("return redis.call('SET', KEYS[1], ARGV[1])").arg(1).arg(key).arg(VALUE).clone()
+}
+
+fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
+    info(node, "used_memory") <= maxmemory + EMPTY_BYTES + MIB
+}
+
+fn assert_even(cluster: &ClusterProcess, least: u64) {
+    let keys: Vec<u64> = cluster.nodes.iter().map(own_keys).collect();
+    let mean = keys.iter().sum::<u64>() / keys.len() as u64;
+    assert!(mean > least && keys.iter().all(|count| count.abs_diff(mean) <= mean / 10), "own keys: {keys:?}");
+}
+
+#[test]
+fn full_nodes_keep_equal_numbers_of_own_keys() {
+    let mut cluster = start(3, &["--maxmemory", "40mb"]);
+    write(&cluster.nodes[0], 0..50_000, set).expect("there are keys to evict");
+    assert_even(&cluster, 2500);
+    assert!(cluster.nodes.iter().all(|node| is_within(node, 40 * MIB)));
+    cluster.nodes.iter().for_each(|node| configure(node, "maxmemory", "30mb"));
+    for node in &mut cluster.nodes {
+        node.wait_until("is within its new limit", |node| is_within(node, 30 * MIB));
+    }
+}
+
+#[test]
+fn owner_evicts_by_the_policy_for_a_smaller_replica() {
+    let cluster = start(2, &["--maxmemory-policy", "volatile-lru"]);
+    let (large, small) = (&cluster.nodes[0], &cluster.nodes[1]);
+    configure(small, "maxmemory", "32mb");
+    write(large, 0..500, set).expect("there is room");
+    write(large, 500..25_000, |key| Cmd::set_ex(key, VALUE, 3600)).expect("there are keys to evict");
+    assert!(is_within(small, 32 * MIB));
+    assert_even(&cluster, 2000);
+    assert_eq!(Cmd::exists((0..500).collect::<Vec<u32>>()).query(&mut connect(large)), Ok(500));
+}
+
+#[test]
+fn small_writes_evict_few_large_collections_for_a_replica() {
+    let cluster = start(2, &[]);
+    let (large, small) = (&cluster.nodes[0], &cluster.nodes[1]);
+    configure(small, "maxmemory", "32mb");
+    let is_owned = |&tag: &u32| write(large, tag..tag + 1, set).is_ok() && own_keys(large) > 0;
+    let tag = (0..100).find(is_owned).expect("the node owns half of the slots");
+    write(large, 0..10_000, |push| Cmd::rpush(format!("{{{tag}}}{}", push / 25), VALUE)).expect("keys to evict");
+    let before = own_keys(large);
+    write(large, 0..1000, |_| Cmd::append(tag, &VALUE[..1000])).expect("there are keys to evict");
+    let after = own_keys(large);
+    assert!(before > 150 && after + 50 > before, "1 MB of writes left {after} of {before} lists of 100 KB");
+    assert!(is_within(small, 32 * MIB));
+}
+
+#[test]
+fn owner_that_cannot_evict_refuses_writes_while_its_replica_is_full() {
+    let mut cluster = start(2, &[]);
+    configure(&cluster.nodes[1], "maxmemory", "20mb");
+    for (policy, command) in [("noeviction", set as fn(u32) -> Cmd), ("volatile-lru", set_by_script)] {
+        cluster.nodes.iter().for_each(|node| configure(node, "maxmemory-policy", policy));
+        let mut connection = connect(&cluster.nodes[0]);
+        let errors: Vec<_> = (0..7000).filter_map(|key| command(key).exec(&mut connection).err()).collect();
+        assert!(errors.iter().all(|error| error.code() == Some("OOM")), "{:?}", errors.first());
+        assert!(is_within(&cluster.nodes[1], 20 * MIB), "with {policy}");
+        assert_eq!(redis::cmd("DBSIZE").query(&mut connection), Ok(7000 - errors.len()));
+        write(&cluster.nodes[0], 0..7000, Cmd::del).expect("deletions need no memory");
+        cluster.nodes[0].wait_until("accepts writes again", |node| write(node, 0..100, command).is_ok());
+    }
+}
+
+#[test]
+fn scripts_get_no_oom_error_while_keys_can_be_evicted() {
+    let cluster = ClusterProcess::start(1, &["--maxmemory", "12mb"]);
+    write(&cluster.nodes[0], 0..6000, set_by_script).expect("there are keys to evict");
+}
+
+#[test]
+fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
+    let mut cluster = start(2, &[]);
+    write(&cluster.nodes[0], 0..15_000, set).expect("there is no limit");
+    let before = info(&cluster.nodes[0], "used_memory");
+    cluster.add();
+    cluster.wait_settled(3);
+    for node in &mut cluster.nodes {
+        node.wait_until("holds only its share, and knows its memory", |node| {
+            let (used, allocated) = (info(node, "used_memory"), info(node, "allocator_allocated"));
+            // The allocator also counts the free blocks in the caches of the threads.
+            used < before - 10 * MIB && used.abs_diff(allocated) <= allocated / 50 + 6 * MIB
+        });
+    }
+}

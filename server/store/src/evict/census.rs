@@ -1,0 +1,191 @@
+//! Counts the candidates for eviction in each shard, so that a shard is chosen by its number of keys.
+//!
+//! Shards differ greatly: a node owns only some slots, and one slot can hold millions of keys. Counting locks every
+//! shard once, so a census is reused for a moment.
+
+use std::{ops::Range, sync::Arc};
+
+use super::{Candidates, Scope};
+use crate::{
+    SHARDS, Store,
+    keyspace::Keyspace,
+    replicate::ShardSlots,
+    shard::{Db, Shard},
+    table::Place,
+};
+
+/// A census is reused for this long.
+const AGE_MAX_MS: u64 = 100;
+/// It is also renewed when a quarter of its keys may have been evicted, but not before this many uses.
+const USES_MIN: usize = 32;
+/// The largest number of buckets that eviction examines while it holds a shard's lock once.
+pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;
+/// After this many random shards without a victim, all shards are searched in order.
+pub(super) const DRAWS_MAX: usize = 64;
+
+/// The numbers of keys at one moment.
+#[derive(Debug)]
+pub struct Census {
+    /// The keys in the candidates' slots, with or without a TTL.
+    pub keys: usize,
+    /// All keys of the node, those of replicas included.
+    pub held_keys: usize,
+    /// For each shard, the candidates in it and in all lower shards.
+    sums: Vec<usize>,
+}
+
+impl Census {
+    fn take(store: &Store, candidates: Candidates) -> Self {
+        let mut census = Self { keys: 0, held_keys: 0, sums: Vec::with_capacity(SHARDS) };
+        for index in 0..SHARDS {
+            let shard = store.lock(index);
+            let filter = Filter::new(&shard, candidates);
+            let mut sum = census.total();
+            for content in (0..shard.db_count()).filter_map(|db| shard.db(db)) {
+                census.keys += content.len_of(filter.slots);
+                census.held_keys += content.table.len();
+                sum += filter.count(content);
+            }
+            census.sums.push(sum);
+        }
+        census
+    }
+
+    /// The number of candidates.
+    pub(super) fn total(&self) -> usize {
+        self.sums.last().copied().unwrap_or(0)
+    }
+
+    /// The number of candidates in a shard.
+    pub(super) fn count(&self, shard: usize) -> usize {
+        self.sums[shard] - shard.checked_sub(1).map_or(0, |lower| self.sums[lower])
+    }
+
+    /// The shard of a random candidate.
+    pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Option<usize> {
+        let nth = rng.choice(0..self.total())?;
+        Some(self.sums.partition_point(|&sum| sum <= nth))
+    }
+}
+
+/// A census that may be reused.
+#[derive(Debug)]
+pub(super) struct Recent {
+    candidates: Candidates,
+    taken_ms: u64,
+    uses_left: usize,
+    census: Arc<Census>,
+}
+
+impl Recent {
+    fn is_valid(&self, now_ms: u64) -> bool {
+        self.uses_left > 0 && self.taken_ms.abs_diff(now_ms) <= AGE_MAX_MS
+    }
+}
+
+/// Recognises the candidates of a locked shard.
+#[derive(Clone, Copy)]
+pub(super) struct Filter {
+    scope: Scope,
+    slots: ShardSlots,
+}
+
+impl Filter {
+    pub(super) fn new(shard: &Shard, candidates: Candidates) -> Self {
+        let replicated = |replica| shard.slots_replicated_by(replica);
+        Self { scope: candidates.scope, slots: candidates.replica.map_or(shard.owned_slots(), replicated) }
+    }
+
+    /// The number of candidates in a database. An upper bound if only keys with a TTL count.
+    pub(super) fn count(self, content: &Db) -> usize {
+        match self.scope {
+            Scope::All => content.len_of(self.slots),
+            Scope::Volatile => content.len_of(self.slots).min(content.volatile),
+        }
+    }
+
+    pub(super) fn accepts(self, content: &Db, place: Place) -> bool {
+        let entry = content.table.entry(place);
+        (self.scope == Scope::All || entry.deadline_ms().is_some()) && self.slots.has_key(content.database, entry.key())
+    }
+
+    /// The candidates in some buckets of a database.
+    pub(super) fn places(self, content: &Db, buckets: impl Iterator<Item = usize>) -> impl Iterator<Item = Place> {
+        buckets
+            .flat_map(|bucket| content.table.bucket(bucket).occupied().map(move |lane| Place { bucket, lane }))
+            .filter(move |&place| self.accepts(content, place))
+    }
+
+    /// The buckets from `from` on that may be examined under one lock. Empty if the database has no candidate.
+    pub(super) fn buckets(self, content: &Db, from: usize) -> Range<usize> {
+        let end = if self.count(content) == 0 { 0 } else { content.table.bucket_count() };
+        from..end.min(from + BUCKETS_PER_LOCK_MAX)
+    }
+}
+
+impl Keyspace<'_> {
+    /// Returns a recent census. Releases all shards.
+    pub fn census(&mut self, candidates: Candidates) -> Arc<Census> {
+        self.release();
+        let (store, now_ms) = (self.store(), self.now_ms());
+        for recent in store.evictor.censuses.lock().iter_mut() {
+            if recent.candidates == candidates && recent.is_valid(now_ms) {
+                recent.uses_left -= 1;
+                return recent.census.clone();
+            }
+        }
+        let census = Arc::new(Census::take(store, candidates));
+        let uses_left = (census.total() / 4).max(USES_MIN);
+        let mut censuses = store.evictor.censuses.lock();
+        censuses.retain(|recent| recent.candidates != candidates && recent.is_valid(now_ms));
+        censuses.push(Recent { candidates, taken_ms: now_ms, uses_left, census: census.clone() });
+        census
+    }
+
+    /// Whether there is a key to evict. Releases all shards.
+    pub fn has_candidate(&mut self, candidates: Candidates) -> bool {
+        let found = (0..SHARDS).any(|shard| self.find_candidate(shard, candidates).is_some());
+        self.release();
+        found
+    }
+
+    /// Evicts the first candidate of a complete search. So an outdated census never causes an OOM error.
+    pub(super) fn evict_any(&mut self, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+        let first = rng.usize(..SHARDS);
+        (first..SHARDS).chain(0..first).any(|shard| {
+            let victim = self.find_candidate(shard, candidates);
+            self.evict_and_release(shard, victim)
+        })
+    }
+
+    /// Evicts the victim of a locked shard. Returns whether there is one.
+    pub(super) fn evict_and_release(&mut self, shard: usize, victim: Option<(usize, Place)>) -> bool {
+        if let Some((db, place)) = victim {
+            self.evict_at(shard, db, place);
+        }
+        self.release();
+        victim.is_some()
+    }
+
+    /// Searches a shard in steps, between which its lock is released. The shard is locked afterwards.
+    fn find_candidate(&mut self, shard: usize, candidates: Candidates) -> Option<(usize, Place)> {
+        self.hold_one(shard);
+        for db in 0..self.shard(shard).db_count() {
+            let mut from = 0;
+            while let Some(content) = self.shard(shard).db(db) {
+                let filter = Filter::new(self.shard(shard), candidates);
+                let buckets = filter.buckets(content, from);
+                if buckets.is_empty() {
+                    break;
+                }
+                from = buckets.end;
+                if let Some(place) = filter.places(content, buckets).next() {
+                    return Some((db, place));
+                }
+                self.release();
+                self.hold_one(shard);
+            }
+        }
+        None
+    }
+}

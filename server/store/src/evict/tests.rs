@@ -1,0 +1,57 @@
+//! Eviction with shards of very different sizes.
+
+use super::{Candidates, Scope, sampled::Criterion};
+use crate::{
+    Store,
+    keyspace::{Circumstances, Keyspace, Ttl},
+    observer::NoObserver,
+};
+
+type Policy = fn(&mut Keyspace<'_>, Candidates, &mut fastrand::Rng) -> bool;
+
+const POLICIES: [Policy; 3] = [
+    |ks, candidates, rng| ks.evict_s3fifo(candidates, rng),
+    |ks, candidates, rng| ks.evict_sampled(candidates, Criterion::Idle, 16, rng),
+    |ks, candidates, rng| ks.evict_sampled(candidates, Criterion::Random, 1, rng),
+];
+
+fn keyspace(store: &Store) -> Keyspace<'_> {
+    Keyspace::new(store, &NoObserver, Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false })
+}
+
+fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
+    let key = ks.key(name.as_bytes());
+    ks.hold_one(key.shard());
+    ks.put_string(&key, b"v", ttl);
+    ks.release();
+}
+
+#[test]
+fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
+    for (evict, is_on) in POLICIES.into_iter().flat_map(|policy| [(policy, false), (policy, true)]) {
+        let store = Store::new(1);
+        store.set_evicting(is_on, Scope::All);
+        let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+        for number in 0..50_000 {
+            let prefix = if number % 5 == 0 { "spread" } else { "{large}" };
+            put(&mut ks, &format!("{prefix}:{number}"), Ttl::Clear);
+        }
+        assert!((0..25_000).all(|_| evict(&mut ks, Candidates { scope: Scope::All, replica: None }, &mut rng)));
+        let spread = 25_000 - store.lock(ks.key(b"large").shard()).len();
+        assert!(spread.abs_diff(5000) < 300, "{spread} of 10,000 keys are left");
+    }
+}
+
+#[test]
+fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
+    let candidates = Candidates { scope: Scope::Volatile, replica: None };
+    let store = Store::new(1);
+    let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+    (0..50_000).for_each(|number| put(&mut ks, &format!("{{large}}:{number}"), Ttl::Clear));
+    for evict in POLICIES {
+        assert!(!evict(&mut ks, candidates, &mut rng));
+        put(&mut ks, "{large}:volatile", Ttl::At(1000));
+        assert!(evict(&mut ks, candidates, &mut rng));
+        assert_eq!(ks.len(), 50_000);
+    }
+}
