@@ -4,7 +4,6 @@
 use std::{
     sync::Arc,
     task::{Context, Waker},
-    time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
@@ -13,13 +12,14 @@ use rondache_protocol::bus::{
     frame,
 };
 use rondache_store::{keyspace::Written, observer::Observer};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::FRAME_LEN_MAX;
 use crate::{
     cluster::replication::withheld::{self, Withheld},
     node::Node,
-    session::blocking::Blocked,
+    session::blocking::{Blocked, Unblocked},
 };
 
 /// Bytes of invalidations that wait for a link's socket. Beyond that, one invalidation of all keys replaces them.
@@ -159,43 +159,25 @@ pub(super) async fn confirm(
 /// Waits until a blocked command has its reply, its timeout is over, its client is gone, or its slot moves to another
 /// node.
 pub(super) async fn wait(node: Arc<Node>, id: u64, mut blocked: Blocked, ended: CancellationToken, late: Arc<Late>) {
-    let timeout = async {
-        match blocked.timeout_ms {
-            Some(timeout_ms) => tokio::time::sleep(Duration::from_millis(timeout_ms)).await,
-            None => std::future::pending().await,
-        }
+    let unblocked = tokio::select! {
+        biased;
+        unblocked = blocked.wait(&node, Instant::now()) => unblocked,
+        () = ended.cancelled() => return blocked.abandon(&node),
     };
-    tokio::pin!(timeout);
-    let mut has_timed_out = false;
-    loop {
-        let seen = node.cluster.routing.changes();
-        if !blocked.is_here(&node) && blocked.withdraw(&node) {
-            return late.push(id, Status::Moved, &[]);
-        }
-        tokio::select! {
-            biased;
-            reply = &mut blocked.reply => {
-                blocked.leave(&node);
-                let Ok(mut answer) = reply else { return late.push(id, Status::Later, &[]) };
-                withheld::wait(&node, &mut answer.withheld, withheld::patience(&node)).await;
-                let status = match answer.withheld.first() {
-                    None => Status::Done,
-                    // The write of the client that unblocked it has another id, so the next owner could not recognise a
-                    // retry.
-                    Some(write) if write.is_lost => Status::Unknown,
-                    Some(_) => Status::Unconfirmed,
-                };
-                late.push_frame(|frames| write_written(id, &answer.written, frames));
-                return late.push(id, status, &answer.reply);
-            }
-            () = ended.cancelled() => return blocked.abandon(&node),
-            () = &mut timeout, if !has_timed_out => {
-                has_timed_out = true;
-                blocked.time_out(&node);
-            }
-            () = node.cluster.routing.wait_beyond(seen) => {}
-        }
-    }
+    let mut answer = match unblocked {
+        Unblocked::Answered(answer) => answer,
+        Unblocked::Moved => return late.push(id, Status::Moved, &[]),
+        Unblocked::Lost => return late.push(id, Status::Later, &[]),
+    };
+    withheld::wait(&node, &mut answer.withheld, withheld::patience(&node)).await;
+    let status = match answer.withheld.first() {
+        None => Status::Done,
+        // The write of the client that unblocked it has another id, so the next owner could not recognise a retry.
+        Some(write) if write.is_lost => Status::Unknown,
+        Some(_) => Status::Unconfirmed,
+    };
+    late.push_frame(|frames| write_written(id, &answer.written, frames));
+    late.push(id, status, &answer.reply);
 }
 
 #[cfg(test)]

@@ -119,8 +119,14 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> Comman
         scripts.texts.note_use(&script);
         let function = engine.function_of(&script).map_err(CommandError::err)?;
         let name = || script.name();
-        let may = Permissions { flags: script.flags, reads_only: call.reads_only, reach: &script.reach };
-        run(ctx, args, numkeys, Kind::Script, &name, &may, engine, |engine| engine.run(function.clone(), args, numkeys))
+        let callee = Callee {
+            kind: Kind::Script,
+            name: &name,
+            flags: script.flags,
+            reads_only: call.reads_only,
+            reach: &script.reach,
+        };
+        run(ctx, args, numkeys, &callee, engine, |engine| engine.run(function.clone(), args, numkeys))
     })?
 }
 
@@ -136,10 +142,8 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
         let key = info.name.to_ascii_lowercase();
         let function = engine.function_in(&library, &key).map_err(CommandError::err)?;
         let name = || info.name.to_string();
-        let may = Permissions { flags: info.flags, reads_only, reach: &info.reach };
-        run(ctx, args, numkeys, Kind::Function, &name, &may, engine, |engine| {
-            engine.call(function.clone(), args, numkeys)
-        })
+        let callee = Callee { kind: Kind::Function, name: &name, flags: info.flags, reads_only, reach: &info.reach };
+        run(ctx, args, numkeys, &callee, engine, |engine| engine.call(function.clone(), args, numkeys))
     })?
 }
 
@@ -240,15 +244,17 @@ impl Host for Loading {
     }
 }
 
-/// The permissions of a script.
-struct Permissions<'p> {
+/// The script or function that a command runs, with its permissions.
+struct Callee<'p> {
+    kind: Kind,
+    name: &'p dyn Fn() -> String,
     flags: ScriptFlags,
     /// Whether the calling command permits only reads.
     reads_only: bool,
     reach: &'p SharedReach,
 }
 
-impl Permissions<'_> {
+impl Callee<'_> {
     /// Checks the flags in the script's first line. Without a first line, each command is checked when it is called.
     fn check(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
         if self.flags.contains(ScriptFlags::UNDECLARED) {
@@ -261,7 +267,7 @@ impl Permissions<'_> {
         if writes && self.reads_only {
             return Err(CommandError::err("Can not execute a script with write flag using *_ro command."));
         }
-        if writes && !self.flags.contains(ScriptFlags::ALLOW_OOM) && is_out_of_memory(ctx) {
+        if writes && !self.flags.contains(ScriptFlags::ALLOW_OOM) && ctx.node.memory.is_exhausted() {
             return Err(CommandError::coded(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));
@@ -270,40 +276,32 @@ impl Permissions<'_> {
     }
 }
 
-/// Whether memory was over its limit when the command began, although evictions were tried.
-fn is_out_of_memory(ctx: &Ctx<'_, '_>) -> bool {
-    ctx.node.memory.is_exhausted()
-}
-
 /// Runs a script, and writes its reply.
-#[expect(clippy::too_many_arguments, reason = "they are the two sides of a run: the command and the interpreter")]
 fn run(
     ctx: &mut Ctx<'_, '_>,
     args: &Args<'_>,
     numkeys: usize,
-    kind: Kind,
-    name: &dyn Fn() -> String,
-    may: &Permissions<'_>,
+    callee: &Callee<'_>,
     engine: &mut Engine,
     mut work: impl FnMut(&Engine) -> Ended,
 ) -> CommandResult {
-    may.check(ctx)?;
+    callee.check(ctx)?;
     let database = ctx.ks.database();
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
     let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
     let is_clustered = ctx.is_clustered();
-    if !is_clustered && may.reach.get() != Reach::Declared {
+    if !is_clustered && callee.reach.get() != Reach::Declared {
         hold_all(ctx)?;
     }
     let (db, reply_from) = (ctx.session.db, ctx.reply.len());
     let mut run = Run {
         args,
-        kind,
-        name,
+        kind: callee.kind,
+        name: callee.name,
         resp: RespVersion::V2,
-        reads_only: may.reads_only || may.flags.contains(ScriptFlags::NO_WRITES),
-        allows_oom: may.flags.contains(ScriptFlags::ALLOW_OOM),
+        reads_only: callee.reads_only || callee.flags.contains(ScriptFlags::NO_WRITES),
+        allows_oom: callee.flags.contains(ScriptFlags::ALLOW_OOM),
         user: ctx.session.user.as_ref().filter(|user| !user.is_unrestricted()).cloned(),
         is_clustered,
         slot: keys().next(),
@@ -332,7 +330,7 @@ fn run(
     select(run.ctx, db);
     let failure = run.answer(engine, outcome);
     run.ctx.ks.end_nested(was_transaction);
-    run.end(may.reach);
+    run.end(callee.reach);
     if run.stop.is_some() {
         engine.go_on();
     }
@@ -469,7 +467,8 @@ impl Run<'_, '_, '_> {
         if self.reads_only && writes {
             return refused("ERR Write commands are not allowed from read-only scripts.");
         }
-        let is_full = || is_out_of_memory(self.ctx) || self.slot.is_some_and(|slot| self.ctx.ks.has_full_replica(slot));
+        let is_full =
+            || self.ctx.node.memory.is_exhausted() || self.slot.is_some_and(|slot| self.ctx.ks.has_full_replica(slot));
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }

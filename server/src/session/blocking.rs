@@ -18,6 +18,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use dashmap::DashMap;
@@ -35,7 +36,10 @@ use rondache_store::{
     shield::tally::Wait,
     waiters::{Ticket, Waiter},
 };
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     ReplyMode, Session,
@@ -200,7 +204,41 @@ impl BlockedCommands {
     }
 }
 
+/// How the wait of a blocked command has ended. The command has left the queues of its keys.
+#[derive(Debug)]
+pub(crate) enum Unblocked {
+    /// It has a reply, which may be that of its timeout.
+    Answered(Answer),
+    /// The slot of one of its keys has moved. The command must be sent to the new owner.
+    Moved,
+    /// The thread that ran the command has panicked.
+    Lost,
+}
+
 impl Blocked {
+    /// Waits for the end of a wait that started at `began`. The future may be dropped, and be created again.
+    pub(crate) async fn wait(&mut self, node: &Node, began: Instant) -> Unblocked {
+        let mut deadline = self.timeout_ms.and_then(|timeout_ms| began.checked_add(Duration::from_millis(timeout_ms)));
+        loop {
+            let seen = node.cluster.routing.changes();
+            if !self.is_here(node) && self.withdraw(node) {
+                return Unblocked::Moved;
+            }
+            tokio::select! {
+                biased;
+                answer = &mut self.reply => {
+                    self.leave(node);
+                    return answer.map_or(Unblocked::Lost, Unblocked::Answered);
+                }
+                () = sleep_until(deadline.unwrap_or(began)), if deadline.is_some() => {
+                    deadline = None;
+                    self.time_out(node);
+                }
+                () = node.cluster.routing.wait_beyond(seen) => {}
+            }
+        }
+    }
+
     /// Whether another thread is running the command again, or has sent the reply. Messages that the command has caused
     /// may already be in the mailbox then, but the reply must be sent first.
     #[must_use]

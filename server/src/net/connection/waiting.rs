@@ -1,12 +1,9 @@
 //! Waits for a blocked command, or for the end of CLIENT PAUSE. During the wait the client gets messages, and a closed
 //! connection is noticed.
 
-use std::{
-    future::poll_fn,
-    io,
-    task::Poll,
-    time::{Duration, Instant},
-};
+use std::{future::poll_fn, io, task::Poll};
+
+use tokio::time::Instant;
 
 use super::Connection;
 use crate::{
@@ -16,7 +13,7 @@ use crate::{
     remote::batch::write_failure,
     session::{
         Session,
-        blocking::{Answer, Blocked},
+        blocking::{Answer, Blocked, Unblocked},
     },
 };
 
@@ -27,28 +24,31 @@ pub(super) const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 impl Connection {
     /// Waits for the reply of a blocked command. Returns `false` if the connection is closed, or must be.
     pub(super) async fn wait_blocked(&mut self, mut blocked: Blocked) -> bool {
-        let timeout = async {
-            match blocked.timeout_ms {
-                Some(timeout_ms) => tokio::time::sleep(Duration::from_millis(timeout_ms)).await,
-                None => std::future::pending().await,
+        let (began, yields) = (Instant::now(), blocked.yields_to_input());
+        let mut has_yielded = false;
+        let unblocked = loop {
+            let may_read = !yields && self.pending.len() < READ_WHILE_BLOCKED_MAX;
+            tokio::select! {
+                biased;
+                unblocked = blocked.wait(&self.node, began) => break unblocked,
+                () = poll_fn(|cx| self.transport.poll_more(cx)), if yields && !has_yielded => {
+                    has_yielded = true;
+                    blocked.time_out(&self.node);
+                }
+                () = Self::input_or_mail(&self.transport, &self.session, may_read) => {
+                    if blocked.is_being_served() {
+                        // Another thread is running this command. Yield until it is done.
+                        tokio::task::yield_now().await;
+                    } else if !self.take_input_while_blocked(may_read).await {
+                        blocked.abandon(&self.node);
+                        return false;
+                    }
+                }
             }
         };
-        tokio::pin!(timeout);
-        let mut has_timed_out = false;
-        let began = Instant::now();
-        loop {
-            enum Event {
-                Routes,
-                More,
-                Reply(Option<Answer>),
-                TimedOut,
-                Input,
-            }
-            let yields = blocked.yields_to_input();
-            let may_read = !yields && self.pending.len() < READ_WHILE_BLOCKED_MAX;
-            let routing = &self.node.cluster.routing;
-            let seen = routing.changes();
-            if !blocked.is_here(&self.node) && blocked.withdraw(&self.node) {
+        match unblocked {
+            Unblocked::Answered(answer) => self.send_answer(answer, blocked.is_silent).await,
+            Unblocked::Moved => {
                 // The command waits at the new owner for the remaining time.
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
@@ -56,52 +56,24 @@ impl Connection {
                     self.session.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
                 }
                 self.pending.splice(0..0, blocked.request(rest_ms));
-                return true;
+                true
             }
-            let event = tokio::select! {
-                biased;
-                reply = &mut blocked.reply => Event::Reply(reply.ok()),
-                () = &mut timeout, if !has_timed_out => Event::TimedOut,
-                () = poll_fn(|cx| self.transport.poll_more(cx)), if yields && !has_timed_out => Event::More,
-                () = Self::input_or_mail(&self.transport, &self.session, may_read) => Event::Input,
-                () = routing.wait_beyond(seen) => Event::Routes,
-            };
-            match event {
-                Event::Routes => {}
-                Event::Reply(Some(Answer { reply, mut withheld, written })) => {
-                    blocked.leave(&self.node);
-                    self.session.note_written(&written);
-                    withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
-                    if !blocked.is_silent {
-                        match withheld.first() {
-                            None => self.unsent.extend(&reply),
-                            Some(write) => {
-                                let mut failure = Vec::new();
-                                write_failure(write.failure(), false, &mut failure);
-                                self.unsent.extend(&failure);
-                            }
-                        }
-                    }
-                    return self.write_unsent().await;
-                }
-                Event::Reply(None) => {
-                    blocked.leave(&self.node);
-                    return false;
-                }
-                Event::TimedOut | Event::More => {
-                    has_timed_out = true;
-                    blocked.time_out(&self.node);
-                }
-                // Another thread is running this command. Yield until it is done.
-                Event::Input if blocked.is_being_served() => tokio::task::yield_now().await,
-                Event::Input => {
-                    if !self.take_input_while_blocked(may_read).await {
-                        blocked.abandon(&self.node);
-                        return false;
-                    }
-                }
-            }
+            Unblocked::Lost => false,
         }
+    }
+
+    /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes.
+    async fn send_answer(&mut self, Answer { mut reply, mut withheld, written }: Answer, is_silent: bool) -> bool {
+        self.session.note_written(&written);
+        withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
+        if let Some(write) = withheld.first() {
+            reply.clear();
+            write_failure(write.failure(), false, &mut reply);
+        }
+        if !is_silent {
+            self.unsent.extend(&reply);
+        }
+        self.write_unsent().await
     }
 
     /// Waits until CLIENT PAUSE allows the next command. Returns `false` if the connection is closed, or must be.
