@@ -2,8 +2,6 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`process`] | nodes as processes: start, kill, freeze, stop |
-//! | [`ports`] | free ports for a node |
 //! | [`wire`] | a RESP connection that hides nothing: every error and every pause is visible |
 //! | [`load`] | clients that send continuously, and remember what was acknowledged |
 //! | [`flood`] | clients that send as fast as they get replies |
@@ -16,8 +14,6 @@ pub mod flood;
 pub mod load;
 pub mod netns;
 pub mod open_loop;
-pub mod ports;
-pub mod process;
 pub mod progress;
 pub mod scenario;
 pub mod wire;

@@ -12,11 +12,13 @@ use std::{
 use parking_lot::Mutex;
 use rondache_cluster_tests::{
     netns::Network,
-    ports::{self, BUS_OFFSET},
-    process::{NodeProcess, binary, wait_agreed},
     wire::{Conn, PATIENCE},
 };
 use rondache_protocol::bus::hello::Refusal;
+use rondache_test_kit::{
+    ports::{self, BUS_OFFSET},
+    process::{NodeProcess, binary, wait_agreed},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},

@@ -5,12 +5,13 @@ mod support;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rondache_client::Client;
-use rondache_cluster_tests::{ports, process::ClusterProcess};
 use rondache_server::{
     config::settings::Settings,
     node::{Node, start::RunningNode},
 };
-use support::{Load, until};
+use rondache_test_kit::{ports, process::ClusterProcess};
+
+use self::support::{Load, until};
 
 const KEYS: u32 = 1000;
 

@@ -8,14 +8,16 @@ use std::{
 
 use rondache_cluster_tests::{
     netns::Network,
-    ports,
-    process::{NodeProcess, binary, wait_agreed},
     scenario::{
         death,
         faults_in_a_row::{self, Faults},
         isolation, minority, parted, renumbering, seed_name, stall, survivor, waiters,
     },
     wire::Conn,
+};
+use rondache_test_kit::{
+    ports,
+    process::{NodeProcess, binary, wait_agreed},
 };
 use tokio::sync::{Mutex, MutexGuard};
 

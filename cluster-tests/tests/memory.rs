@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use redis::{Cmd, Connection, RedisResult};
-use rondache_cluster_tests::process::{ClusterProcess, NodeProcess};
+use redis::{Cmd, RedisResult};
+use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
 /// The memory of an empty node, which does not count against `maxmemory`.
@@ -15,17 +15,12 @@ fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
     ClusterProcess::start(count, &[&["--threads", "2", "--write-acks", "1"], arguments].concat())
 }
 
-fn connect(node: &NodeProcess) -> Connection {
-    let client = redis::Client::open(format!("redis://{}", node.addr())).expect("a well-formed address");
-    client.get_connection().expect("the node accepts connections")
-}
-
 fn configure(node: &NodeProcess, name: &str, value: &str) {
-    redis::cmd("CONFIG").arg(&["SET", name, value]).exec(&mut connect(node)).expect("a valid setting");
+    redis::cmd("CONFIG").arg(&["SET", name, value]).exec(&mut node.connect()).expect("a valid setting");
 }
 
 fn info(node: &NodeProcess, field: &str) -> u64 {
-    let info: redis::InfoDict = redis::cmd("INFO").arg("memory").query(&mut connect(node)).expect("INFO");
+    let info: redis::InfoDict = redis::cmd("INFO").arg("memory").query(&mut node.connect()).expect("INFO");
     info.get(field).expect("a number")
 }
 
@@ -36,7 +31,7 @@ fn own_keys(node: &NodeProcess) -> u64 {
 
 /// Runs a command for each key, up to the first error.
 fn write(node: &NodeProcess, keys: Range<u32>, command: impl Fn(u32) -> Cmd) -> RedisResult<()> {
-    let mut connection = connect(node);
+    let mut connection = node.connect();
     keys.collect::<Vec<_>>().chunks(25).try_for_each(|keys| {
         let mut pipe = redis::pipe();
         for &key in keys {
@@ -85,7 +80,7 @@ fn owner_evicts_by_the_policy_for_a_smaller_replica() {
     write(large, 500..25_000, |key| Cmd::set_ex(key, VALUE, 3600)).expect("there are keys to evict");
     assert!(is_within(small, 32 * MIB));
     assert_even(&cluster, 2000);
-    assert_eq!(Cmd::exists((0..500).collect::<Vec<u32>>()).query(&mut connect(large)), Ok(500));
+    assert_eq!(Cmd::exists((0..500).collect::<Vec<u32>>()).query(&mut large.connect()), Ok(500));
 }
 
 #[test]
@@ -109,7 +104,7 @@ fn owner_that_cannot_evict_refuses_writes_while_its_replica_is_full() {
     configure(&cluster.nodes[1], "maxmemory", "20mb");
     for (policy, command) in [("noeviction", set as fn(u32) -> Cmd), ("volatile-lru", set_by_script)] {
         cluster.nodes.iter().for_each(|node| configure(node, "maxmemory-policy", policy));
-        let mut connection = connect(&cluster.nodes[0]);
+        let mut connection = cluster.nodes[0].connect();
         let errors: Vec<_> = (0..7000).filter_map(|key| command(key).exec(&mut connection).err()).collect();
         assert!(errors.iter().all(|error| error.code() == Some("OOM")), "{:?}", errors.first());
         assert!(is_within(&cluster.nodes[1], 20 * MIB), "with {policy}");

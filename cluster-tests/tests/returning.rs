@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rondache_cluster_tests::process::{NodeProcess, wait_agreed};
+use rondache_test_kit::process::{NodeProcess, wait_agreed};
 
 /// The id of a node's cluster. Waits until the node is in one.
 fn id(node: &mut NodeProcess) -> String {

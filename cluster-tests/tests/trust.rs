@@ -11,9 +11,9 @@ use std::{
 use rondache_cluster_tests::{
     load::{self, Load},
     netns::Network,
-    process::{ClusterProcess, NodeProcess, binary, wait_agreed},
     wire::{Conn, WireError},
 };
+use rondache_test_kit::process::{ClusterProcess, NodeProcess, binary, wait_agreed};
 
 const OLD: &str = "the-secret-before-the-change";
 const NEW: &str = "the-secret-after-the-change";

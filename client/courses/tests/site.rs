@@ -1,10 +1,8 @@
 //! The whole site, with PostgreSQL, three nodes and a browser. browser.js has the checks.
 
-#[expect(dead_code, reason = "no Python is needed here")]
-#[path = "../../../server/tests/clients/programs.rs"]
-mod programs;
-
 use std::{env, path::PathBuf, process::Command};
+
+use rondache_test_kit::programs;
 
 #[test]
 fn shield_protects_the_database_in_each_incident_of_the_page() {

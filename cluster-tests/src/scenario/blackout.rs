@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::process::{NodeProcess, wait_agreed};
+use rondache_test_kit::process::{NodeProcess, wait_agreed};
 
 /// The orders of the starts. Each is used twice: one node after the other, and all at once.
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];

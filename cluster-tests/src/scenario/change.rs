@@ -5,10 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::ClusterProcess;
+
 use crate::{
     load,
     open_loop::{OpenLoop, Schedule, Window},
-    process::ClusterProcess,
     wire::WireError,
 };
 

@@ -2,10 +2,11 @@
 
 use std::{fmt, time::Duration};
 
+use rondache_test_kit::process::{ClusterProcess, wait_agreed};
+
 use super::let_pass;
 use crate::{
     load::{self, Load, Seen},
-    process::{ClusterProcess, wait_agreed},
     wire::WireError,
 };
 

@@ -2,8 +2,10 @@
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
+use rondache_test_kit::process::ClusterProcess;
+
 use super::let_pass;
-use crate::{load, process::ClusterProcess, wire::WireError};
+use crate::{load, wire::WireError};
 
 const KEYS: u64 = 20_000;
 const VALUE_LEN: usize = 64;

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use rondache_protocol::resp::value::Value;
+use rondache_test_kit::process::ClusterProcess;
 
 use crate::{
     load::{Load, Seen},
-    process::ClusterProcess,
     wire::{Conn, WireError},
 };
 

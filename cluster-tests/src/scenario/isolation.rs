@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::{NodeProcess, binary, wait_agreed};
+
 use super::let_pass;
 use crate::{
     load::{self, Load, Seen},
     netns::Network,
-    process::{NodeProcess, binary, wait_agreed},
     wire::{Conn, WireError},
 };
 

@@ -6,11 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::{
+    ports::REDIRECT_OFFSET,
+    process::{NodeProcess, SETTLE_TIMEOUT, wait_agreed},
+};
+
 use super::isolation::{ask_from_within, start};
 use crate::{
     netns::Network,
-    ports::REDIRECT_OFFSET,
-    process::{NodeProcess, SETTLE_TIMEOUT, wait_agreed},
     wire::{Conn, WireError},
 };
 

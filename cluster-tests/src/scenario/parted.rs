@@ -5,11 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::{NodeProcess, wait_agreed};
+
 use super::{isolation, let_pass, minority::a_key_of};
 use crate::{
     load::{self, Load, Seen},
     netns::Network,
-    process::{NodeProcess, wait_agreed},
     wire::{Conn, WireError},
 };
 

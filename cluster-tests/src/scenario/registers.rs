@@ -12,12 +12,10 @@ use std::{
 
 use rondache_linearizable::{Action, Operation, Violation, check};
 use rondache_protocol::resp::value::Value;
+use rondache_test_kit::process::ClusterProcess;
 use tokio::task::JoinHandle;
 
-use crate::{
-    process::ClusterProcess,
-    wire::{Conn, WireError},
-};
+use crate::wire::{Conn, WireError};
 
 /// Few enough that the clients use the same keys at the same time, and enough that some of their slots move.
 const KEYS: usize = 24;

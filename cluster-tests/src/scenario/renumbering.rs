@@ -2,6 +2,8 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
+use rondache_test_kit::process::{NodeProcess, wait_agreed};
+
 use super::{
     isolation::{PORT, start, start_one},
     let_pass,
@@ -9,7 +11,6 @@ use super::{
 use crate::{
     load::{self, Load, Seen},
     netns::Network,
-    process::{NodeProcess, wait_agreed},
     wire::WireError,
 };
 

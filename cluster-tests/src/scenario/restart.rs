@@ -5,9 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::ClusterProcess;
+
 use crate::{
     load::{self, Load, Seen},
-    process::ClusterProcess,
     wire::WireError,
 };
 

@@ -7,10 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::{ClusterProcess, NodeProcess};
+
 use super::let_pass;
 use crate::{
     flood::{Flood, Flooded},
-    process::{ClusterProcess, NodeProcess},
     wire::WireError,
 };
 

@@ -6,9 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::process::ClusterProcess;
+
 use crate::{
     load,
-    process::ClusterProcess,
     wire::{Conn, WireError, encode},
 };
 

@@ -3,11 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_test_kit::process::ClusterProcess;
+
 use super::minority::{a_key_of, key};
-use crate::{
-    process::ClusterProcess,
-    wire::{Conn, WireError},
-};
+use crate::wire::{Conn, WireError};
 
 const KEYS: u64 = 200;
 /// Longer than the scenario's connections wait for a reply.

@@ -6,15 +6,13 @@ use std::{
 };
 
 use rondache_protocol::resp::value::Value;
+use rondache_test_kit::process::{ClusterProcess, SETTLE_TIMEOUT};
 use tokio::{
     task::JoinSet,
     time::{interval, timeout},
 };
 
-use crate::{
-    process::{ClusterProcess, SETTLE_TIMEOUT},
-    wire::{Conn, WireError, encode},
-};
+use crate::wire::{Conn, WireError, encode};
 
 const KEYS: usize = 24;
 /// The nodes that the clients are connected to.

@@ -4,19 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redis::{Connection, Value, cmd, from_redis_value};
 use rondache_protocol::slot::slot_of;
+use rondache_test_kit::lines::call;
 
 use super::shared;
 
 const SLOTS: u32 = 16384;
-
-fn ask<T: redis::FromRedisValue>(connection: &mut Connection, line: &str) -> T {
-    let mut words = line.split(' ');
-    let mut command = cmd(words.next().unwrap_or_default());
-    words.for_each(|word| {
-        command.arg(word);
-    });
-    command.query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
 
 /// Connections to the main port and the redirect port of every node.
 fn connections(cluster: &shared::Lent) -> Vec<Connection> {
@@ -26,7 +18,7 @@ fn connections(cluster: &shared::Lent) -> Vec<Connection> {
 
 /// The ranges of CLUSTER SLOTS: first, last, and the port of the owner.
 fn slots(connection: &mut Connection) -> Vec<(u32, u32, u16)> {
-    let ranges: Vec<Vec<Value>> = ask(connection, "CLUSTER SLOTS");
+    let ranges: Vec<Vec<Value>> = call(connection, "CLUSTER SLOTS");
     let range = |range: &Vec<Value>| {
         let number = |at: usize| from_redis_value::<u32>(range[at].clone()).expect("a number");
         let node: Vec<Value> = from_redis_value(range[2].clone()).expect("a node");
@@ -57,8 +49,8 @@ fn nodes_shards_and_ids_agree_with_each_other() {
     let cluster = shared::cluster();
     let mut ids = BTreeSet::new();
     for mut connection in connections(&cluster) {
-        let nodes: String = ask(&mut connection, "CLUSTER NODES");
-        let me: String = ask(&mut connection, "CLUSTER MYID");
+        let nodes: String = call(&mut connection, "CLUSTER NODES");
+        let me: String = call(&mut connection, "CLUSTER MYID");
         let mine = nodes.lines().find(|line| line.contains("myself,master")).expect("a line about itself");
         assert!(mine.starts_with(&me), "{mine}");
         let mut covered = 0;
@@ -72,7 +64,7 @@ fn nodes_shards_and_ids_agree_with_each_other() {
         }
         assert_eq!((nodes.lines().count(), covered), (3, SLOTS));
         ids.insert(nodes.lines().map(|line| line[..40].to_owned()).collect::<BTreeSet<_>>());
-        let shards: Vec<Value> = ask(&mut connection, "CLUSTER SHARDS");
+        let shards: Vec<Value> = call(&mut connection, "CLUSTER SHARDS");
         assert_eq!(shards.len(), 3);
     }
     assert_eq!(ids.len(), 1, "nodes name different members");
@@ -82,13 +74,13 @@ fn nodes_shards_and_ids_agree_with_each_other() {
 fn info_reports_a_healthy_cluster() {
     let cluster = shared::cluster();
     for mut connection in connections(&cluster) {
-        let info: String = ask(&mut connection, "CLUSTER INFO");
+        let info: String = call(&mut connection, "CLUSTER INFO");
         for line in ["cluster_state:ok", "cluster_slots_ok:16384", "cluster_known_nodes:3", "cluster_size:3"] {
             assert!(info.lines().any(|found| found == line), "no {line} in {info}");
         }
-        let links: Vec<Value> = ask(&mut connection, "CLUSTER LINKS");
+        let links: Vec<Value> = call(&mut connection, "CLUSTER LINKS");
         assert!(links.len() >= 2, "{links:?}");
-        let myself: String = ask(&mut connection, "CLUSTER MYSHARDID");
+        let myself: String = call(&mut connection, "CLUSTER MYSHARDID");
         assert_eq!(myself.len(), 40);
     }
 }
@@ -96,25 +88,25 @@ fn info_reports_a_healthy_cluster() {
 #[test]
 fn keys_of_a_slot_are_counted_at_its_owner() {
     let cluster = shared::cluster();
-    let mut through = shared::connect(&cluster.nodes[0]);
+    let mut through = cluster.nodes[0].connect();
     let slot = slot_of(b"{t}");
     for number in 0..10 {
-        ask::<()>(&mut through, &format!("SET {{t}}{number} v"));
+        call::<()>(&mut through, &format!("SET {{t}}{number} v"));
     }
     let (_, _, owner) = *slots(&mut through)
         .iter()
         .find(|(first, last, _)| (*first..=*last).contains(&u32::from(slot)))
         .expect("an owner");
     let mut connection = shared::connect_to(&format!("127.0.0.1:{owner}"), "resp2");
-    assert_eq!(ask::<u32>(&mut connection, &format!("CLUSTER COUNTKEYSINSLOT {slot}")), 10);
-    let keys: BTreeSet<String> = ask(&mut connection, &format!("CLUSTER GETKEYSINSLOT {slot} 100"));
+    assert_eq!(call::<u32>(&mut connection, &format!("CLUSTER COUNTKEYSINSLOT {slot}")), 10);
+    let keys: BTreeSet<String> = call(&mut connection, &format!("CLUSTER GETKEYSINSLOT {slot} 100"));
     assert_eq!(keys, (0..10).map(|number| format!("{{t}}{number}")).collect());
-    let stats: Vec<(u32, Value)> = ask(&mut connection, &format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}"));
+    let stats: Vec<(u32, Value)> = call(&mut connection, &format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}"));
     assert_eq!(stats.len(), 1);
     let of_slot: BTreeMap<String, i64> = from_redis_value(stats[0].1.clone()).expect("statistics");
     assert_eq!(of_slot["key-count"], 10);
     let sum: i64 = (cluster.nodes.iter())
-        .map(|node| ask::<i64>(&mut shared::connect_to(&node.redirect_addr().to_string(), "resp2"), "DBSIZE"))
+        .map(|node| call::<i64>(&mut shared::connect_to(&node.redirect_addr().to_string(), "resp2"), "DBSIZE"))
         .sum();
     assert_eq!(sum, 10);
 }
@@ -123,7 +115,7 @@ fn keys_of_a_slot_are_counted_at_its_owner() {
 fn manual_slot_commands_name_the_alternative() {
     let cluster = shared::cluster();
     for mut connection in connections(&cluster) {
-        let me: String = ask(&mut connection, "CLUSTER MYID");
+        let me: String = call(&mut connection, "CLUSTER MYID");
         for (line, instead) in [
             ("CLUSTER ADDSLOTS 1".to_owned(), "rondache weight"),
             ("CLUSTER ADDSLOTSRANGE 1 2".to_owned(), "rondache weight"),

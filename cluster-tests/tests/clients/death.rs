@@ -6,10 +6,9 @@ use std::{
 };
 
 use redis::AsyncTypedCommands;
-use rondache_cluster_tests::process::ClusterProcess;
+use rondache_test_kit::{process::ClusterProcess, programs};
 
 use super::{
-    programs,
     redis_rs::{connect, runtime, set_and_get},
     shared,
     tracking::{Tracking, keys, write},

@@ -7,9 +7,9 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-use rondache_cluster_tests::process::ClusterProcess;
+use rondache_test_kit::{process::ClusterProcess, programs};
 
-use super::{programs, shared};
+use super::shared;
 
 const IOREDIS: &str = include_str!("ioredis.js");
 const NODE_REDIS: &str = include_str!("node_redis.js");

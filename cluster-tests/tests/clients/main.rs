@@ -8,8 +8,6 @@ mod cluster_facts;
 mod death;
 mod glide;
 mod javascript;
-#[path = "../../../server/tests/clients/programs.rs"]
-mod programs;
 mod redis_benchmark;
 mod redis_cli;
 mod redis_py;

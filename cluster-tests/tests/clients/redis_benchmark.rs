@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use super::{programs, shared};
+use rondache_test_kit::programs;
+
+use super::shared;
 
 fn run(port: u16, options: &[&str], expected: &[&str]) {
     let Some(program) = programs::find("redis-benchmark") else { return };

@@ -5,10 +5,9 @@ use std::{
     process::{Command, Output},
 };
 
-use super::{
-    programs,
-    shared::{self, Lent},
-};
+use rondache_test_kit::programs;
+
+use super::shared::{self, Lent};
 
 /// redis-cli, and nodes for it.
 struct Cli {

@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use redis::{AsyncTypedCommands, cluster::ClusterClient, cluster_async::ClusterConnection};
-use rondache_cluster_tests::process::SETTLE_TIMEOUT;
+use rondache_test_kit::process::SETTLE_TIMEOUT;
 
 use super::shared;
 

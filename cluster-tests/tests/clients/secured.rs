@@ -2,9 +2,9 @@
 
 use std::{fs, process::Command};
 
-use rondache_cluster_tests::process::ClusterProcess;
+use rondache_test_kit::{process::ClusterProcess, programs};
 
-use super::{javascript::node_js_with, programs, shared};
+use super::javascript::node_js_with;
 
 #[test]
 fn libraries_use_tls_and_have_the_permissions_of_their_user() {
@@ -20,7 +20,7 @@ fn libraries_use_tls_and_have_the_permissions_of_their_user() {
         ["--user", "shop on >hush ~shop:* +@all -@admin -@dangerous"],
     ];
     let cluster = ClusterProcess::start(2, arguments.as_flattened());
-    let setting = redis::cmd("CONFIG").arg(&["GET", "tls-port"]).query(&mut shared::connect(&cluster.nodes[0]));
+    let setting = redis::cmd("CONFIG").arg(&["GET", "tls-port"]).query(&mut cluster.nodes[0].connect());
     let (_, port): (String, String) = setting.expect("the node answers");
     let python = programs::python_with("redis").map(Command::new);
     for (command, script) in

@@ -8,9 +8,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use redis::{Client, Connection};
-use rondache_cluster_tests::process::{ClusterProcess, NodeProcess};
-
-use super::programs;
+use rondache_test_kit::{process::ClusterProcess, programs};
 
 /// The running cluster. It ends when no test uses it or waits for it.
 static RUNNING: Mutex<Weak<ClusterProcess>> = Mutex::new(Weak::new());
@@ -34,7 +32,7 @@ pub(crate) fn cluster() -> Lent {
         })
     };
     let turn = TURN.lock();
-    redis::cmd("FLUSHALL").exec(&mut connect(&cluster.nodes[0])).expect("FLUSHALL");
+    redis::cmd("FLUSHALL").exec(&mut cluster.nodes[0].connect()).expect("FLUSHALL");
     Lent { _turn: turn, cluster }
 }
 
@@ -49,11 +47,6 @@ impl Deref for Lent {
     fn deref(&self) -> &ClusterProcess {
         &self.cluster
     }
-}
-
-/// A connection to a node's main port.
-pub(crate) fn connect(node: &NodeProcess) -> Connection {
-    connect_to(&node.addr().to_string(), "resp2")
 }
 
 /// A connection to an address.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use redis::{Client, Connection, PushInfo, PushKind, Value, cmd};
-use rondache_cluster_tests::process::{NodeProcess, SETTLE_TIMEOUT};
+use rondache_test_kit::process::{NodeProcess, SETTLE_TIMEOUT};
 
 use super::shared;
 
@@ -58,7 +58,7 @@ pub(crate) fn keys(prefix: &str) -> Vec<String> {
 
 /// Writes keys through a node.
 pub(crate) fn write(node: &NodeProcess, keys: &[String], value: &str) {
-    let mut connection = shared::connect(node);
+    let mut connection = node.connect();
     for key in keys {
         cmd("SET").arg(key).arg(value).exec(&mut connection).expect("SET");
     }
@@ -123,7 +123,7 @@ fn flush_through_another_node_invalidates_all_keys() {
     for key in keys("f") {
         reader.ask::<String>(&["GET", &key]);
     }
-    cmd("FLUSHALL").exec(&mut shared::connect(&cluster.nodes[1])).expect("FLUSHALL");
+    cmd("FLUSHALL").exec(&mut cluster.nodes[1].connect()).expect("FLUSHALL");
     reader.wait_for(vec!["everything".to_owned()]);
     assert_eq!(reader.ask::<Option<String>>(&["GET", "f1"]), None);
 }

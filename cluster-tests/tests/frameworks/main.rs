@@ -6,10 +6,6 @@
 //! `TEST_FRAMEWORK=celery` selects applications by a part of their path. `tests/clients/main.rs` explains the other
 //! variables.
 
-#[expect(dead_code, reason = "shared with the tests of clients")]
-#[path = "../../../server/tests/clients/programs.rs"]
-mod programs;
-
 use std::{
     env,
     io::{BufRead, BufReader, Write},
@@ -17,7 +13,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use rondache_cluster_tests::process::{ClusterProcess, NodeProcess};
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess},
+    programs,
+};
 
 const SPREAD_DB: u8 = 0;
 const WHOLE_DB: u8 = 8;

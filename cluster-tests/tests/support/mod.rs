@@ -10,7 +10,7 @@ use std::{
 };
 
 use rondache_client::{Client, ClientError};
-use rondache_cluster_tests::process::SETTLE_TIMEOUT;
+use rondache_test_kit::process::SETTLE_TIMEOUT;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 const TASKS: u32 = 16;

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use super::{programs, support::TestNode};
+use rondache_test_kit::{process::NodeProcess, programs};
 
 fn run_its_tests(options: &[&str]) {
     let Some(program) = programs::find("redis-benchmark") else { return };
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let tests = "ping,set,get,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
     let mut command = Command::new(program);
-    command.args(["-h", "127.0.0.1", "-p", &node.port.to_string(), "-t", tests, "-n", "1000", "-q"]).args(options);
+    command.args(["-h", "127.0.0.1", "-p", &node.port().to_string(), "-t", tests, "-n", "1000", "-q"]).args(options);
     let output = programs::run(&mut command, b"");
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && !text.to_lowercase().contains("error"), "{text}");

@@ -5,23 +5,23 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{programs, support::TestNode};
+use rondache_test_kit::{process::NodeProcess, programs};
 
 /// redis-cli, and a node for it.
 struct Cli {
     program: std::path::PathBuf,
-    node: TestNode,
+    node: NodeProcess,
 }
 
 impl Cli {
     /// `None` means that the test is skipped.
     fn start() -> Option<Self> {
-        programs::find("redis-cli").map(|program| Self { program, node: TestNode::start() })
+        programs::find("redis-cli").map(|program| Self { program, node: NodeProcess::alone(&[]) })
     }
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(["-h", "127.0.0.1", "-p", &self.node.port.to_string()]).args(args);
+        command.args(["-h", "127.0.0.1", "-p", &self.node.port().to_string()]).args(args);
         command
     }
 
@@ -150,7 +150,7 @@ fn redirect_port(cli: &Cli) -> String {
 #[test]
 fn it_follows_the_cluster_on_either_port() {
     let Some(cli) = Cli::start() else { return };
-    for port in [cli.node.port.to_string(), redirect_port(&cli)] {
+    for port in [cli.node.port().to_string(), redirect_port(&cli)] {
         assert_eq!(cli.output(&["-c", "-p", &port, "SET", "k", "v"], b""), "OK\n");
         assert_eq!(cli.output(&["-c", "-p", &port, "GET", "k"], b""), "v\n");
     }
@@ -160,7 +160,7 @@ fn it_follows_the_cluster_on_either_port() {
 fn cluster_check_succeeds() {
     let Some(cli) = Cli::start() else { return };
     cli.fill();
-    for port in [cli.node.port.to_string(), redirect_port(&cli)] {
+    for port in [cli.node.port().to_string(), redirect_port(&cli)] {
         let mut command = Command::new(&cli.program);
         command.args(["--cluster", "check", &format!("127.0.0.1:{port}")]);
         let output = programs::run(&mut command, b"");

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{programs, support::TestNode};
+use rondache_test_kit::{process::NodeProcess, programs};
 
 /// The script is compiled in, so that the test does not depend on the path of the sources.
 const SCRIPT: &str = include_str!("redis_py.py");
@@ -12,9 +12,9 @@ const CLUSTER_SCRIPT: &str = include_str!("redis_py_cluster_of_one.py");
 
 fn run_with_protocol(script: &str, protocol: u8) {
     let Some(python) = programs::python_with("redis") else { return };
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut command = Command::new(python);
-    command.args(["-", &node.port.to_string(), &protocol.to_string()]);
+    command.args(["-", &node.port().to_string(), &protocol.to_string()]);
     let output = programs::run(&mut command, script.as_bytes());
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

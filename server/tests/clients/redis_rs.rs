@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use redis::{AsyncTypedCommands, Client, PushInfo, PushKind, TypedCommands, Value, aio::ConnectionManagerConfig};
+use rondache_test_kit::process::NodeProcess;
 
-use super::support::TestNode;
-
-fn client(node: &TestNode, protocol: &str) -> Client {
-    Client::open(format!("redis://127.0.0.1:{}/?protocol={protocol}", node.port)).expect("a well-formed address")
+fn client(node: &NodeProcess, protocol: &str) -> Client {
+    Client::open(format!("redis://127.0.0.1:{}/?protocol={protocol}", node.port())).expect("a well-formed address")
 }
 
 fn block_on<T>(test: impl Future<Output = T>) -> T {
@@ -17,7 +16,7 @@ fn block_on<T>(test: impl Future<Output = T>) -> T {
 
 #[test]
 fn its_blocking_connection_works_in_both_protocols() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     for protocol in ["resp2", "resp3"] {
         let mut connection = client(&node, protocol).get_connection().expect("a connection");
         connection.set(format!("{protocol}:k"), "v").expect("SET");
@@ -36,7 +35,7 @@ fn its_blocking_connection_works_in_both_protocols() {
 
 #[test]
 fn its_pipelines_and_transactions_work() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = client(&node, "resp3").get_connection().expect("a connection");
     let (first, second): (i64, i64) =
         redis::pipe().atomic().incr("n", 1).incr("n", 41).query(&mut connection).expect("MULTI");
@@ -57,7 +56,7 @@ fn its_pipelines_and_transactions_work() {
 
 #[test]
 fn its_blocking_subscriber_gets_messages() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let client = client(&node, "resp2");
     let (mut listening, mut publishing) = (client.get_connection().unwrap(), client.get_connection().unwrap());
     let mut subscriber = listening.as_pubsub();
@@ -72,7 +71,7 @@ fn its_blocking_subscriber_gets_messages() {
 
 #[test]
 fn its_multiplexed_connection_serves_many_tasks() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     block_on(async {
         let connection = client(&node, "resp3").get_multiplexed_async_connection().await.expect("a connection");
         let tasks = (0..100).map(|task| {
@@ -91,7 +90,7 @@ fn its_multiplexed_connection_serves_many_tasks() {
 
 #[test]
 fn connection_manager_reconnects_after_its_connection_was_killed() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     block_on(async {
         let client = client(&node, "resp3");
         let config = ConnectionManagerConfig::new().set_min_delay(Duration::from_millis(1));
@@ -112,7 +111,7 @@ fn connection_manager_reconnects_after_its_connection_was_killed() {
 
 #[test]
 fn its_asynchronous_subscriber_gets_pushed_messages() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     block_on(async {
         let (sender, mut pushed) = tokio::sync::mpsc::unbounded_channel();
         let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
@@ -129,7 +128,7 @@ fn its_asynchronous_subscriber_gets_pushed_messages() {
 
 #[test]
 fn tracking_connection_gets_invalidations() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     block_on(async {
         let (sender, mut pushed) = tokio::sync::mpsc::unbounded_channel();
         let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
@@ -155,10 +154,10 @@ async fn next_of_kind(pushed: &mut tokio::sync::mpsc::UnboundedReceiver<PushInfo
 
 #[test]
 fn its_cluster_client_works_with_a_single_node() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     block_on(async {
         for protocol in ["resp2", "resp3"] {
-            let url = format!("redis://127.0.0.1:{}/?protocol={protocol}", node.port);
+            let url = format!("redis://127.0.0.1:{}/?protocol={protocol}", node.port());
             let client = redis::cluster::ClusterClient::new(vec![url]).expect("a well-formed address");
             let mut connection = client.get_async_connection().await.expect("a connection");
             for number in 0..300 {

@@ -22,10 +22,10 @@ fn pipelined_requests_for_several_nodes_are_answered_in_order() {
     for at in 0..3 {
         let mut client = cluster.connect(at);
         let lines: Vec<String> = (0..300).map(|number| format!("SET p{number} v{number}")).collect();
-        client.send(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+        client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         client.expect(&"+OK\r\n".repeat(300));
         let lines: Vec<String> = (0..300).map(|number| format!("GET p{number}")).collect();
-        client.send(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+        client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         for number in 0..300 {
             let value = format!("v{number}");
             client.expect(&format!("${}\r\n{value}\r\n", value.len()));
@@ -38,7 +38,7 @@ fn remote_requests_use_the_clients_database_and_protocol() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     let key = cluster.key_of(1, 0);
-    client.send(&[
+    client.send_all(&[
         &format!("SET {key} zero"),
         "SELECT 3",
         &format!("GET {key}"),
@@ -47,7 +47,7 @@ fn remote_requests_use_the_clients_database_and_protocol() {
         &format!("GET {key}"),
     ]);
     client.expect("+OK\r\n+OK\r\n$-1\r\n+PONG\r\n+OK\r\n$4\r\nzero\r\n");
-    client.send(&["HELLO 3"]);
+    client.send_all(&["HELLO 3"]);
     while client.line() != "$7" {}
     while client.line() != "*0" {}
     client.call(&format!("GET {}", cluster.key_of(1, 1)), "_\r\n");
@@ -62,7 +62,7 @@ fn large_values_are_forwarded_in_both_directions() {
     client.call(&format!("SET {key} {value}"), "+OK\r\n");
     client.call(&format!("GET {key}"), &format!("${}\r\n{value}\r\n", value.len()));
     let gets: Vec<String> = (0..20).map(|_| format!("GET {key}")).collect();
-    client.send(&gets.iter().map(String::as_str).collect::<Vec<_>>());
+    client.send_all(&gets.iter().map(String::as_str).collect::<Vec<_>>());
     for _ in 0..20 {
         client.expect(&format!("${}\r\n{value}\r\n", value.len()));
     }
@@ -86,7 +86,7 @@ fn request_for_a_slot_between_owners_waits_for_the_next_owner() {
     cluster.set(0, slot, Route::Parked);
     cluster.set(1, slot, Route::Parked);
     let mut client = cluster.connect(0);
-    client.send(&[&format!("INCR {key}"), &format!("INCR {key}"), "PING"]);
+    client.send_all(&[&format!("INCR {key}"), &format!("INCR {key}"), "PING"]);
     cluster.assign(slot, 0);
     client.expect(":1\r\n:2\r\n+PONG\r\n");
 }
@@ -98,7 +98,7 @@ fn request_is_retried_if_the_new_owner_does_not_know_yet() {
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
     cluster.tell(1, slot, 0);
     let mut client = cluster.connect(0);
-    client.send(&[&format!("INCR {key}"), &format!("INCR {key}")]);
+    client.send_all(&[&format!("INCR {key}"), &format!("INCR {key}")]);
     cluster.tell(0, slot, 0);
     client.expect(":1\r\n:2\r\n");
 }
@@ -126,7 +126,7 @@ fn long_replies_of_several_nodes_keep_their_order() {
     }
     for order in [[0, 1, 2], [1, 0, 2], [0, 2, 1], [2, 0, 0]] {
         let lines: Vec<String> = order.iter().map(|at| format!("GET {}", keys[*at])).collect();
-        client.send(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+        client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         order.iter().for_each(|at| client.expect(&reply(*at)));
     }
 }

@@ -7,7 +7,7 @@ fn client_is_blocked_at_the_owner_and_served_by_any_push() {
     let cluster = Cluster::start(2);
     for at in 0..2 {
         let (mut waits, mut pushes) = (cluster.connect(at), cluster.connect(1 - at));
-        waits.send(&["BLPOP {b}list 0", "PING"]);
+        waits.send_all(&["BLPOP {b}list 0", "PING"]);
         pushes.call("RPUSH {b}list v", ":1\r\n");
         waits.expect("*2\r\n$7\r\n{b}list\r\n$1\r\nv\r\n+PONG\r\n");
     }
@@ -27,7 +27,7 @@ fn client_unblock_ends_a_wait_at_another_node() {
     let cluster = Cluster::start(2);
     let (mut waits, mut says) = (cluster.connect(0), cluster.connect(0));
     let id = waits.ask("CLIENT ID");
-    waits.send(&[&format!("BLPOP {} 0", cluster.key_of(1, 0))]);
+    waits.send_all(&[&format!("BLPOP {} 0", cluster.key_of(1, 0))]);
     while says.ask(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
     assert!(waits.line().starts_with("-UNBLOCKED "));
     waits.call("PING", "+PONG\r\n");
@@ -40,7 +40,7 @@ fn wait_continues_at_the_slots_next_owner() {
         let key = cluster.key_of(from, 3);
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         let mut waits = cluster.connect(0);
-        waits.send(&[&format!("BLPOP {key} 0")]);
+        waits.send_all(&[&format!("BLPOP {key} 0")]);
         cluster.wait_for_blocked(from);
         cluster.assign(slot, to);
         let mut pushes = cluster.connect(1);
@@ -54,14 +54,14 @@ fn disconnected_client_gets_no_element() {
     let cluster = Cluster::start(2);
     let key = cluster.key_of(1, 0);
     let mut waits = cluster.connect(0);
-    waits.send(&[&format!("BLPOP {key} 0")]);
+    waits.send_all(&[&format!("BLPOP {key} 0")]);
     cluster.wait_for_blocked(1);
     drop(waits);
     while !cluster.nodes[1].node().blocked.is_empty() {
         std::thread::yield_now();
     }
     let mut client = cluster.connect(0);
-    client.send(&[&format!("RPUSH {key} v"), &format!("LLEN {key}")]);
+    client.send_all(&[&format!("RPUSH {key} v"), &format!("LLEN {key}")]);
     client.expect(":1\r\n:1\r\n");
 }
 
@@ -72,7 +72,7 @@ fn reader_waits_at_the_owner_for_entries_after_its_first_execution() {
         let key = cluster.key_of(owner, 5);
         let (mut waits, mut adds) = (cluster.connect(0), cluster.connect(1));
         adds.call(&format!("XADD {key} 1 f old"), "$3\r\n1-0\r\n");
-        waits.send(&[&format!("XREAD BLOCK 0 STREAMS {key} $")]);
+        waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS {key} $")]);
         cluster.wait_for_blocked(owner);
         adds.call(&format!("XADD {key} 2 f new"), "$3\r\n2-0\r\n");
         waits.expect(&read_reply(&key, "2-0", "new"));
@@ -94,7 +94,7 @@ fn reader_gets_entries_that_came_while_its_slot_moved() {
         let key = cluster.key_of(from, 6);
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         let mut waits = cluster.connect(0);
-        waits.send(&[&format!("XREAD BLOCK 0 STREAMS other{{{key}}} {key} $ $")]);
+        waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS other{{{key}}} {key} $ $")]);
         cluster.wait_for_blocked(from);
         // Without a coordinator no data moves, so the entry is added at the next owner before the reader comes there.
         cluster.tell(to, slot, to);
@@ -113,7 +113,7 @@ fn consumer_waits_on_at_the_slots_next_owner() {
         let create = format!("XGROUP CREATE {key} g $ MKSTREAM");
         let mut waits = cluster.connect(0);
         waits.call(&create, "+OK\r\n");
-        waits.send(&[&format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >")]);
+        waits.send_all(&[&format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >")]);
         cluster.wait_for_blocked(from);
         cluster.tell(to, slot, to);
         cluster.connect(to).call(&create, "+OK\r\n");
@@ -129,15 +129,15 @@ fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
     let cluster = Cluster::start(3);
     let (mut waits, mut other) = (cluster.connect(0), cluster.connect(0));
     let popped = |key: &str| format!("*2\r\n$1\r\n{key}\r\n$1\r\nv\r\n");
-    other.send(&["RPUSH b v", "RPUSH c v"]);
+    other.send_all(&["RPUSH b v", "RPUSH c v"]);
     other.expect(":1\r\n:1\r\n");
-    waits.send(&["PING", "BRPOP a c b 0", "BRPOP a c b 0", "BRPOP a c b 0.02", "BRPOP b c a 0", "PING"]);
+    waits.send_all(&["PING", "BRPOP a c b 0", "BRPOP a c b 0", "BRPOP a c b 0.02", "BRPOP b c a 0", "PING"]);
     waits.expect(&format!("+PONG\r\n{}{}*-1\r\n", popped("c"), popped("b")));
     other.call("RPUSH a v", ":1\r\n");
     waits.expect(&format!("{}+PONG\r\n", popped("a")));
     assert!(waits.ask("BZPOPMIN a b soon").starts_with("-ERR timeout"));
     let id = waits.ask("CLIENT ID");
-    waits.send(&["BZPOPMIN a b 0"]);
+    waits.send_all(&["BZPOPMIN a b 0"]);
     while other.ask(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
     assert!(waits.line().starts_with("-UNBLOCKED "));
 }

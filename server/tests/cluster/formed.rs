@@ -11,8 +11,9 @@ use rondache_server::{
     config::settings::Settings,
     node::{Node, start::RunningNode},
 };
+use rondache_test_kit::wire::Wire;
 
-use super::support::{Client, settings};
+use super::support::settings;
 
 /// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -101,13 +102,13 @@ impl Formed {
     }
 
     /// A connection to a node's main port.
-    pub(crate) fn connect(&self, at: usize) -> Client {
-        Client::connect(self.nodes[at].addr())
+    pub(crate) fn connect(&self, at: usize) -> Wire {
+        Wire::connect(self.nodes[at].addr())
     }
 
     /// A connection to a node's redirect port.
-    pub(crate) fn connect_redirecting(&self, at: usize) -> Client {
-        Client::connect(self.nodes[at].redirect_addrs()[0])
+    pub(crate) fn connect_redirecting(&self, at: usize) -> Wire {
+        Wire::connect(self.nodes[at].redirect_addrs()[0])
     }
 }
 

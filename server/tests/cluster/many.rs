@@ -7,8 +7,9 @@ use std::{
 
 use rondache_protocol::slot::slot_of;
 use rondache_server::cluster::routing::Route;
+use rondache_test_kit::wire::Wire;
 
-use super::support::{Client, Cluster};
+use super::support::Cluster;
 
 #[test]
 fn strings_of_several_slots_are_written_and_read_in_one_command() {
@@ -31,7 +32,7 @@ fn strings_of_several_slots_are_written_and_read_in_one_command() {
 fn divided_command_keeps_its_position_in_a_pipeline() {
     let cluster = Cluster::start(3);
     let mut client = cluster.connect(0);
-    client.send(&["SET a 1", "MSET a 2 b 2 c 2", "GET a", "MGET a b c", "DEL a b c", "GET a"]);
+    client.send_all(&["SET a 1", "MSET a 2 b 2 c 2", "GET a", "MGET a b c", "DEL a b c", "GET a"]);
     client.expect("+OK\r\n+OK\r\n$1\r\n2\r\n*3\r\n$1\r\n2\r\n$1\r\n2\r\n$1\r\n2\r\n:3\r\n$-1\r\n");
 }
 
@@ -82,7 +83,7 @@ fn scans_and_flushes_include_every_node() {
     (0..200).for_each(|_| drop(other.line()));
     assert!(client.ask("RANDOMKEY").starts_with('$'));
     client.line();
-    client.send(&["SELECT 1", "FLUSHDB", "SELECT 0", "DBSIZE", "FLUSHALL", "DBSIZE"]);
+    client.send_all(&["SELECT 1", "FLUSHDB", "SELECT 0", "DBSIZE", "FLUSHALL", "DBSIZE"]);
     client.expect("+OK\r\n+OK\r\n+OK\r\n:100\r\n+OK\r\n:0\r\n");
     other.call("RANDOMKEY", "$-1\r\n");
 }
@@ -141,7 +142,7 @@ fn info_counts_the_same_keys_as_dbsize() {
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
-        client.send(&["INFO", "HELLO 3", "INFO", "ECHO end"]);
+        client.send_all(&["INFO", "HELLO 3", "INFO", "ECHO end"]);
         let lines: Vec<String> = std::iter::from_fn(|| Some(client.line()).filter(|line| line != "end")).collect();
         assert_eq!(
             lines.iter().filter(|line| *line == "db0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0").count(),
@@ -149,16 +150,16 @@ fn info_counts_the_same_keys_as_dbsize() {
             "{lines:?}"
         );
         assert_eq!(lines.iter().filter(|line| line.starts_with("used_memory:")).count(), 2, "{lines:?}");
-        let mut redirected = Client::connect(cluster.nodes[at].redirect_addrs()[0]);
+        let mut redirected = Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
         redirected.call("DBSIZE", ":1\r\n");
         redirected.call(
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
         // `redis-cli --cluster` sends this, and adds up the nodes' counts.
-        client.send(&["CLUSTER NODES", "ECHO end"]);
+        client.send_all(&["CLUSTER NODES", "ECHO end"]);
         while client.line() != "end" {}
-        client.send(&["CLUSTER NODES", "DBSIZE", "DBSIZE", "PING", "DBSIZE"]);
+        client.send_all(&["CLUSTER NODES", "DBSIZE", "DBSIZE", "PING", "DBSIZE"]);
         while client.line() != ":1" {}
         client.expect(":1\r\n+PONG\r\n:3\r\n");
     }
@@ -193,7 +194,7 @@ fn msetex_is_split_unless_it_has_a_condition() {
     let cluster = Cluster::start(3);
     let mut client = cluster.connect(0);
     client.call("MSETEX 4 a 1 b nx c 3 {a}x 4 EXAT 9000000000", ":1\r\n");
-    client.send(&["MULTI", "MSETEX 2 a 5 c 6 KEEPTTL", "EXEC"]);
+    client.send_all(&["MULTI", "MSETEX 2 a 5 c 6 KEEPTTL", "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
     assert!(client.ask("MSETEX 2 a 7 b 7 XX").starts_with("-CROSSSLOT"));
     assert!(client.ask("MSETEX 2 a 7 b 7 EX 0").starts_with("-ERR invalid expire time"));
@@ -204,7 +205,7 @@ fn msetex_is_split_unless_it_has_a_condition() {
 }
 
 /// The keys of a whole CLUSTERSCAN, with a new connection for each call.
-fn cluster_scan(options: &str, connect: impl Fn() -> Client) -> BTreeSet<String> {
+fn cluster_scan(options: &str, connect: impl Fn() -> Wire) -> BTreeSet<String> {
     let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
     for _ in 0..200 {
         let mut client = connect();

@@ -2,12 +2,13 @@
 
 use rondache_server::config::settings::Settings;
 use rondache_store::observer::EventClass;
+use rondache_test_kit::wire::Wire;
 
-use super::support::{Client, Cluster};
+use super::support::Cluster;
 
 /// Publishes until a client of the other node gets the message. Nodes start to exchange messages soon after they have
 /// met.
-fn publish_until_heard(cluster: &Cluster, line: &str, expected: &str, mut listener: Client) {
+fn publish_until_heard(cluster: &Cluster, line: &str, expected: &str, mut listener: Wire) {
     let mut publisher = cluster.connect(0);
     while !cluster.nodes[0].node().hub.broadcasts.is_on() {
         std::thread::yield_now();
@@ -50,15 +51,15 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
         std::thread::yield_now();
     }
     // Cluster clients subscribe at every node, others at any one.
-    let redirect = |at: usize| Client::connect(cluster.nodes[at].redirect_addrs()[0]);
+    let redirect = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
     let (mut plain, mut far, mut near) = (cluster.connect(0), redirect(0), redirect(1));
     for listener in [&mut plain, &mut far, &mut near] {
-        listener.send(&["PSUBSCRIBE __keyevent*", "SUBSCRIBE end"]);
+        listener.send_all(&["PSUBSCRIBE __keyevent*", "SUBSCRIBE end"]);
         (0..9).for_each(|_| drop(listener.line()));
         listener.expect("$3\r\nend\r\n:2\r\n");
     }
     let key = cluster.key_of(1, 0);
-    cluster.connect(1).send(&[&format!("SET {key} v"), "PUBLISH end x"]);
+    cluster.connect(1).send_all(&[&format!("SET {key} v"), "PUBLISH end x"]);
     let event = format!(
         "*4\r\n$8\r\npmessage\r\n$11\r\n__keyevent*\r\n$18\r\n__keyevent@0__:set\r\n${}\r\n{key}\r\n",
         key.len()

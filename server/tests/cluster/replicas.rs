@@ -36,7 +36,7 @@ fn pipeline_keeps_its_order_while_writes_wait_for_acknowledgements() {
             expected += &format!("+OK\r\n:{}\r\n$4\r\ne{number:03}\r\n", number + 1);
             expected += &format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{}\r\n:{}\r\n", number + 2, number + 3);
         }
-        client.send(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+        client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         client.expect(&expected);
     }
 }
@@ -47,7 +47,7 @@ fn blocked_pop_waits_for_the_acknowledgement() {
     let key = formed.key_with(0, 1);
     for at in 0..2 {
         let (mut waiting, mut pushing) = (formed.connect(at), formed.connect(1 - at));
-        waiting.send(&[&format!("BLPOP {key} 0")]);
+        waiting.send_all(&[&format!("BLPOP {key} 0")]);
         formed.wait_until("it waits", |formed| !formed.nodes[0].node().blocked.is_empty());
         pushing.call(&format!("RPUSH {key} a"), ":1\r\n");
         waiting.expect(&format!("*2\r\n${}\r\n{key}\r\n$1\r\na\r\n", key.len()));
@@ -62,7 +62,7 @@ fn wait_counts_replicas_with_the_connections_writes() {
         client.call(&format!("SET {} 1", formed.key_with(0, 1)), "+OK\r\n");
         client.call(&format!("SET {} 1", formed.key_with(1, 0)), "+OK\r\n");
         client.call("WAIT 1 20000", ":1\r\n");
-        client.send(&[&format!("INCR {}", formed.key_with(0, 1)), "WAIT 1 20000", "ECHO after"]);
+        client.send_all(&[&format!("INCR {}", formed.key_with(0, 1)), "WAIT 1 20000", "ECHO after"]);
         client.line();
         client.expect(":1\r\n$5\r\nafter\r\n");
     }
@@ -74,7 +74,7 @@ fn wait_returns_the_present_count_at_its_timeout() {
     for at in 0..2 {
         let mut client = formed.connect(at);
         let key = formed.key_with(0, 1);
-        client.send(&[&format!("SET {key} 1"), "WAIT 2 200", &format!("GET {key}")]);
+        client.send_all(&[&format!("SET {key} 1"), "WAIT 2 200", &format!("GET {key}")]);
         client.expect("+OK\r\n:1\r\n$1\r\n1\r\n");
         assert!(client.ask("WAIT 1 -1").starts_with("-ERR timeout is negative"));
     }
@@ -120,12 +120,12 @@ fn write_waits_for_the_replacement_of_a_dead_replica() {
         let routing = &formed.nodes[0].node().cluster.routing;
         routing.peers().iter().any(|peer| peer.is_dead)
     });
-    clients[0].send(&["MULTI", &format!("INCR {watched}"), "EXEC", &format!("GET {watched}")]);
+    clients[0].send_all(&["MULTI", &format!("INCR {watched}"), "EXEC", &format!("GET {watched}")]);
     clients[0].expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n$1\r\n2\r\n");
     for number in 0..400 {
         let key = format!("waits:{number}");
         let client = &mut clients[number % 2];
-        client.send(&[
+        client.send_all(&[
             &format!("INCR {key}"),
             &format!("INCR {key}"),
             &format!("GET {key}"),
@@ -214,7 +214,7 @@ fn read_from_makes_the_main_port_read_replicas() {
     client.call(&format!("GET {key}"), "$1\r\n1\r\n");
     assert_eq!(hits(), before + 1, "the copy itself answered");
     // In one pipeline, a read sees the write before it.
-    client.send(&[&format!("SET {key} 2"), &format!("GET {key}")]);
+    client.send_all(&[&format!("SET {key} 2"), &format!("GET {key}")]);
     client.expect("+OK\r\n$1\r\n2\r\n");
     client.call("MULTI", "+OK\r\n");
     client.call(&format!("GET {key}"), "+QUEUED\r\n");
@@ -243,7 +243,7 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
     assert_eq!((hits(0), hits(1)), (before.0, before.1 + 3), "the copy answered");
     // Reads and writes of a pipeline keep their order, although they go to different nodes.
     let lines = [format!("GET {key}"), format!("INCR {key}"), format!("GET {key}"), format!("INCR {key}")];
-    client.send(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+    client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     client.expect("$1\r\n1\r\n:2\r\n$1\r\n2\r\n:3\r\n");
     let before = hits(1);
     client.call(&format!("WATCH {key}"), "+OK\r\n");
@@ -255,7 +255,7 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
     let mut cursor = "0".to_owned();
     let mut found = false;
     loop {
-        client.send(&[&format!("SCAN {cursor} COUNT 10000")]);
+        client.send_all(&[&format!("SCAN {cursor} COUNT 10000")]);
         client.line();
         client.line();
         cursor = client.line();

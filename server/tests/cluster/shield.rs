@@ -20,8 +20,8 @@ fn one_client_of_the_cluster_loads_a_missing_key() {
     let key = cluster.key_of(1, 0);
     let (mut loads, mut waits, mut waits_at_owner) = (cluster.connect(0), cluster.connect(0), cluster.connect(1));
     loads.call(&format!("GET {key}"), NIL);
-    waits.send(&[&format!("GET {key}")]);
-    waits_at_owner.send(&[&format!("GET {key}")]);
+    waits.send_all(&[&format!("GET {key}")]);
+    waits_at_owner.send_all(&[&format!("GET {key}")]);
     while cluster.nodes[1].node().blocked.len() < 2 {
         std::thread::yield_now();
     }
@@ -36,9 +36,9 @@ fn further_byte_ends_a_wait_at_another_node() {
     let key = cluster.key_of(1, 0);
     cluster.connect(0).call(&format!("GET {key}"), NIL);
     let mut waits = cluster.connect(0);
-    waits.send(&[&format!("GET {key}")]);
+    waits.send_all(&[&format!("GET {key}")]);
     cluster.wait_for_blocked(1);
-    waits.send(&["PING"]);
+    waits.send_all(&["PING"]);
     waits.expect(&format!("{NIL}+PONG\r\n"));
 }
 
@@ -49,7 +49,7 @@ fn pipelined_reads_of_another_nodes_keys_do_not_wait() {
     cluster.connect(0).call(&format!("GET {key}"), NIL);
     let get = format!("GET {key}");
     let mut client = cluster.connect(0);
-    client.send(&[&get, &get, "PING"]);
+    client.send_all(&[&get, &get, "PING"]);
     client.expect(&format!("{NIL}{NIL}+PONG\r\n"));
 }
 
@@ -60,7 +60,7 @@ fn holder_of_a_lease_is_known_at_another_node() {
     let (mut holder, mut other) = (cluster.connect(0), cluster.connect(0));
     holder.call(&format!("GET {key}"), NIL);
     holder.call(&format!("GET {key}"), NIL);
-    other.send(&[&format!("GET {key}")]);
+    other.send_all(&[&format!("GET {key}")]);
     cluster.wait_for_blocked(1);
     holder.call(&format!("SET {key} v"), "+OK\r\n");
     other.expect("$1\r\nv\r\n");
@@ -73,7 +73,7 @@ fn wait_continues_at_the_next_owner_where_nobody_loads() {
         let key = cluster.key_of(from, 3);
         cluster.connect(0).call(&format!("GET {key}"), NIL);
         let mut waits = cluster.connect(0);
-        waits.send(&[&format!("GET {key}")]);
+        waits.send_all(&[&format!("GET {key}")]);
         cluster.wait_for_blocked(from);
         cluster.assign(slot_of(key.as_bytes()), to);
         waits.expect(NIL);

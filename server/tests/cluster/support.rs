@@ -1,11 +1,9 @@
 //! Several nodes in this process that know each other, without the coordinators that assign slots.
 
 use std::{
-    io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     sync::Arc,
     thread,
-    time::Duration,
 };
 
 use rondache_cluster::member::Addrs;
@@ -16,9 +14,7 @@ use rondache_server::{
     node::{Node, start::RunningNode},
     remote::dial::PlainDial,
 };
-
-/// Long enough for a busy machine. Ends a test that hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+use rondache_test_kit::wire::Wire;
 
 /// Settings without TTL jitter, and with ports that the system chooses.
 pub(crate) fn settings() -> Settings {
@@ -118,8 +114,8 @@ impl Cluster {
     }
 
     /// A connection to a node.
-    pub(crate) fn connect(&self, at: usize) -> Client {
-        Client::connect(self.nodes[at].addr())
+    pub(crate) fn connect(&self, at: usize) -> Wire {
+        Wire::connect(self.nodes[at].addr())
     }
 
     /// A key in a slot that a node owns. Different numbers give different keys.
@@ -132,75 +128,5 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.nodes.iter().for_each(RunningNode::shutdown);
-    }
-}
-
-/// A client that sends lines of words and reads raw replies.
-pub(crate) struct Client {
-    stream: TcpStream,
-}
-
-impl Client {
-    /// A connection to that address.
-    pub(crate) fn connect(addr: SocketAddr) -> Self {
-        let stream = TcpStream::connect(addr).expect("the node accepts connections");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.set_nodelay(true).expect("an option");
-        Self { stream }
-    }
-
-    /// Sends commands, whose words are separated by spaces, all at once.
-    pub(crate) fn send(&mut self, lines: &[&str]) {
-        let mut bytes = Vec::new();
-        for line in lines {
-            let words: Vec<&str> = line.split(' ').collect();
-            bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-            words.iter().for_each(|word| bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes()));
-        }
-        self.stream.write_all(&bytes).expect("the node reads");
-    }
-
-    /// Reads exactly these bytes.
-    pub(crate) fn expect(&mut self, expected: &str) {
-        let mut got = vec![0; expected.len()];
-        let mut len = 0;
-        while len < got.len() {
-            match self.stream.read(&mut got[len..]) {
-                Ok(0) => break,
-                Ok(more) => len += more,
-                Err(error) => {
-                    panic!("{error} after {:?}, waiting for {expected:?}", got[..len].escape_ascii().to_string())
-                }
-            }
-        }
-        assert_eq!(got[..len].escape_ascii().to_string(), expected.as_bytes().escape_ascii().to_string());
-    }
-
-    /// Sends one command and reads this reply.
-    pub(crate) fn call(&mut self, line: &str, expected: &str) {
-        self.send(&[line]);
-        self.expect(expected);
-    }
-
-    /// Sends one command and reads its reply's first line.
-    pub(crate) fn ask(&mut self, line: &str) -> String {
-        self.send(&[line]);
-        self.line()
-    }
-
-    /// Reads to the end of the connection, and nothing comes before it.
-    pub(crate) fn expect_end(&mut self) {
-        assert_eq!(self.stream.read(&mut [0]).unwrap_or(0), 0, "the connection goes on");
-    }
-
-    /// Reads a line.
-    pub(crate) fn line(&mut self) -> String {
-        let mut line = Vec::new();
-        while !line.ends_with(b"\r\n") {
-            let mut byte = [0];
-            self.stream.read_exact(&mut byte).expect("a line");
-            line.push(byte[0]);
-        }
-        String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 }

@@ -1,16 +1,18 @@
 //! CLIENT TRACKING for keys that other nodes own.
 
-use super::support::{Client, Cluster};
+use rondache_test_kit::wire::Wire;
+
+use super::support::Cluster;
 
 /// A tracking client, and its invalidations.
 struct Tracker {
-    client: Client,
+    client: Wire,
     told: Vec<String>,
 }
 
 impl Tracker {
-    fn begin(mut client: Client, options: &str) -> Self {
-        client.send(&["HELLO 3", &format!("CLIENT TRACKING ON {options}")]);
+    fn begin(mut client: Wire, options: &str) -> Self {
+        client.send_all(&["HELLO 3", &format!("CLIENT TRACKING ON {options}")]);
         while client.line() != "+OK" {}
         Self { client, told: Vec::new() }
     }
@@ -45,19 +47,19 @@ impl Tracker {
     }
 
     fn call(&mut self, line: &str, expected: &str) {
-        self.client.send(&[line]);
+        self.client.send_all(&[line]);
         assert_eq!(self.reply(), expected, "{line}");
     }
 
     fn get(&mut self, key: &str) {
-        self.client.send(&[&format!("GET {key}")]);
+        self.client.send_all(&[&format!("GET {key}")]);
         if self.reply().starts_with('$') {
             self.reply();
         }
     }
 
     /// Waits until the other nodes send their changes to this one.
-    fn wait_until_it_hears(&mut self, other: &mut Client, key: &str) {
+    fn wait_until_it_hears(&mut self, other: &mut Wire, key: &str) {
         while !self.told.iter().any(|told| told == key) {
             self.get(key);
             other.call(&format!("SET {key} 1"), "+OK\r\n");
@@ -78,7 +80,7 @@ fn noloop_excludes_own_changes_at_any_node() {
         tracker.get(&key);
         tracker.call(&format!("SET {key} 1"), "+OK");
         tracker.get(&key);
-        tracker.client.send(&["MULTI", &format!("INCR {key}"), "EXEC"]);
+        tracker.client.send_all(&["MULTI", &format!("INCR {key}"), "EXEC"]);
         assert_eq!([(); 4].map(|()| tracker.reply()), ["+OK", "+QUEUED", "*1", ":2"]);
         tracker.get(&key);
         tracker.call(&format!("DEL {key}"), ":1");
@@ -96,7 +98,7 @@ fn noloop_excludes_own_changes_at_any_node() {
 #[test]
 fn broadcast_mode_at_a_redirect_port_covers_that_node_only() {
     let cluster = Cluster::start(2);
-    let redirecting = |at: usize| Client::connect(cluster.nodes[at].redirect_addrs()[0]);
+    let redirecting = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
     let mut trackers = [0, 1].map(|at| Tracker::begin(redirecting(at), "BCAST"));
     let mut witness = Tracker::begin(cluster.connect(0), "BCAST");
     let mut writer = cluster.connect(0);

@@ -7,7 +7,7 @@ fn a_transaction_runs_at_the_owner_of_its_slot() {
     let cluster = Cluster::start(2);
     for at in 0..2 {
         let mut client = cluster.connect(at);
-        client.send(&["DEL {t}a {t}b", "MULTI", "INCR {t}a", "INCRBY {t}b 5", "GET {t}a", "EXEC", "GET {t}b"]);
+        client.send_all(&["DEL {t}a {t}b", "MULTI", "INCR {t}a", "INCRBY {t}b 5", "GET {t}a", "EXEC", "GET {t}b"]);
         client.line();
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:5\r\n$1\r\n1\r\n$1\r\n5\r\n");
     }
@@ -18,7 +18,7 @@ fn transaction_over_several_slots_replies_in_the_order_of_its_commands() {
     let cluster = Cluster::start(3);
     for at in 0..3 {
         let mut client = cluster.connect(at);
-        client.send(&[
+        client.send_all(&[
             "SET before 1",
             "MULTI",
             "MSET a 1 b 2 c 3",
@@ -29,7 +29,7 @@ fn transaction_over_several_slots_replies_in_the_order_of_its_commands() {
             "HGET a f",
         ]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
-        client.send(&["LRANGE l 0 -1", "DEL a b c l", "EXEC", "EXISTS a b c l"]);
+        client.send_all(&["LRANGE l 0 -1", "DEL a b c l", "EXEC", "EXISTS a b c l"]);
         client.expect("+QUEUED\r\n+QUEUED\r\n*8\r\n+OK\r\n:3\r\n:2\r\n+PONG\r\n");
         client.expect("*4\r\n$1\r\n3\r\n$-1\r\n$1\r\n1\r\n$1\r\n3\r\n");
         client.expect("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n");
@@ -41,7 +41,7 @@ fn transaction_over_several_slots_replies_in_the_order_of_its_commands() {
 fn command_that_cannot_be_split_is_refused_in_a_transaction() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
-    client.send(&["MULTI", "RENAME a b", "EXEC"]);
+    client.send_all(&["MULTI", "RENAME a b", "EXEC"]);
     client.expect("+OK\r\n");
     assert!(client.line().starts_with("-CROSSSLOT "));
     client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n");
@@ -54,15 +54,15 @@ fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
         let (watched, others) = (cluster.key_of(owner, 0), [cluster.key_of(0, 1), cluster.key_of(1, 1)]);
         let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
         let sets = others.each_ref().map(|key| format!("SET {key} {owner}"));
-        client.send(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
+        client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n");
         other.call(&format!("SET {watched} 9"), "+OK\r\n");
         client.call("EXEC", "*-1\r\n");
         client.call(&format!("EXISTS {} {}", others[0], others[1]), ":0\r\n");
-        client.send(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1], "EXEC"]);
+        client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1], "EXEC"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
         other.call(&format!("SET {watched} 9"), "+OK\r\n");
-        client.send(&["MULTI", &format!("DEL {} {}", others[0], others[1]), "EXEC"]);
+        client.send_all(&["MULTI", &format!("DEL {} {}", others[0], others[1]), "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
     }
 }
@@ -71,7 +71,7 @@ fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
 fn keys_in_several_slots_cannot_be_watched_together() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
-    client.send(&["WATCH a", "WATCH b", "MULTI", "SET c 1", "EXEC"]);
+    client.send_all(&["WATCH a", "WATCH b", "MULTI", "SET c 1", "EXEC"]);
     client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
     assert!(client.line().starts_with("-CROSSSLOT "));
 }
@@ -83,13 +83,13 @@ fn select_in_a_transaction_applies_to_the_commands_after_it() {
     for keys in [&keys[..], &keys[1..]] {
         let mut client = cluster.connect(0);
         for key in keys {
-            client.send(&["MULTI", &format!("SET {key} 0"), "SELECT 3", &format!("SET {key} 3"), "EXEC"]);
+            client.send_all(&["MULTI", &format!("SET {key} 0"), "SELECT 3", &format!("SET {key} 3"), "EXEC"]);
             client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n+OK\r\n+OK\r\n");
-            client.send(&[&format!("GET {key}"), "SELECT 0", &format!("GET {key}")]);
+            client.send_all(&[&format!("GET {key}"), "SELECT 0", &format!("GET {key}")]);
             client.expect("$1\r\n3\r\n+OK\r\n$1\r\n0\r\n");
         }
         let all = keys.join(" ");
-        client.send(&["MULTI", "SELECT 3", &format!("DEL {all}"), "SELECT 0", &format!("DEL {all}"), "EXEC"]);
+        client.send_all(&["MULTI", "SELECT 3", &format!("DEL {all}"), "SELECT 0", &format!("DEL {all}"), "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
         client.expect(&format!("*4\r\n+OK\r\n:{0}\r\n+OK\r\n:{0}\r\n", keys.len()));
     }
@@ -100,11 +100,11 @@ fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
     let cluster = Cluster::start(2);
     for at in 0..2 {
         let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
-        client.send(&["SET {w}k 1", "WATCH {w}k", "MULTI", "SET {w}k 2"]);
+        client.send_all(&["SET {w}k 1", "WATCH {w}k", "MULTI", "SET {w}k 2"]);
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
         other.call("SET {w}k 9", "+OK\r\n");
         client.call("EXEC", "*-1\r\n");
-        client.send(&["WATCH {w}k", "MULTI", "SET {w}k 3", "EXEC", "GET {w}k"]);
+        client.send_all(&["WATCH {w}k", "MULTI", "SET {w}k 3", "EXEC", "GET {w}k"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n3\r\n");
     }
 }
@@ -114,10 +114,10 @@ fn change_after_unwatch_does_not_abort_the_transaction() {
     let cluster = Cluster::start(2);
     let key = cluster.key_of(1, 0);
     let (mut client, mut other) = (cluster.connect(0), cluster.connect(1));
-    client.send(&[&format!("WATCH {key}"), "UNWATCH"]);
+    client.send_all(&[&format!("WATCH {key}"), "UNWATCH"]);
     client.expect("+OK\r\n+OK\r\n");
     other.call(&format!("SET {key} 1"), "+OK\r\n");
-    client.send(&["MULTI", &format!("INCR {key}"), "EXEC"]);
+    client.send_all(&["MULTI", &format!("INCR {key}"), "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
 }
 
@@ -126,7 +126,7 @@ fn a_transaction_whose_watched_slot_has_moved_is_aborted() {
     let cluster = Cluster::start(2);
     let key = cluster.key_of(1, 0);
     let mut client = cluster.connect(0);
-    client.send(&[&format!("WATCH {key}"), "MULTI", &format!("SET {key} 1")]);
+    client.send_all(&[&format!("WATCH {key}"), "MULTI", &format!("SET {key} 1")]);
     client.expect("+OK\r\n+OK\r\n+QUEUED\r\n");
     cluster.assign(rondache_protocol::slot::slot_of(key.as_bytes()), 0);
     client.call("EXEC", "*-1\r\n");

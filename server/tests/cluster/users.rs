@@ -2,7 +2,9 @@
 
 use std::thread;
 
-use super::{formed::Formed, support::Client};
+use rondache_test_kit::wire::Wire;
+
+use super::formed::Formed;
 
 /// Whether a node knows the user `app`.
 fn knows_app(formed: &Formed, at: usize) -> bool {
@@ -10,7 +12,7 @@ fn knows_app(formed: &Formed, at: usize) -> bool {
 }
 
 /// A connection to a node, as `app`.
-fn connect_as_app(formed: &Formed, at: usize) -> Client {
+fn connect_as_app(formed: &Formed, at: usize) -> Wire {
     let mut client = formed.connect(at);
     client.call("AUTH app secret", "+OK\r\n");
     client
@@ -22,13 +24,13 @@ fn users_hold_on_all_nodes_and_on_those_that_join_later() {
     formed.connect(0).call("ACL SETUSER app on >secret ~* +get", "+OK\r\n");
     formed.add(|_| {});
     formed.wait_until("all nodes know the user", |formed| (0..3).all(|at| knows_app(formed, at)));
-    let mut clients: Vec<Client> = (0..3).map(|at| connect_as_app(&formed, at)).collect();
+    let mut clients: Vec<Wire> = (0..3).map(|at| connect_as_app(&formed, at)).collect();
     for client in &mut clients {
         client.call("GET k", "$-1\r\n");
         client.call("SET k v", "-NOPERM User app has no permissions to run the 'set' command\r\n");
     }
     formed.connect(2).call("ACL DELUSER app", ":1\r\n");
-    clients.iter_mut().for_each(Client::expect_end);
+    clients.iter_mut().for_each(Wire::expect_end);
     assert!((0..3).all(|at| !knows_app(&formed, at)));
 }
 
@@ -43,7 +45,7 @@ fn forwarded_scripts_have_the_permissions_of_their_caller() {
     let mut client = connect_as_app(&formed, 0);
     client.call(&script("get"), "$-1\r\n");
     assert!(client.ask(&script("del")).starts_with(denied));
-    client.send(&["MULTI", &script("del"), "EXEC"]);
+    client.send_all(&["MULTI", &script("del"), "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n");
     assert!(client.line().starts_with(denied));
 }
@@ -55,7 +57,7 @@ fn command_that_is_blocked_at_another_node_ends_when_it_is_denied() {
     let mut admin = formed.connect(0);
     admin.call("ACL SETUSER app on >secret ~* +blpop", "+OK\r\n");
     let mut client = connect_as_app(&formed, 0);
-    client.send(&[&format!("BLPOP {key} 0")]);
+    client.send_all(&[&format!("BLPOP {key} 0")]);
     while formed.nodes[1].node().blocked.is_empty() {
         thread::yield_now();
     }

@@ -12,9 +12,9 @@ fn wait_in_a_transaction_returns_the_present_count() {
         let mut client = formed.connect(at);
         client.call(&format!("SET {key} 1"), "+OK\r\n");
         client.call("WAIT 1 20000", ":1\r\n");
-        client.send(&["MULTI", &format!("INCR {key}"), "WAIT 2 0", &format!("DEL {key}"), "EXEC"]);
+        client.send_all(&["MULTI", &format!("INCR {key}"), "WAIT 2 0", &format!("DEL {key}"), "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:2\r\n:1\r\n:1\r\n");
-        client.send(&["MULTI", "WAIT 1 x", "EXEC"]);
+        client.send_all(&["MULTI", "WAIT 1 x", "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n*1\r\n-ERR timeout is not an integer or out of range\r\n");
     }
 }
@@ -29,7 +29,7 @@ fn a_waiting_client_can_be_unblocked() {
         let id = waiting.ask("CLIENT ID");
         waiting.call(&format!("SET {} 1", formed.key_with(0, 1)), "+OK\r\n");
         waiting.call("WAIT 1 20000", ":1\r\n");
-        waiting.send(&["WAIT 2 0", "PING"]);
+        waiting.send_all(&["WAIT 2 0", "PING"]);
         let unblock = format!("CLIENT UNBLOCK {} {manner}", id.trim_start_matches(':'));
         formed.wait_until("the client waits", |_| other.borrow_mut().ask(&unblock) == ":1");
         waiting.expect(end);

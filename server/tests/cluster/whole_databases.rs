@@ -1,13 +1,11 @@
 //! Databases that live in one slot, where a command may use any keys.
 
 use rondache_protocol::slot::WholeDatabases;
+use rondache_test_kit::wire::Wire;
 
-use super::{
-    formed::Formed,
-    support::{Client, Cluster},
-};
+use super::{formed::Formed, support::Cluster};
 
-fn in_database_8(mut client: Client) -> Client {
+fn in_database_8(mut client: Wire) -> Wire {
     client.call("SELECT 8", "+OK\r\n");
     client
 }
@@ -17,7 +15,7 @@ fn commands_and_scripts_use_any_keys_through_any_node() {
     let cluster = Cluster::start(3);
     for at in 0..3 {
         let mut client = cluster.connect(at);
-        client.send(&[
+        client.send_all(&[
             "SET a spread",
             "SELECT 8",
             "RPUSH a 1 2",
@@ -43,9 +41,9 @@ fn transaction_watches_any_keys() {
         let [mut client, mut other] = [at, 1 - at].map(|at| in_database_8(cluster.connect(at)));
         client.call("WATCH a b", "+OK\r\n");
         other.call("SET b 1", "+OK\r\n");
-        client.send(&["MULTI", "SET c 1", "EXEC"]);
+        client.send_all(&["MULTI", "SET c 1", "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n*-1\r\n");
-        client.send(&["WATCH a b", "MULTI", "RENAME b c", "DBSIZE", "EXEC"]);
+        client.send_all(&["WATCH a b", "MULTI", "RENAME b c", "DBSIZE", "EXEC"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n:1\r\n");
     }
 }
@@ -63,9 +61,9 @@ fn error_for_several_slots_names_both_ways_out() {
 fn keys_change_their_databases_on_a_single_node() {
     let formed = Formed::alone(|_| {});
     let mut client = formed.connect(0);
-    client.send(&["SET a 1 EX 1000", "SET b 2", "MOVE a 8", "COPY b c DB 9", "SWAPDB 8 9", "SWAPDB 0 9"]);
+    client.send_all(&["SET a 1 EX 1000", "SET b 2", "MOVE a 8", "COPY b c DB 9", "SWAPDB 8 9", "SWAPDB 0 9"]);
     client.expect("+OK\r\n+OK\r\n:1\r\n:1\r\n+OK\r\n+OK\r\n");
-    client.send(&["PERSIST a", "DBSIZE", "MULTI", "SELECT 8", "GET c", "SELECT 9", "GET b", "EXEC"]);
+    client.send_all(&["PERSIST a", "DBSIZE", "MULTI", "SELECT 8", "GET c", "SELECT 9", "GET b", "EXEC"]);
     client.expect(&format!(":1\r\n:1\r\n+OK\r\n{}*4\r\n+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n2\r\n", "+QUEUED\r\n".repeat(4)));
 }
 
@@ -75,7 +73,7 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     let slot = whole.database(3).whole_slot().expect("it is whole");
     let mut formed = Formed::alone(|settings| settings.cluster.whole_databases = whole);
     let mut client = formed.connect(0);
-    client.send(&["SELECT 3", "EVAL for\ti=1,20000\tdo\tredis.call('set',i,i)end 0"]);
+    client.send_all(&["SELECT 3", "EVAL for\ti=1,20000\tdo\tredis.call('set',i,i)end 0"]);
     client.expect("+OK\r\n$-1\r\n");
     formed.add(|_| {});
     formed.wait_until("the slots are in their places", |formed| {
@@ -84,7 +82,7 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     for at in 0..2 {
         let mut client = formed.connect_redirecting(at);
         assert!(client.ask("SELECT 8").starts_with("-ERR"));
-        client.send(&["SELECT 3", "EXISTS 1 2 20000", "DBSIZE"]);
+        client.send_all(&["SELECT 3", "EXISTS 1 2 20000", "DBSIZE"]);
         client.expect("+OK\r\n:3\r\n:20000\r\n");
     }
     client.call("EVAL redis.call('set','a',1);redis.call('flushdb');redis.call('set','b',2) 0", "$-1\r\n");
@@ -92,6 +90,6 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     formed.nodes.remove(formed.owner(slot).expect("an owner")).shutdown();
     formed.wait_until("the replica has taken over", |formed| formed.owner(slot).is_some());
     let mut client = formed.connect(0);
-    client.send(&["SELECT 3", "KEYS *"]);
+    client.send_all(&["SELECT 3", "KEYS *"]);
     client.expect("+OK\r\n*1\r\n$1\r\nb\r\n");
 }

@@ -7,11 +7,9 @@ use std::{
 };
 
 use redis::{Connection, Value};
-
-use super::{
-    lines::{call, patient, receive, refusal, send_waiting},
-    support::TestNode,
-    wire::Wire,
+use rondache_test_kit::{
+    lines::{call, receive, refusal, send_waiting},
+    process::NodeProcess,
 };
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key|";
@@ -19,8 +17,8 @@ const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel|";
 const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.|";
 
 /// A connection of a user that may do this.
-fn connect_as(node: &TestNode, rules: &str) -> Connection {
-    let mut connection = patient(node);
+fn connect_as(node: &NodeProcess, rules: &str) -> Connection {
+    let mut connection = node.connect();
     call::<()>(&mut connection, &format!("ACL SETUSER app on >secret {rules}"));
     call::<()>(&mut connection, "AUTH app secret");
     connection
@@ -28,8 +26,8 @@ fn connect_as(node: &TestNode, rules: &str) -> Connection {
 
 #[test]
 fn users_may_do_what_their_rules_say() {
-    let node = TestNode::start();
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call("ACL SETUSER app on >secret ~cache:* %R~user:* &news db=0 +@read +set +select +publish", "+OK|");
     app.call("AUTH app secret|SET cache:1 v|GET cache:1|GET user:1", "+OK|+OK|$1|v|$-1|");
     app.call("SET user:1 v|GET other", &NO_KEY.repeat(2));
@@ -41,15 +39,15 @@ fn users_may_do_what_their_rules_say() {
 
 #[test]
 fn changes_apply_to_open_connections_at_once() {
-    let node = TestNode::start();
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call("ACL SETUSER app on nopass ~* +@all", "+OK|");
     app.call("AUTH app x|SET k v", "+OK|+OK|");
     admin.call("ACL SETUSER app -set", "+OK|");
     app.call("SET k v|GET k", "-NOPERM User app has no permissions to run the 'set' command|$1|v|");
     app.call("ACL SETUSER app -get|GET k", "+OK|-NOPERM User app has no permissions to run the 'get' command|");
     admin.call("ACL DELUSER app nobody", ":1|");
-    app.expect_end();
+    app.skip_to_end();
     admin.send("CLIENT LIST|PING");
     assert!(!admin.read_until("+PONG|").contains("user=app"));
     admin.call("ACL DELUSER default", "-ERR The 'default' user cannot be removed|");
@@ -57,21 +55,21 @@ fn changes_apply_to_open_connections_at_once() {
 
 #[test]
 fn user_that_deletes_itself_gets_the_reply() {
-    let node = TestNode::start();
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call("ACL SETUSER app on nopass +acl", "+OK|");
     app.call("AUTH app x|ACL WHOAMI", "+OK|$3|app|");
     app.call("ACL DELUSER app", ":1|");
-    app.expect_end();
+    app.skip_to_end();
 }
 
 #[test]
 fn subscribers_without_permission_are_closed() {
-    let node = TestNode::start();
-    let mut admin = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut admin = node.wire();
     for subscribe in ["SUBSCRIBE news", "SSUBSCRIBE news", "PSUBSCRIBE news"] {
         admin.call("ACL SETUSER app on nopass +@all &news", "+OK|");
-        let (mut app, mut other) = (Wire::connect(&node), Wire::connect(&node));
+        let (mut app, mut other) = (node.wire(), node.wire());
         for wire in [&mut app, &mut other] {
             wire.call("AUTH app x", "+OK|");
         }
@@ -80,7 +78,7 @@ fn subscribers_without_permission_are_closed() {
         admin.call("ACL SETUSER app &more", "+OK|");
         app.call("PING", "*2|$4|pong|$0||");
         admin.call("ACL SETUSER app resetchannels", "+OK|");
-        app.expect_end();
+        app.skip_to_end();
         other.call("PING", "+PONG|");
         other.call(subscribe, NO_CHANNEL);
     }
@@ -88,7 +86,7 @@ fn subscribers_without_permission_are_closed() {
 
 #[test]
 fn blocked_command_ends_when_it_is_denied() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut app = connect_as(&node, "~l +@all");
     send_waiting(&node, &mut app, "BLPOP l 0", 0);
     let mut admin = node.connect();
@@ -101,8 +99,8 @@ fn blocked_command_ends_when_it_is_denied() {
 
 #[test]
 fn transaction_is_checked_again_if_users_have_changed() {
-    let node = TestNode::start();
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call("ACL SETUSER app on nopass +@all ~a db=0,1", "+OK|");
     app.call(
         "AUTH app x|MULTI|SET a 1|SET b 1|EXEC",
@@ -119,7 +117,7 @@ fn transaction_is_checked_again_if_users_have_changed() {
 
 #[test]
 fn scripts_have_the_permissions_of_their_caller() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut app = connect_as(&node, "~a +eval +set +acl");
     call::<()>(&mut app, "EVAL return(redis.call('set',KEYS[1],1)) 1 a");
     let error = refusal(&mut app, "EVAL return(redis.call('set','b',1)) 0");
@@ -134,7 +132,7 @@ fn scripts_have_the_permissions_of_their_caller() {
 
 #[test]
 fn sort_with_patterns_needs_all_keys() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut app = connect_as(&node, "~l ~w* +sort +sort_ro +rpush");
     call::<()>(&mut app, "RPUSH l 2 1");
     assert_eq!(call::<Vec<String>>(&mut app, "SORT l BY nosort GET #"), ["2", "1"]);
@@ -146,7 +144,7 @@ fn sort_with_patterns_needs_all_keys() {
 
 #[test]
 fn subcommands_show_users_without_their_passwords() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "ACL SETUSER app on >secret ~a* resetchannels -@all +config|get (%R~b +get)");
     let hash = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -187,7 +185,7 @@ fn subcommands_show_users_without_their_passwords() {
 
 #[test]
 fn denied_calls_and_failed_logins_are_logged() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut app = connect_as(&node, "~a +get");
     for _ in 0..3 {
         refusal(&mut app, "GET b");
@@ -211,8 +209,8 @@ fn denied_calls_and_failed_logins_are_logged() {
 
 #[test]
 fn guessing_passwords_becomes_slow() {
-    let node = TestNode::start();
-    let (mut wire, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut wire, mut other) = (node.wire(), node.wire());
     other.call("CONFIG SET requirepass secret", "+OK|");
     wire.call(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD.repeat(10));
     let began = Instant::now();
@@ -231,8 +229,8 @@ fn acl_file_holds_the_users() {
     let path = dir.path().join("users.acl");
     let path = path.to_str().unwrap();
     fs::write(path, "user default on >hush ~* &* +@all\nuser app on nopass +ping\n").unwrap();
-    let node = TestNode::start_with(&["--aclfile", path]);
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&["--aclfile", path]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call(
         "PING|AUTH hush|ACL SETUSER new on nopass +echo|ACL SAVE",
         "-NOAUTH Authentication required.|+OK|+OK|+OK|",
@@ -244,7 +242,7 @@ fn acl_file_holds_the_users() {
     );
     fs::write(path, saved.replace("user app", "user application")).unwrap();
     admin.call("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
-    app.expect_end();
+    app.skip_to_end();
     fs::write(path, "user a +nonsense").unwrap();
     admin.send("ACL LOAD");
     assert!(admin.read_until("|").contains("no change to the previously active ACL rules"));
@@ -257,8 +255,8 @@ fn users_of_the_configuration_survive_a_rewrite() {
     let path = dir.path().join("node.toml");
     fs::write(&path, "user = [\"app on >secret +ping\"]\n").unwrap();
     for _ in 0..2 {
-        let node = TestNode::start_with(&["--config", path.to_str().unwrap()]);
-        let mut wire = Wire::connect(&node);
+        let node = NodeProcess::alone(&["--config", path.to_str().unwrap()]);
+        let mut wire = node.wire();
         wire.call("AUTH app secret|PING|RESET|ACL SETUSER app +echo|CONFIG REWRITE", "+OK|+PONG|+RESET|+OK|+OK|");
         wire.call("ACL LOAD", "-ERR This instance is not configured to use an ACL file. You may want to");
     }
@@ -269,8 +267,8 @@ fn users_of_the_configuration_survive_a_rewrite() {
 fn audit_log_lists_what_concerns_security() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let node = TestNode::start_with(&["--audit-log", path.to_str().unwrap()]);
-    let (mut admin, mut app) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&["--audit-log", path.to_str().unwrap()]);
+    let (mut admin, mut app) = (node.wire(), node.wire());
     admin.call("ACL SETUSER app on >secret ~a +get|CONFIG SET requirepass hush|FLUSHALL|PING", "+OK|+OK|+OK|+PONG|");
     app.call("AUTH app wrong|AUTH app secret|GET b", &format!("{WRONG_PASSWORD}+OK|{NO_KEY}"));
     admin.call("ACL DELUSER app", ":1|");
@@ -308,8 +306,8 @@ fn audit_log_lists_what_concerns_security() {
 #[test]
 fn config_set_changes_neither_the_audit_log_nor_the_list_of_users() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let node = TestNode::start_with(&["--aclfile", file.path().to_str().unwrap()]);
-    let mut admin = patient(&node);
+    let node = NodeProcess::alone(&["--aclfile", file.path().to_str().unwrap()]);
+    let mut admin = node.connect();
     for setting in ["audit-log stdout", "user intruder"] {
         assert!(refusal(&mut admin, &format!("CONFIG SET {setting}")).contains("immutable"), "{setting}");
     }

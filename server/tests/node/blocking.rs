@@ -1,10 +1,9 @@
 //! Blocking commands.
 
 use redis::Value;
-
-use super::{
-    lines::{call, patient, receive, receive_as, refusal, send, send_waiting, wait_until_blocked},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, receive, receive_as, refusal, send, send_waiting, wait_until_blocked},
+    process::NodeProcess,
 };
 
 fn strings(words: &[&str]) -> Vec<String> {
@@ -13,8 +12,8 @@ fn strings(words: &[&str]) -> Vec<String> {
 
 #[test]
 fn an_element_that_is_there_is_popped_at_once() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<i64>(&mut client, "RPUSH b 1 2 3");
     assert_eq!(call::<Vec<String>>(&mut client, "BLPOP a b 0"), strings(&["b", "1"]));
     assert_eq!(call::<Vec<String>>(&mut client, "BRPOP a b 0"), strings(&["b", "3"]));
@@ -24,12 +23,12 @@ fn an_element_that_is_there_is_popped_at_once() {
 
 #[test]
 fn clients_are_served_in_order_of_arrival() {
-    let node = TestNode::start();
-    let mut waiting: Vec<_> = (0..3).map(|_| patient(&node)).collect();
+    let node = NodeProcess::alone(&[]);
+    let mut waiting: Vec<_> = (0..3).map(|_| node.connect()).collect();
     for (already, client) in waiting.iter_mut().enumerate() {
         send_waiting(&node, client, "BLPOP l 0", already);
     }
-    let mut pusher = patient(&node);
+    let mut pusher = node.connect();
     assert_eq!(call::<i64>(&mut pusher, "RPUSH l 1 2"), 2);
     assert_eq!(receive_as::<Vec<String>>(&mut waiting[0]), strings(&["l", "1"]));
     assert_eq!(receive_as::<Vec<String>>(&mut waiting[1]), strings(&["l", "2"]));
@@ -40,8 +39,8 @@ fn clients_are_served_in_order_of_arrival() {
 
 #[test]
 fn timeout_returns_null() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     assert_eq!(call::<Value>(&mut client, "BLPOP l 0.01"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "BLMOVE l m LEFT LEFT 0.01"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "BLMPOP 0.01 1 l LEFT"), Value::Nil);
@@ -51,12 +50,12 @@ fn timeout_returns_null() {
 
 #[test]
 fn requests_after_a_blocked_one_run_after_it() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     send(&mut client, "BLPOP l 0");
     send(&mut client, "RPUSH l mine");
     send_waiting(&node, &mut client, "LLEN l", 0);
-    call::<i64>(&mut patient(&node), "RPUSH l theirs");
+    call::<i64>(&mut node.connect(), "RPUSH l theirs");
     assert_eq!(receive_as::<Vec<String>>(&mut client), strings(&["l", "theirs"]));
     assert_eq!(receive_as::<i64>(&mut client), 1);
     assert_eq!(receive_as::<i64>(&mut client), 1);
@@ -64,8 +63,8 @@ fn requests_after_a_blocked_one_run_after_it() {
 
 #[test]
 fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "RPUSH l a", "DEL l", "BLPOP l 0", "RPUSH l b"] {
         call::<Value>(&mut client, line);
@@ -77,8 +76,8 @@ fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
 
 #[test]
 fn value_of_another_type_does_not_end_the_wait() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["SET l text", "DEL l", "ZADD l 1 m", "DEL l", "SADD l m", "DEL l"] {
         call::<Value>(&mut client, line);
@@ -90,8 +89,8 @@ fn value_of_another_type_does_not_end_the_wait() {
 
 #[test]
 fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     call::<()>(&mut client, "SET s text");
     send_waiting(&node, &mut waiting, "BRPOPLPUSH l s 0", 0);
     call::<i64>(&mut client, "RPUSH l x");
@@ -101,12 +100,12 @@ fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
 
 #[test]
 fn element_passes_through_a_chain_of_blocked_moves() {
-    let node = TestNode::start();
-    let (mut first, mut second, mut last) = (patient(&node), patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut first, mut second, mut last) = (node.connect(), node.connect(), node.connect());
     send_waiting(&node, &mut last, "BLPOP c 0", 0);
     send_waiting(&node, &mut second, "BLMOVE b c LEFT LEFT 0", 1);
     send_waiting(&node, &mut first, "BRPOPLPUSH a b 0", 2);
-    call::<i64>(&mut patient(&node), "RPUSH a x");
+    call::<i64>(&mut node.connect(), "RPUSH a x");
     assert_eq!(receive_as::<String>(&mut first), "x");
     assert_eq!(receive_as::<String>(&mut second), "x");
     assert_eq!(receive_as::<Vec<String>>(&mut last), strings(&["c", "x"]));
@@ -114,8 +113,8 @@ fn element_passes_through_a_chain_of_blocked_moves() {
 
 #[test]
 fn rename_and_swapdb_serve_waiting_clients() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
     call::<i64>(&mut client, "RPUSH other x");
     call::<()>(&mut client, "RENAME other l");
@@ -130,9 +129,9 @@ fn rename_and_swapdb_serve_waiting_clients() {
 
 #[test]
 fn disconnected_client_gets_no_element() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
-    let mut leaving = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
+    let mut leaving = node.connect();
     send_waiting(&node, &mut leaving, "BLPOP l 0", 0);
     drop(leaving);
     wait_until_blocked(&mut client, 0);
@@ -142,8 +141,8 @@ fn disconnected_client_gets_no_element() {
 
 #[test]
 fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     let id: i64 = call(&mut waiting, "CLIENT ID");
     send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
     assert_eq!(call::<i64>(&mut client, &format!("CLIENT UNBLOCK {id}")), 1);
@@ -156,8 +155,8 @@ fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
 
 #[test]
 fn client_unblock_works_inside_a_transaction_on_the_same_key() {
-    let node = TestNode::start();
-    let (mut client, mut waiting) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut waiting) = (node.connect(), node.connect());
     let id: i64 = call(&mut waiting, "CLIENT ID");
     send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "LLEN l", &format!("CLIENT UNBLOCK {id}")] {
@@ -171,11 +170,11 @@ fn client_unblock_works_inside_a_transaction_on_the_same_key() {
 fn every_element_is_served_once_with_many_threads() {
     const PAIRS: usize = 4;
     const ELEMENTS: usize = 200;
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let popped: Vec<String> = std::thread::scope(|scope| {
         let poppers: Vec<_> = (0..PAIRS)
             .map(|_| {
-                let mut client = patient(&node);
+                let mut client = node.connect();
                 scope.spawn(move || {
                     let pop = |_| call::<(String, String)>(&mut client, "BLPOP a b 0").1;
                     (0..ELEMENTS).map(pop).collect::<Vec<_>>()
@@ -183,7 +182,7 @@ fn every_element_is_served_once_with_many_threads() {
             })
             .collect();
         for pusher in 0..PAIRS {
-            let mut client = patient(&node);
+            let mut client = node.connect();
             scope.spawn(move || {
                 for element in 0..ELEMENTS {
                     let key = if element % 2 == 0 { "a" } else { "b" };
@@ -199,8 +198,8 @@ fn every_element_is_served_once_with_many_threads() {
 
 #[test]
 fn invalid_timeouts_are_refused() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     assert!(refusal(&mut client, "BLPOP l -1").contains("timeout is negative"));
     assert!(refusal(&mut client, "BLMPOP x 1 l LEFT").contains("timeout is not a float or out of range"));
     assert!(refusal(&mut client, "BLMOVE a b LEFT LEFT 9223372036854775808").contains("timeout is out of range"));

@@ -1,14 +1,9 @@
 //! Certificates for tests, and clients that use them.
 
-use std::{
-    fs,
-    io::{BufRead, BufReader, Write},
-    net::TcpStream,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, net::TcpStream, sync::Arc};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use rondache_test_kit::wire::{Wire, socket};
 use tempfile::TempDir;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
@@ -16,9 +11,6 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     version::{TLS12, TLS13},
 };
-
-/// The timeout for a reply.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A directory with `ca.crt`, the certificate of an authority, and with what it has signed.
 pub(crate) struct Certificates {
@@ -70,51 +62,15 @@ impl Certificates {
 
     /// Connects without a certificate.
     pub(crate) fn connect(&self, port: u16) -> TlsWire {
-        TlsWire::new(port, self.client(&[&TLS12, &TLS13], None))
+        connect_with(port, self.client(&[&TLS12, &TLS13], None))
     }
 }
 
 /// A connection with TLS, without a client library.
-pub(crate) struct TlsWire(BufReader<StreamOwned<ClientConnection, TcpStream>>);
+pub(crate) type TlsWire = Wire<StreamOwned<ClientConnection, TcpStream>>;
 
-impl TlsWire {
-    pub(crate) fn new(port: u16, config: ClientConfig) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-        Self(BufReader::new(StreamOwned::new(connection, stream)))
-    }
-
-    pub(crate) fn connection(&mut self) -> &mut ClientConnection {
-        &mut self.0.get_mut().conn
-    }
-
-    pub(crate) fn socket(&mut self) -> &mut TcpStream {
-        &mut self.0.get_mut().sock
-    }
-
-    /// Reads what the node sends.
-    pub(crate) fn reader(&mut self) -> &mut impl BufRead {
-        &mut self.0
-    }
-
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        self.0.get_mut().write_all(bytes)
-    }
-
-    /// Sends a command, and returns the first line of the reply. `Err`: the connection is closed.
-    pub(crate) fn try_ask(&mut self, command: &str) -> std::io::Result<String> {
-        let words: Vec<_> = command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        self.send(format!("*{}\r\n{}", words.len(), words.concat()).as_bytes())?;
-        let mut line = String::new();
-        match self.0.read_line(&mut line)? {
-            0 => Err(std::io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok(line.trim_end().to_owned()),
-        }
-    }
-
-    #[track_caller]
-    pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.try_ask(command).expect("a reply")
-    }
+/// Connects. The first read or write makes the handshake.
+pub(crate) fn connect_with(port: u16, config: ClientConfig) -> TlsWire {
+    let connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    Wire::new(StreamOwned::new(connection, socket(([127, 0, 0, 1], port).into())))
 }

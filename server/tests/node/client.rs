@@ -1,11 +1,11 @@
 //! Connections: HELLO, AUTH, CLIENT, MONITOR, and how a connection ends.
 
-use super::{support::TestNode, wire::Wire};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 #[test]
 fn hello_changes_the_protocol_before_its_reply() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("GET k", "$-1|");
     wire.send("HELLO 3 SETNAME me");
     assert!(wire.read_until("modules|*0|").starts_with("%7|$6|server|$5|redis|"));
@@ -17,11 +17,11 @@ fn hello_changes_the_protocol_before_its_reply() {
 
 #[test]
 fn clients_must_give_the_password() {
-    let node = TestNode::start();
-    let mut admin = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut admin = node.wire();
     admin.call("CONFIG SET requirepass secret", "+OK|");
     admin.call("PING", "+PONG|");
-    let mut wire = Wire::connect(&node);
+    let mut wire = node.wire();
     wire.call("GET k", "-NOAUTH Authentication required.|");
     wire.call("AUTH wrong", "-WRONGPASS invalid username-password pair or user is disabled.|");
     wire.call("AUTH default secret|GET k", "+OK|$-1|");
@@ -30,22 +30,22 @@ fn clients_must_give_the_password() {
 
 #[test]
 fn killed_client_is_unregistered() {
-    let node = TestNode::start();
-    let (mut victim, id) = Wire::connect_resp3(&node);
-    let mut other = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let (mut victim, id) = Wire::connect_resp3(node.addr());
+    let mut other = node.wire();
     victim.call("SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
     other.call(&format!("CLIENT KILL ID {id}"), ":1|");
-    victim.expect_end();
+    victim.skip_to_end();
     other.call("PUBLISH a x", ":0|");
     other.call("CLIENT KILL 127.0.0.1:1", "-ERR No such client|");
     other.call("CLIENT KILL TYPE normal SKIPME no", ":1|");
-    other.expect_end();
+    other.skip_to_end();
 }
 
 #[test]
 fn client_pause_delays_writes_only() {
-    let node = TestNode::start();
-    let (mut writer, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut writer, mut other) = (node.wire(), node.wire());
     other.call("CLIENT PAUSE 100000 WRITE", "+OK|");
     writer.call("GET k", "$-1|");
     writer.send("SET k v|GET k");
@@ -56,15 +56,15 @@ fn client_pause_delays_writes_only() {
 
 #[test]
 fn a_pause_ends_by_itself() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("CLIENT PAUSE 50|GET k", "+OK|$-1|");
 }
 
 #[test]
 fn monitor_shows_commands_without_secrets() {
-    let node = TestNode::start();
-    let (mut monitor, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut monitor, mut other) = (node.wire(), node.wire());
     monitor.call("MONITOR", "+OK|");
     other.call("SET k v|CONFIG GET port|MULTI|GET k|EXEC", "+OK|*2|$4|port|$");
     other.read_until("*1|$1|v|");
@@ -79,8 +79,8 @@ fn monitor_shows_commands_without_secrets() {
 
 #[test]
 fn reset_ends_monitor() {
-    let node = TestNode::start();
-    let (mut monitor, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut monitor, mut other) = (node.wire(), node.wire());
     monitor.call("MONITOR|RESET|PING|GET k", "+OK|+RESET|+PONG|$-1|");
     for _ in 0..50 {
         monitor.call("MONITOR", "+OK|");
@@ -94,17 +94,17 @@ fn reset_ends_monitor() {
 
 #[test]
 fn client_reply_suppresses_replies() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("CLIENT REPLY SKIP|PING one|PING two", "$3|two|");
     wire.call("CLIENT REPLY OFF|PING|CLIENT REPLY ON|PING", "+OK|+PONG|");
 }
 
 #[test]
 fn reset_restores_the_initial_state() {
-    let node = TestNode::start();
-    let (mut wire, id) = Wire::connect_resp3(&node);
-    let mut other = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let (mut wire, id) = Wire::connect_resp3(node.addr());
+    let mut other = node.wire();
     wire.call("CLIENT TRACKING ON|SUBSCRIBE a|SELECT 3|MULTI", "+OK|>3|$9|subscribe|$1|a|:1|+OK|+OK|");
     wire.call("RESET|GET k|CLIENT GETREDIR", "+RESET|$-1|:-1|");
     other.call("PUBLISH a x|SET k v", ":0|+OK|");
@@ -115,29 +115,29 @@ fn reset_restores_the_initial_state() {
 
 #[test]
 fn idle_clients_are_closed_except_subscribers() {
-    let node = TestNode::start();
-    let (mut idle, mut listener) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut idle, mut listener) = (node.wire(), node.wire());
     listener.call("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     idle.call("CONFIG SET timeout 1", "+OK|");
-    idle.expect_end();
+    idle.skip_to_end();
     listener.call("PING", "*2|$4|pong|$0||");
 }
 
 #[test]
 fn clients_beyond_maxclients_are_refused() {
-    let node = TestNode::start();
-    let mut first = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut first = node.wire();
     first.call("CONFIG SET maxclients 1", "+OK|");
-    let mut second = Wire::connect(&node);
+    let mut second = node.wire();
     second.expect("-ERR max number of clients reached|");
-    second.expect_end();
+    second.skip_to_end();
     first.call("PING", "+PONG|");
 }
 
 #[test]
 fn a_client_that_never_reads_its_replies_stops_being_served() {
-    let node = TestNode::start();
-    let (mut greedy, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut greedy, mut other) = (node.wire(), node.wire());
     let value = "x".repeat(60 * 1024);
     other.call(&format!("SET k {value}"), "+OK|");
     // A gigabyte of replies to some kilobytes of requests.
@@ -151,8 +151,8 @@ fn a_client_that_never_reads_its_replies_stops_being_served() {
 
 #[test]
 fn list_and_kill_select_clients_by_the_same_filters() {
-    let node = TestNode::start();
-    let (mut other, id) = Wire::connect_resp3(&node);
+    let node = NodeProcess::alone(&[]);
+    let (mut other, id) = Wire::connect_resp3(node.addr());
     other
         .call("CLIENT SETNAME w|CLIENT SETINFO LIB-NAME l|CLIENT CAPA redirect|SELECT 3|MULTI", "+OK|+OK|+OK|+OK|+OK|");
     let mut client = node.connect();
@@ -167,16 +167,16 @@ fn list_and_kill_select_clients_by_the_same_filters() {
     }
     assert_eq!(list("IP 127.0.0.1 USER default SKIPME yes"), [true]);
     assert!(list("NAME w IDLE 1000").is_empty());
-    let mut admin = Wire::connect(&node);
+    let mut admin = node.wire();
     admin.call("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
     admin.call("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
-    other.expect_end();
+    other.skip_to_end();
 }
 
 #[test]
 fn commands_that_cannot_be_queued_abort_the_transaction() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     for line in ["MULTI", "WATCH k", "CLIENT REPLY OFF", "HOTKEYS GET"] {
         wire.call(&format!("MULTI|{line}|EXEC"), "+OK|-ERR Command '");
         wire.read_until("' not allowed inside a transaction|");
@@ -186,8 +186,8 @@ fn commands_that_cannot_be_queued_abort_the_transaction() {
 
 #[test]
 fn pause_of_writes_lets_scripts_without_writes_run() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     let eval = r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##;
     wire.call(&format!("CLIENT PAUSE 600000 WRITE|{eval}|MULTI|{eval}|EXEC"), "+OK|:7|+OK|+QUEUED|*1|:7|");
 }

@@ -7,16 +7,16 @@ use std::{
     time::Duration,
 };
 
-use super::support::TestNode;
+use rondache_test_kit::process::NodeProcess;
 
 /// The port that a parameter names, such as `redirect-listen`.
-fn port_of(node: &TestNode, parameter: &str) -> u16 {
+fn port_of(node: &NodeProcess, parameter: &str) -> u16 {
     let (_, addr): (String, String) =
         redis::cmd("CONFIG").arg("GET").arg(parameter).query(&mut node.connect()).unwrap();
     addr.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
-fn redirecting(node: &TestNode) -> redis::Connection {
+fn redirecting(node: &NodeProcess) -> redis::Connection {
     let port = port_of(node, "redirect-listen");
     redis::Client::open(format!("redis://127.0.0.1:{port}/")).unwrap().get_connection().unwrap()
 }
@@ -46,9 +46,9 @@ fn get(port: u16, path: &str) -> String {
     http(port, &format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"))
 }
 
-fn tool(node: &TestNode, command: &str, args: &[&str]) -> Output {
+fn tool(port: u16, command: &str, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rondache"))
-        .args([command, "--node", &format!("127.0.0.1:{}", node.port)])
+        .args([command, "--node", &format!("127.0.0.1:{port}")])
         .args(args)
         .output()
         .unwrap()
@@ -56,7 +56,7 @@ fn tool(node: &TestNode, command: &str, args: &[&str]) -> Output {
 
 #[test]
 fn cluster_slots_lists_the_redirect_port() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let slots: Vec<(u16, u16, Holder)> = words("CLUSTER SLOTS").query(&mut node.connect()).unwrap();
     let [(0, 16_383, (host, port, id, _))] = &slots[..] else { panic!("{slots:?}") };
     assert_eq!((host.as_str(), *port, id.len()), ("127.0.0.1", port_of(&node, "redirect-listen"), 40));
@@ -64,7 +64,7 @@ fn cluster_slots_lists_the_redirect_port() {
 
 #[test]
 fn only_the_redirect_port_has_the_rules_of_redis_cluster() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let (mut main, mut redirecting) = (node.connect(), redirecting(&node));
     assert_eq!(words("MSET a 1 b 2").query(&mut main), Ok("OK".to_owned()));
     let refused = words("MGET a b").query::<Vec<String>>(&mut redirecting).unwrap_err();
@@ -80,7 +80,7 @@ fn only_the_redirect_port_has_the_rules_of_redis_cluster() {
 
 #[test]
 fn admin_port_serves_all_paths() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     words("SET k v").exec(&mut node.connect()).unwrap();
     let port = port_of(&node, "admin-listen");
     assert!(get(port, "/livez").starts_with("HTTP/1.1 200 OK"));
@@ -103,7 +103,7 @@ fn admin_port_serves_all_paths() {
 
 #[test]
 fn endless_http_header_uses_little_memory() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let port = port_of(&node, "admin-listen");
     let answer = http(port, &format!("GET /livez HTTP/1.1\r\nx: {}", "y".repeat(1 << 20)));
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{answer}");
@@ -112,49 +112,47 @@ fn endless_http_header_uses_little_memory() {
 
 #[test]
 fn status_shows_the_members() {
-    let node = TestNode::start_with(&["--node-name", "shield", "--cluster-name", "tests", "--requirepass", "secret"]);
-    let output = tool(&node, "status", &["--password", "secret"]);
+    let node = NodeProcess::alone(&["--node-name", "shield", "--cluster-name", "tests", "--requirepass", "secret"]);
+    let output = tool(node.port(), "status", &["--password", "secret"]);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     // The cluster's id appears as soon as the node has created the cluster.
     let headline = text.lines().next().unwrap_or_default();
     assert!(output.status.success(), "{output:?}");
     assert!(headline.starts_with("cluster tests") && headline.contains(": 1 member,"), "{headline}");
-    assert!(text.contains(&format!("*  shield  127.0.0.1:{}", node.port)) && text.contains("100.0 %"), "{text}");
-    let refused = tool(&node, "status", &[]);
+    assert!(text.contains(&format!("*  shield  127.0.0.1:{}", node.port())) && text.contains("100.0 %"), "{text}");
+    let refused = tool(node.port(), "status", &[]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NOAUTH"), "{refused:?}");
 }
 
 #[test]
 fn weight_command_changes_the_weight() {
-    let node = TestNode::start();
-    assert!(tool(&node, "weight", &["0.25"]).status.success());
-    assert_eq!(String::from_utf8_lossy(&tool(&node, "weight", &[]).stdout), "0.25\n");
-    let refused = tool(&node, "weight", &["heavy"]);
+    let node = NodeProcess::alone(&[]);
+    assert!(tool(node.port(), "weight", &["0.25"]).status.success());
+    assert_eq!(String::from_utf8_lossy(&tool(node.port(), "weight", &[]).stdout), "0.25\n");
+    let refused = tool(node.port(), "weight", &["heavy"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must be a decimal number"), "{refused:?}");
 }
 
 #[test]
 fn single_node_does_not_leave() {
-    let node = TestNode::start();
-    let output = tool(&node, "leave", &[]);
+    let node = NodeProcess::alone(&[]);
+    let output = tool(node.port(), "leave", &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("this node is alone"), "{output:?}");
 }
 
 #[test]
 fn tool_reports_an_unreachable_node() {
-    let mut node = TestNode::start();
     // Only root can listen on this port, and its service (tcpmux) is not in use.
-    node.port = 1;
-    let output = tool(&node, "status", &[]);
+    let output = tool(1, "status", &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("Connection refused"), "{output:?}");
 }
 
 #[test]
 fn a_secret_is_not_shown_in_the_slow_log() {
-    let node = TestNode::start_with(&["--slowlog-log-slower-than", "0"]);
+    let node = NodeProcess::alone(&["--slowlog-log-slower-than", "0"]);
     let mut connection = node.connect();
     assert!(words("CONFIG SET cluster-secret hush").query::<()>(&mut connection).is_err(), "it is too short");
     let log: redis::Value = words("SLOWLOG GET").query(&mut connection).unwrap();

@@ -1,8 +1,7 @@
 //! CONFIG, over real sockets.
 
 use redis::{Connection, ErrorKind, RedisResult};
-
-use super::support::TestNode;
+use rondache_test_kit::process::NodeProcess;
 
 fn get(connection: &mut Connection, pattern: &str) -> Vec<(String, String)> {
     redis::cmd("CONFIG").arg("GET").arg(pattern).query(connection).unwrap()
@@ -20,7 +19,7 @@ fn refusal(connection: &mut Connection, args: &[&str]) -> String {
 
 #[test]
 fn changed_setting_is_returned() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     set(&mut connection, &["maxmemory", "10mb", "maxmemory-policy", "allkeys-lru"]).unwrap();
     assert_eq!(get(&mut connection, "maxmemory"), [("maxmemory".into(), "10485760".into())]);
@@ -29,7 +28,7 @@ fn changed_setting_is_returned() {
 
 #[test]
 fn alias_returns_the_same_setting() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     set(&mut connection, &["hash-max-ziplist-entries", "7"]).unwrap();
     assert_eq!(get(&mut connection, "hash-max-listpack-entries"), [("hash-max-listpack-entries".into(), "7".into())]);
@@ -37,7 +36,7 @@ fn alias_returns_the_same_setting() {
 
 #[test]
 fn invalid_value_changes_no_setting() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let refusal = refusal(&mut connection, &["timeout", "7", "hz", "many"]);
     assert_eq!(
@@ -49,7 +48,7 @@ fn invalid_value_changes_no_setting() {
 
 #[test]
 fn unknown_name_suggests_a_similar_one() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let refusal = refusal(&mut node.connect(), &["ttl-jiter", "5"]);
     assert_eq!(
         refusal,
@@ -59,7 +58,7 @@ fn unknown_name_suggests_a_similar_one() {
 
 #[test]
 fn fixed_settings_cannot_be_changed() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let refusal = refusal(&mut node.connect(), &["port", "1"]);
     assert_eq!(refusal, "CONFIG SET failed (possibly related to argument 'port') - can't set immutable config");
 }
@@ -69,7 +68,7 @@ fn rewritten_file_contains_the_changes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     std::fs::write(&path, "# my node\ntimeout = 5\n").unwrap();
-    let node = TestNode::start_with(&["--config", path.to_str().unwrap()]);
+    let node = NodeProcess::alone(&["--config", path.to_str().unwrap()]);
     let mut connection = node.connect();
     set(&mut connection, &["timeout", "9"]).unwrap();
     redis::cmd("CONFIG").arg("REWRITE").exec(&mut connection).unwrap();
@@ -78,14 +77,14 @@ fn rewritten_file_contains_the_changes() {
 
 #[test]
 fn rewrite_without_a_file_is_an_error() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let error = redis::cmd("CONFIG").arg("REWRITE").exec(&mut node.connect()).unwrap_err();
     assert_eq!(error.detail(), Some("The server is running without a config file"));
 }
 
 #[test]
 fn setting_without_effect_is_logged() {
-    let node = TestNode::start_with(&["--save", "900 1"]);
+    let node = NodeProcess::alone(&["--save", "900 1"]);
     let mut connection = node.connect();
     let warnings = || node.log().matches("has no effect here").count();
     assert_eq!(warnings(), 1, "{}", node.log());

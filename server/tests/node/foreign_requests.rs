@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{lines::call, support::TestNode};
+use rondache_test_kit::{lines::call, process::NodeProcess};
 
 /// Sends bytes to a client port, and returns everything until the node closes the connection.
 fn send_raw(port: u16, bytes: &[u8]) -> Vec<u8> {
@@ -20,13 +20,13 @@ fn send_raw(port: u16, bytes: &[u8]) -> Vec<u8> {
     reply
 }
 
-fn count(node: &TestNode, text: &str) -> usize {
+fn count(node: &NodeProcess, text: &str) -> usize {
     node.log().matches(text).count()
 }
 
 #[test]
 fn web_page_cannot_execute_commands() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "SET k v");
     // The redirect port must behave in the same way.
@@ -44,7 +44,7 @@ fn web_page_cannot_execute_commands() {
         client_hello,
     ];
     for request in requests {
-        for port in [node.port, redirect] {
+        for port in [node.port(), redirect] {
             let reply = send_raw(port, request).escape_ascii().to_string();
             // A TLS client gets the error that there is no TLS. The connection may be reset before it is read.
             let is_told = request == client_hello && reply.starts_with("-ERR Protocol error: ");
@@ -62,13 +62,13 @@ fn web_page_cannot_execute_commands() {
 
 #[test]
 fn commands_before_a_foreign_request_get_their_replies() {
-    let node = TestNode::start();
-    assert_eq!(send_raw(node.port, b"PING\r\nPOST / HTTP/1.1\r\nPING\r\n"), b"+PONG\r\n");
+    let node = NodeProcess::alone(&[]);
+    assert_eq!(send_raw(node.port(), b"PING\r\nPOST / HTTP/1.1\r\nPING\r\n"), b"+PONG\r\n");
 }
 
 #[test]
 fn admin_port_refuses_foreign_web_pages() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let (_, admin): (String, String) = call(&mut connection, "CONFIG GET admin-listen");
     let port = admin.rsplit_once(':').unwrap().1.parse().unwrap();
@@ -86,9 +86,9 @@ fn admin_port_refuses_foreign_web_pages() {
 
 #[test]
 fn failed_logins_are_logged_once_a_minute_without_the_password() {
-    let node = TestNode::start_with(&["--requirepass", "right"]);
+    let node = NodeProcess::alone(&["--requirepass", "right"]);
     let guesses = b"AUTH guess1\r\nAUTH admin guess2\r\nHELLO 3 AUTH default guess3\r\nQUIT\r\n";
-    let replies = send_raw(node.port, guesses);
+    let replies = send_raw(node.port(), guesses);
     assert_eq!(String::from_utf8_lossy(&replies).matches("-WRONGPASS").count(), 3);
     assert_eq!(count(&node, "wrong user name or password"), 1, "{}", node.log());
     assert_eq!(count(&node, "guess"), 0, "{}", node.log());

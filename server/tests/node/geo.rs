@@ -1,28 +1,16 @@
 //! Geospatial indices.
 
-use redis::{Connection, FromRedisValue, Value};
-
-use super::support::TestNode;
-
-/// Runs a command whose words are separated by spaces.
-fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> redis::RedisResult<T> {
-    let mut words = line.split(' ');
-    let mut command = redis::cmd(words.next().unwrap_or_default());
-    words.for_each(|word| {
-        command.arg(word);
-    });
-    command.query(connection)
-}
-
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
-    try_call(connection, line).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
+use redis::{Connection, Value};
+use rondache_test_kit::{
+    lines::{call, try_call},
+    process::NodeProcess,
+};
 
 fn words(connection: &mut Connection, line: &str) -> Vec<String> {
     call(connection, line)
 }
 
-fn sicily(node: &TestNode) -> Connection {
+fn sicily(node: &NodeProcess) -> Connection {
     let mut connection = node.connect();
     let added: i64 = call(&mut connection, "GEOADD Sicily 13.361389 38.115556 Palermo 15.087269 37.502669 Catania");
     assert_eq!(added, 2);
@@ -31,7 +19,7 @@ fn sicily(node: &TestNode) -> Connection {
 
 #[test]
 fn members_have_positions_hashes_and_distances() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = sicily(&node);
     assert_eq!(call::<String>(&mut connection, "GEODIST Sicily Palermo Catania"), "166274.1516");
     assert_eq!(call::<String>(&mut connection, "GEODIST Sicily Palermo Catania KM"), "166.2742");
@@ -43,7 +31,7 @@ fn members_have_positions_hashes_and_distances() {
 
 #[test]
 fn searches_find_what_lies_within_a_circle_or_a_box() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = sicily(&node);
     let circle = "GEOSEARCH Sicily FROMLONLAT 15 37 BYRADIUS";
     assert_eq!(words(&mut connection, &format!("{circle} 200 km ASC")), ["Catania", "Palermo"]);
@@ -57,7 +45,7 @@ fn searches_find_what_lies_within_a_circle_or_a_box() {
 
 #[test]
 fn a_search_may_store_scores_or_distances() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = sicily(&node);
     let search = "Sicily FROMLONLAT 15 37 BYRADIUS 200 km";
     assert_eq!(call::<i64>(&mut connection, &format!("GEOSEARCHSTORE near {search}")), 2);
@@ -69,7 +57,7 @@ fn a_search_may_store_scores_or_distances() {
 
 #[test]
 fn of_several_store_options_the_last_counts() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = sicily(&node);
     let stored: i64 = call(&mut connection, "GEORADIUS Sicily 15 37 200 km STORE a STOREDIST b STORE c");
     assert_eq!(stored, 2);
@@ -79,7 +67,7 @@ fn of_several_store_options_the_last_counts() {
 
 #[test]
 fn position_outside_of_the_map_is_refused() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let error = try_call::<Value>(&mut connection, "GEOADD g 200 0 nowhere").expect_err("off the map");
     assert!(error.to_string().contains("invalid longitude,latitude pair 200.000000,0.000000"), "{error}");
@@ -87,8 +75,8 @@ fn position_outside_of_the_map_is_refused() {
 
 #[test]
 fn polygon_finds_the_members_inside_it() {
-    let node = TestNode::start();
-    let mut wire = super::wire::Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = super::wire::node.wire();
     wire.call("GEOADD g 1 1 a 5 4 b 5 8 notch -100 70 far", ":4|");
     wire.call("GEOSEARCH g BYPOLYGON 5 0 0 10 0 10 10 5 5 0 10 ASC", "*2|$1|b|$1|a|");
     wire.call("GEOSEARCHSTORE d g BYPOLYGON 4 -179 60 179 60 179 80 -179 80", ":1|");

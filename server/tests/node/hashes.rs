@@ -3,16 +3,15 @@
 use std::collections::HashMap;
 
 use redis::Value;
-
-use super::{
-    lines::{call, patient, refusal},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
 };
 
 #[test]
 fn a_hash_changes_its_encoding_as_it_grows() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for field in 0..512 {
         call::<i64>(&mut client, &format!("HSET h field-{field} {field}"));
     }
@@ -26,8 +25,8 @@ fn a_hash_changes_its_encoding_as_it_grows() {
 
 #[test]
 fn replies_take_their_resp3_forms() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<Value>(&mut client, "HELLO 3");
     assert!(matches!(call(&mut client, "HGETALL h"), Value::Map(pairs) if pairs.is_empty()));
     call::<i64>(&mut client, "HSET h a 1");
@@ -39,8 +38,8 @@ fn replies_take_their_resp3_forms() {
 
 #[test]
 fn hset_wants_pairs() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     assert!(refusal(&mut client, "HSET h a 1 b").contains("wrong number of arguments for 'hset' command"));
     assert!(refusal(&mut client, "HMSET h a 1 b").contains("wrong number of arguments for 'hmset' command"));
     assert_eq!(call::<i64>(&mut client, "HSET h a 1 a 2 b 3"), 2);
@@ -50,8 +49,8 @@ fn hset_wants_pairs() {
 
 #[test]
 fn fields_of_one_command_share_a_jittered_deadline() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<()>(&mut client, "CONFIG SET ttl-jitter 50");
     call::<i64>(&mut client, "HSET h a 1 b 2");
     call::<Vec<i64>>(&mut client, "HEXPIRE h 1000000 FIELDS 2 a b");
@@ -65,8 +64,8 @@ fn fields_of_one_command_share_a_jittered_deadline() {
 
 #[test]
 fn invalid_field_deadlines_are_refused() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<i64>(&mut client, "HSET h a 1");
     for (line, words) in [
         ("HEXPIRE h -1 FIELDS 1 a", "invalid expire time in 'hexpire' command"),
@@ -87,8 +86,8 @@ fn invalid_field_deadlines_are_refused() {
 
 #[test]
 fn fields_expire_without_an_access_and_publish_an_event() {
-    let node = TestNode::start();
-    let (mut client, mut listener) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut listener) = (node.connect(), node.connect());
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Khg");
     let mut listening = listener.as_pubsub();
     listening.subscribe("__keyspace@0__:h").expect("a subscription");
@@ -103,8 +102,8 @@ fn fields_expire_without_an_access_and_publish_an_event() {
 
 #[test]
 fn info_counts_hashes_with_deadlines_and_expired_fields() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for line in ["HPERSIST h FIELDS 1 a", "HSET h a 2", "HDEL h a", "HEXPIRE h 0 FIELDS 1 a"] {
         call::<()>(&mut client, "HSET h b 1");
         call::<()>(&mut client, "HSETEX h PXAT 9000000000400 FIELDS 1 a 1");

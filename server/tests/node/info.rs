@@ -1,8 +1,7 @@
 //! INFO and related commands, over real sockets.
 
 use redis::Connection;
-
-use super::support::TestNode;
+use rondache_test_kit::process::NodeProcess;
 
 fn info(connection: &mut Connection, sections: &[&str]) -> String {
     redis::cmd("INFO").arg(sections).query(connection).unwrap()
@@ -15,18 +14,18 @@ fn field(report: &str, name: &str) -> String {
 
 #[test]
 fn default_report_contains_the_fields_of_dashboards() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let report = info(&mut node.connect(), &[]);
     for name in ["redis_version", "connected_clients", "used_memory", "role", "used_cpu_sys", "cluster_enabled"] {
         assert_ne!(field(&report, name), "");
     }
-    assert_eq!(field(&report, "tcp_port"), node.port.to_string());
+    assert_eq!(field(&report, "tcp_port"), node.port().to_string());
     assert!(!report.contains("cmdstat_"));
 }
 
 #[test]
 fn hits_and_misses_are_counted() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     for key in ["k", "k", "nothing"] {
@@ -39,7 +38,7 @@ fn hits_and_misses_are_counted() {
 
 #[test]
 fn used_memory_follows_what_is_stored() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let used =
         |connection: &mut Connection| field(&info(connection, &["memory"]), "used_memory").parse::<u64>().unwrap();
@@ -50,7 +49,7 @@ fn used_memory_follows_what_is_stored() {
 
 #[test]
 fn commands_and_errors_are_counted_by_name() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     let _ = redis::cmd("LPUSH").arg("k").arg("v").exec(&mut connection);
@@ -66,7 +65,7 @@ fn commands_and_errors_are_counted_by_name() {
 
 #[test]
 fn resetstat_resets_the_counters() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     redis::cmd("GET").arg("nothing").exec(&mut connection).unwrap();
     redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut connection).unwrap();
@@ -75,7 +74,7 @@ fn resetstat_resets_the_counters() {
 
 #[test]
 fn slow_commands_are_logged_without_secrets() {
-    let node = TestNode::start_with(&["--slowlog-log-slower-than", "0"]);
+    let node = NodeProcess::alone(&["--slowlog-log-slower-than", "0"]);
     let mut connection = node.connect();
     redis::cmd("CONFIG").arg(&["SET", "requirepass", ""]).exec(&mut connection).unwrap();
     type Entry = (u64, u64, u64, Vec<String>, String, String);
@@ -85,14 +84,14 @@ fn slow_commands_are_logged_without_secrets() {
 
 #[test]
 fn unknown_command_suggests_a_similar_one() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let error = redis::cmd("GTE").arg("k").exec(&mut node.connect()).unwrap_err();
     assert_eq!(error.detail(), Some("unknown command 'GTE', with args beginning with: 'k' (did you mean 'get'?)"));
 }
 
 #[test]
 fn the_keys_of_a_call_are_found() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let call = ["GETKEYS", "MSET", "a", "1", "b", "2"];
     let keys: Vec<String> = redis::cmd("COMMAND").arg(&call).query(&mut node.connect()).unwrap();
     assert_eq!(keys, ["a", "b"]);
@@ -100,7 +99,7 @@ fn the_keys_of_a_call_are_found() {
 
 #[test]
 fn memory_usage_returns_the_size_of_a_key() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg(vec![b'x'; 1000]).exec(&mut connection).unwrap();
     let usage = |connection: &mut Connection, key: &str| -> Option<u64> {
@@ -112,8 +111,8 @@ fn memory_usage_returns_the_size_of_a_key() {
 
 #[test]
 fn probes_of_tools_and_libraries_get_replies() {
-    let node = TestNode::start_with(&["--availability-zone", "west"]);
-    let mut wire = super::wire::Wire::connect(&node);
+    let node = NodeProcess::alone(&["--availability-zone", "west"]);
+    let mut wire = super::wire::node.wire();
     wire.call("MODULE LIST|REPLICAOF NO ONE|CLIENT PAUSE 100000 WRITE", "*0|+OK|+OK|");
     wire.send("SLAVEOF localhost 1|HELLO");
     assert!(wire.read_until("availability_zone|$4|west|").contains("--join"));
@@ -126,7 +125,7 @@ fn probes_of_tools_and_libraries_get_replies() {
 #[test]
 fn commandlog_has_large_requests_and_replies_with_their_sizes() {
     type Entry = (u64, u64, u64, Vec<String>, String, String);
-    let node = TestNode::start_with(&["--commandlog-execution-slower-than", "0"]);
+    let node = NodeProcess::alone(&["--commandlog-execution-slower-than", "0"]);
     let mut client = node.connect();
     for (key, len) in [("small", 1_000_000), ("large", 2_000_000)] {
         redis::cmd("SET").arg(key).arg(vec![b'x'; len]).exec(&mut client).unwrap();
@@ -144,8 +143,8 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
 
 #[test]
 fn command_docs_describe_the_arguments() {
-    let node = TestNode::start();
-    let mut wire = super::wire::Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = super::wire::node.wire();
     wire.send("COMMAND DOCS lmpop|PING");
     wire.read_until("arguments|*4|");
     let reply = wire.read_until("+PONG");

@@ -2,23 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use redis::{Connection, FromRedisValue, RedisResult, Value};
-
-use super::{lines::patient, support::TestNode};
-
-fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> RedisResult<T> {
-    let mut words = line.split(' ');
-    let mut command = redis::cmd(words.next().unwrap_or_default());
-    words.for_each(|word| {
-        command.arg(word);
-    });
-    command.query(connection)
-}
-
-/// Runs a command whose words are separated by spaces.
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
-    try_call(connection, line).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
+use redis::{Connection, Value};
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
+};
 
 fn integer(connection: &mut Connection, line: &str) -> i64 {
     call(connection, line)
@@ -32,13 +20,9 @@ fn texts(connection: &mut Connection, line: &str) -> Vec<String> {
     call(connection, line)
 }
 
-fn refusal(connection: &mut Connection, line: &str) -> String {
-    try_call::<Value>(connection, line).expect_err(line).to_string()
-}
-
 #[test]
 fn deleting_and_counting_takes_many_keys_of_any_type() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "MSET a 1 b 2");
     call::<()>(connection, "RPUSH list x");
@@ -53,7 +37,7 @@ fn deleting_and_counting_takes_many_keys_of_any_type() {
 
 #[test]
 fn renamed_key_keeps_its_value_and_deadline() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET from v PXAT 4102444800000");
     call::<()>(connection, "RPUSH to x");
@@ -67,7 +51,7 @@ fn renamed_key_keeps_its_value_and_deadline() {
 
 #[test]
 fn a_copy_is_independent_of_its_source_also_in_another_database() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "RPUSH list a b");
     assert_eq!(integer(connection, "COPY list list2"), 1);
@@ -84,7 +68,7 @@ fn a_copy_is_independent_of_its_source_also_in_another_database() {
 
 #[test]
 fn a_key_moves_to_another_database_unless_it_is_there_already() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k v");
     assert_eq!(integer(connection, "MOVE k 5"), 1);
@@ -98,7 +82,7 @@ fn a_key_moves_to_another_database_unless_it_is_there_already() {
 
 #[test]
 fn conditions_decide_whether_a_deadline_is_set() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k v");
     assert_eq!(integer(connection, "TTL missing"), -2);
@@ -119,7 +103,7 @@ fn conditions_decide_whether_a_deadline_is_set() {
 
 #[test]
 fn a_relative_ttl_is_shortened_and_an_absolute_deadline_is_not() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         call::<()>(connection, &format!("SET {key} v"));
@@ -134,7 +118,7 @@ fn a_relative_ttl_is_shortened_and_an_absolute_deadline_is_not() {
 
 #[test]
 fn a_scan_with_filters_finds_each_key_once() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for index in 0..300 {
         call::<()>(connection, &format!("SET key:{index} v"));
@@ -161,7 +145,7 @@ fn a_scan_with_filters_finds_each_key_once() {
 
 #[test]
 fn scans_and_flushes_work_inside_a_transaction() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "MSET a 1 b 2");
     for line in ["MULTI", "SET c 3", "DBSIZE", "KEYS *", "RANDOMKEY", "SWAPDB 0 1", "FLUSHALL", "DBSIZE"] {
@@ -173,7 +157,7 @@ fn scans_and_flushes_work_inside_a_transaction() {
 
 #[test]
 fn reports_on_the_keyspace_work_inside_a_transaction() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for report in ["INFO", "INFO memory", "INFO keyspace", "MEMORY STATS", "CLUSTER STATUS"] {
         for line in ["MULTI", "SET a 1", "SET b 2", report] {
@@ -190,7 +174,7 @@ fn reports_on_the_keyspace_work_inside_a_transaction() {
 
 #[test]
 fn a_dumped_value_is_restored_under_another_name() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "ZADD z 1.5 a -inf b");
     let payload: Vec<u8> = call(connection, "DUMP z");
@@ -211,7 +195,7 @@ fn a_dumped_value_is_restored_under_another_name() {
 
 #[test]
 fn sort_follows_patterns_into_other_keys_and_stores_its_result() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "RPUSH list 1 2 3");
     call::<()>(connection, "MSET weight_1 30 weight_2 10 weight_3 20 name_1 one");
@@ -233,7 +217,7 @@ fn sort_follows_patterns_into_other_keys_and_stores_its_result() {
 
 #[test]
 fn a_watched_key_that_had_expired_before_does_not_abort_the_transaction() {
-    let node = TestNode::start_with(&["--enable-debug-command", "local"]);
+    let node = NodeProcess::alone(&["--enable-debug-command", "local"]);
     let connection = &mut node.connect();
     call::<()>(connection, "DEBUG SET-ACTIVE-EXPIRE 0");
     call::<()>(connection, "SET k v PX 1");
@@ -246,8 +230,8 @@ fn a_watched_key_that_had_expired_before_does_not_abort_the_transaction() {
 
 #[test]
 fn a_hundred_thousand_keys_are_watched_at_once() {
-    let node = TestNode::start();
-    let (connection, other) = (&mut patient(&node), &mut node.connect());
+    let node = NodeProcess::alone(&[]);
+    let (connection, other) = (&mut node.connect(), &mut node.connect());
     let keys: Vec<String> = (0..100_000).map(|number| format!("k:{number}")).collect();
     redis::cmd("WATCH").arg(&keys).exec(connection).unwrap();
     call::<()>(other, "SET k:77777 v");
@@ -259,7 +243,7 @@ fn a_hundred_thousand_keys_are_watched_at_once() {
 
 #[test]
 fn expired_keys_and_fields_are_removed_without_an_access() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for index in 0..1000 {
         call::<()>(connection, &format!("SET key:{index} v PX 1"));
@@ -275,7 +259,7 @@ fn expired_keys_and_fields_are_removed_without_an_access() {
 
 #[test]
 fn debug_returns_replies_of_each_type_and_digests() {
-    let node = TestNode::start_with(&["--enable-debug-command", "local"]);
+    let node = NodeProcess::alone(&["--enable-debug-command", "local"]);
     let connection = &mut node.connect();
     assert_eq!(integer(connection, "DEBUG PROTOCOL integer"), 12345);
     call::<()>(connection, "SADD a 1 2 3");
@@ -290,7 +274,7 @@ fn debug_returns_replies_of_each_type_and_digests() {
 
 #[test]
 fn debug_is_refused_unless_the_settings_allow_it() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert!(refusal(connection, "DEBUG SLEEP 0").contains("DEBUG command not allowed"));
     call::<()>(connection, "MULTI");

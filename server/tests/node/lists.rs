@@ -1,16 +1,15 @@
 //! Lists.
 
 use redis::Value;
-
-use super::{
-    lines::{call, patient, refusal},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
 };
 
 #[test]
 fn list_of_any_length_keeps_its_order() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for element in 0..2000 {
         call::<i64>(&mut client, &format!("RPUSH l element-{element:05}"));
     }
@@ -24,8 +23,8 @@ fn list_of_any_length_keeps_its_order() {
 
 #[test]
 fn elements_of_any_bytes_and_length_are_returned_unchanged() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     let large: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
     let elements: [&[u8]; 4] = [b"", b"\r\n\0", &large, b"last"];
     let _: i64 = redis::cmd("RPUSH").arg("l").arg(&elements[..]).query(&mut client).unwrap();
@@ -37,8 +36,8 @@ fn elements_of_any_bytes_and_length_are_returned_unchanged() {
 
 #[test]
 fn lpushx_needs_a_list() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     assert_eq!(call::<i64>(&mut client, "LPUSHX l a"), 0);
     assert_eq!(call::<i64>(&mut client, "EXISTS l"), 0);
     call::<i64>(&mut client, "RPUSH l a");
@@ -47,8 +46,8 @@ fn lpushx_needs_a_list() {
 
 #[test]
 fn missing_elements_are_null_of_the_right_type() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     assert_eq!(call::<Value>(&mut client, "LPOP l"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "LPOP l 1"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "LMPOP 1 l LEFT"), Value::Nil);
@@ -59,8 +58,8 @@ fn missing_elements_are_null_of_the_right_type() {
 
 #[test]
 fn linsert_and_lrem_work_at_the_elements_they_name() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<i64>(&mut client, "RPUSH l a b a b a");
     assert_eq!(call::<i64>(&mut client, "LINSERT l BEFORE b x"), 6);
     assert_eq!(call::<i64>(&mut client, "LINSERT l AFTER none x"), -1);
@@ -70,8 +69,8 @@ fn linsert_and_lrem_work_at_the_elements_they_name() {
 
 #[test]
 fn another_type_is_refused() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<()>(&mut client, "SET s text");
     for line in
         ["LPUSH s a", "LPOP s", "LRANGE s 0 -1", "LLEN s", "LSET s 0 a", "LPOS s a", "LPUSHX s a", "LTRIM s 0 1"]

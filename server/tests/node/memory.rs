@@ -7,8 +7,7 @@ use std::{
 };
 
 use redis::Connection;
-
-use super::support::TestNode;
+use rondache_test_kit::process::NodeProcess;
 
 /// The allocator's per-thread caches of freed blocks may add this much to the used memory.
 const CACHES_BYTES: u64 = 2 * 1024 * 1024;
@@ -59,7 +58,7 @@ fn assert_used_memory_is_true(connection: &mut Connection, after: &str) {
 
 #[test]
 fn flushed_node_holds_as_many_keys_as_before() {
-    let node = TestNode::start_with(&["--maxmemory", "60mb"]);
+    let node = NodeProcess::alone(&["--maxmemory", "60mb"]);
     let mut connection = node.connect();
     let mut kept = Vec::new();
     for _ in 0..4 {
@@ -75,7 +74,7 @@ fn used_memory_equals_the_allocators_figure() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let node = TestNode::start_with(&["--maxmemory", "48mb", "--threads", "3"]);
+    let node = NodeProcess::alone(&["--maxmemory", "48mb", "--threads", "3"]);
     let mut connections: Vec<Connection> = (0..3).map(|_| node.connect()).collect();
     let mut steps = String::new();
     for _ in 0..60 {
@@ -126,7 +125,7 @@ fn extremes_while_writing(connection: &mut Connection, from: usize, rounds: usiz
 
 #[test]
 fn a_full_node_keeps_a_steady_number_of_keys() {
-    let node = TestNode::start_with(&["--maxmemory", "32mb"]);
+    let node = NodeProcess::alone(&["--maxmemory", "32mb"]);
     let mut connection = node.connect();
     set_all(&mut connection, 0..60_000, 1000);
     let (least, most) = extremes_while_writing(&mut connection, 60_000, 150);
@@ -136,7 +135,7 @@ fn a_full_node_keeps_a_steady_number_of_keys() {
 
 #[test]
 fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
-    let node = TestNode::start_with(&["--maxmemory", "40mb"]);
+    let node = NodeProcess::alone(&["--maxmemory", "40mb"]);
     let mut connection = node.connect();
     set_all(&mut connection, 0..60_000, 1000);
     let mut written = 60_000;
@@ -159,8 +158,8 @@ fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
 const BIG: usize = 32 * 1024 * 1024;
 
 /// A client that requests the value at `big`, and reads only one byte of it.
-fn silent_client(node: &TestNode, before: &str) -> TcpStream {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port)).expect("the node accepts connections");
+fn silent_client(node: &NodeProcess, before: &str) -> TcpStream {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).expect("the node accepts connections");
     stream.write_all(format!("{before}GET big\r\n").as_bytes()).expect("the node reads");
     stream.read_exact(&mut [0]).expect("the reply has begun");
     stream
@@ -181,7 +180,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 fn replies_that_clients_do_not_read_evict_no_key() {
-    let node = TestNode::start_with(&["--maxmemory", "64mb"]);
+    let node = NodeProcess::alone(&["--maxmemory", "64mb"]);
     let mut connection = node.connect();
     set_all(&mut connection, 0..20_000, 1000);
     redis::cmd("SET").arg("big").arg(vec![b'b'; BIG]).query::<()>(&mut connection).expect("there is room");
@@ -195,7 +194,7 @@ fn replies_that_clients_do_not_read_evict_no_key() {
 
 #[test]
 fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
-    let node = TestNode::start_with(&["--maxmemory", "600mb", "--maxmemory-clients", "10%"]);
+    let node = NodeProcess::alone(&["--maxmemory", "600mb", "--maxmemory-clients", "10%"]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("big").arg(vec![b'b'; BIG]).query::<()>(&mut connection).expect("there is room");
     let mut protected = silent_client(&node, "CLIENT NO-EVICT ON\r\n");

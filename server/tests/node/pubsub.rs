@@ -1,11 +1,11 @@
 //! Channels, patterns, keyspace events, and subscribers that do not read.
 
-use super::{support::TestNode, wire::Wire};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 #[test]
 fn message_reaches_subscribers_of_channel_and_patterns() {
-    let node = TestNode::start();
-    let (mut listener, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut other) = (node.wire(), node.wire());
     listener.call("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     listener.call("PSUBSCRIBE n*", "*3|$10|psubscribe|$2|n*|:2|");
     other.call("PUBLISH news hi", ":2|");
@@ -16,8 +16,8 @@ fn message_reaches_subscribers_of_channel_and_patterns() {
 
 #[test]
 fn shard_channels_are_separate_from_plain_ones() {
-    let node = TestNode::start();
-    let (mut listener, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut other) = (node.wire(), node.wire());
     listener.call("SSUBSCRIBE news", "*3|$10|ssubscribe|$4|news|:1|");
     other.call("PUBLISH news no", ":0|");
     other.call("SPUBLISH news yes", ":1|");
@@ -28,8 +28,8 @@ fn shard_channels_are_separate_from_plain_ones() {
 
 #[test]
 fn resp2_subscriber_cannot_run_other_commands() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     wire.call("PING", "*2|$4|pong|$0||");
     wire.send("GET k|RESET");
@@ -39,8 +39,8 @@ fn resp2_subscriber_cannot_run_other_commands() {
 
 #[test]
 fn message_to_the_publisher_follows_the_reply() {
-    let node = TestNode::start();
-    let (mut wire, _) = Wire::connect_resp3(&node);
+    let node = NodeProcess::alone(&[]);
+    let (mut wire, _) = Wire::connect_resp3(node.addr());
     wire.call("SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
     wire.call("PUBLISH a x|PING", ":1|>3|$7|message|$1|a|$1|x|+PONG|");
     wire.call("MULTI|PUBLISH a y|PING|EXEC", "+OK|+QUEUED|+QUEUED|*2|:1|+PONG|>3|$7|message|$1|a|$1|y|");
@@ -48,8 +48,8 @@ fn message_to_the_publisher_follows_the_reply() {
 
 #[test]
 fn no_message_follows_the_confirmation_of_unsubscribe() {
-    let node = TestNode::start();
-    let (mut listener, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut other) = (node.wire(), node.wire());
     listener.call("SUBSCRIBE a b", "*3|$9|subscribe|$1|a|:1|*3|$9|subscribe|$1|b|:2|");
     listener.call("UNSUBSCRIBE a", "*3|$11|unsubscribe|$1|a|:1|");
     other.call("PUBLISH a lost", ":0|");
@@ -60,8 +60,8 @@ fn no_message_follows_the_confirmation_of_unsubscribe() {
 
 #[test]
 fn client_reply_off_does_not_suppress_messages() {
-    let node = TestNode::start();
-    let (mut listener, mut other) = (Wire::connect_resp3(&node).0, Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut other) = (Wire::connect_resp3(node.addr()).0, node.wire());
     listener.call("CLIENT REPLY OFF|PING|SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
     other.call("PUBLISH a x", ":1|");
     listener.expect(">3|$7|message|$1|a|$1|x|");
@@ -70,8 +70,8 @@ fn client_reply_off_does_not_suppress_messages() {
 
 #[test]
 fn keyspace_events_are_published_if_enabled() {
-    let node = TestNode::start();
-    let (mut listener, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut other) = (node.wire(), node.wire());
     listener.call("PSUBSCRIBE __key*", "*3|$10|psubscribe|$6|__key*|:1|");
     other.call("SET k v", "+OK|");
     other.call("CONFIG SET notify-keyspace-events KEg", "+OK|");
@@ -82,8 +82,8 @@ fn keyspace_events_are_published_if_enabled() {
 
 #[test]
 fn subscriber_that_does_not_read_is_closed() {
-    let node = TestNode::start();
-    let (mut slow, mut other) = (Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut slow, mut other) = (node.wire(), node.wire());
     other.call("CONFIG SET client-output-buffer-limit \"pubsub 2mb 0 0\"", "+OK|");
     slow.call("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     let message = "x".repeat(32 * 1024);
@@ -98,7 +98,7 @@ fn subscriber_that_does_not_read_is_closed() {
         assert!(backlog_bytes(&mut other) <= 3 * 1024 * 1024, "the backlog outgrows its limit");
     }
     assert_eq!(backlog_bytes(&mut other), 0);
-    slow.expect_end();
+    slow.skip_to_end();
 }
 
 /// Bytes that wait for all clients together.

@@ -3,12 +3,11 @@
 use std::time::{Duration, Instant};
 
 use redis::{Commands, ErrorKind, RedisResult, Script, ServerErrorKind, Value, cmd};
-
-use super::support::TestNode;
+use rondache_test_kit::process::NodeProcess;
 
 #[test]
 fn scripts_run_by_text_and_by_digest() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut client = node.connect();
     let script = Script::new("return redis.call('INCRBY', KEYS[1], ARGV[1])");
     let counts: Vec<i64> = (0..3).map(|_| script.key("n").arg(2).invoke(&mut client).expect("a count")).collect();
@@ -25,7 +24,7 @@ fn scripts_run_by_text_and_by_digest() {
 #[test]
 fn a_script_is_one_step_for_other_clients() {
     const ROUNDS: usize = 200;
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let script = "local a = redis.call('INCR', KEYS[1]) local b = redis.call('INCR', KEYS[2]) return a - b";
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -59,7 +58,7 @@ fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
 fn an_endless_script_can_be_killed_from_any_connection() {
     // With one worker, the connections share the thread that the script keeps busy.
     for threads in ["1", "4"] {
-        let node = TestNode::start_with(&["--busy-reply-threshold", "50", "--threads", threads]);
+        let node = NodeProcess::alone(&["--busy-reply-threshold", "50", "--threads", threads]);
         let mut others: Vec<_> = (0..4).map(|_| node.connect()).collect();
         let mut victim = node.connect();
         std::thread::scope(|scope| {
@@ -87,7 +86,7 @@ fn an_endless_script_can_be_killed_from_any_connection() {
 
 #[test]
 fn functions_are_called_by_name() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut client = node.connect();
     let library = "#!lua name=counters\n\
                    redis.register_function('add', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)\n\
@@ -107,7 +106,7 @@ fn functions_are_called_by_name() {
 
 #[test]
 fn unpack_of_a_huge_range_is_an_error() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut client = node.connect();
     let mut unpack = |range: &str| -> RedisResult<Vec<i64>> {
         cmd("EVAL").arg(format!("return {{unpack({{1, 2, 3}}, {range})}}")).arg(0).query(&mut client)
@@ -121,7 +120,7 @@ fn unpack_of_a_huge_range_is_an_error() {
 
 #[test]
 fn sort_without_an_order_sorts_a_set_for_scripts() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let script = "redis.call('SADD', KEYS[1], 'c', 'a', 'b') return redis.call('SORT', KEYS[1], 'BY', 'none')";
     assert_eq!(Script::new(script).key("s").invoke::<Vec<String>>(&mut node.connect()).unwrap(), ["a", "b", "c"]);
 }

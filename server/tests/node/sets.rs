@@ -3,16 +3,15 @@
 use std::collections::HashSet;
 
 use redis::Value;
-
-use super::{
-    lines::{call, patient, refusal},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
 };
 
 #[test]
 fn a_set_changes_its_encoding_as_it_grows() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<i64>(&mut client, "SADD s 1 2 3");
     assert_eq!(call::<String>(&mut client, "OBJECT ENCODING s"), "intset");
     call::<i64>(&mut client, "SADD s text");
@@ -27,8 +26,8 @@ fn a_set_changes_its_encoding_as_it_grows() {
 
 #[test]
 fn members_come_as_a_set_in_resp3() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<Value>(&mut client, "HELLO 3");
     for line in ["SMEMBERS s", "SINTER s", "SUNION s t", "SDIFF s", "SPOP s 2"] {
         assert!(matches!(call(&mut client, line), Value::Set(members) if members.is_empty()), "{line}");
@@ -41,8 +40,8 @@ fn members_come_as_a_set_in_resp3() {
 
 #[test]
 fn scan_returns_all_members_that_stay() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for member in 0..1000 {
         call::<i64>(&mut client, &format!("SADD s stays-{member} goes-{member}"));
     }
@@ -62,8 +61,8 @@ fn scan_returns_all_members_that_stay() {
 
 #[test]
 fn spop_takes_distinct_members_and_leaves_the_others() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for member in 0..500 {
         call::<i64>(&mut client, &format!("SADD s {member} m{member}"));
     }
@@ -75,8 +74,8 @@ fn spop_takes_distinct_members_and_leaves_the_others() {
 
 #[test]
 fn absurd_counts_are_refused_without_using_memory() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<i64>(&mut client, "SADD s a");
     call::<()>(&mut client, "CONFIG SET proto-max-bulk-len 1mb");
     assert!(refusal(&mut client, "SRANDMEMBER s -9223372036854775807").contains("exceeds"));
@@ -86,8 +85,8 @@ fn absurd_counts_are_refused_without_using_memory() {
 
 #[test]
 fn sismember_with_xx_reports_a_missing_set() {
-    let node = TestNode::start();
-    let mut wire = super::wire::Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = super::wire::node.wire();
     wire.call("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
     wire.call("SISMEMBER s a b", "-ERR syntax error|");
 }

@@ -11,29 +11,28 @@ use std::{
 };
 
 use redis::{Connection, Value};
-
-use super::{
-    lines::{call, patient, receive, receive_as, send, send_waiting, wait_until_blocked},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, receive, receive_as, send, send_waiting, wait_until_blocked},
+    process::NodeProcess,
 };
 
 /// A node with a rule whose waits are much longer than these tests. `options` differ from the defaults.
-fn shielded(options: &str) -> (TestNode, Connection) {
-    let node = TestNode::start_with(&["--request-deadline", "60s"]);
-    let mut client = patient(&node);
+fn shielded(options: &str) -> (NodeProcess, Connection) {
+    let node = NodeProcess::alone(&["--request-deadline", "60s"]);
+    let mut client = node.connect();
     call::<()>(&mut client, format!("SHIELD SET page: WAIT 30s {options}").trim_end());
     (node, client)
 }
 
 /// Many clients GET a key at once. Each one that gets nil takes the new value from the origin, and SETs it. Returns the
 /// number of these loads, and checks that all others got `value`.
-fn look_aside_at_once(node: &TestNode, key: &str, value: &str) -> usize {
+fn look_aside_at_once(node: &NodeProcess, key: &str, value: &str) -> usize {
     const CLIENTS: usize = 50;
     let (loads, start) = (AtomicUsize::new(0), Barrier::new(CLIENTS));
     thread::scope(|scope| {
         for _ in 0..CLIENTS {
             scope.spawn(|| {
-                let mut client = patient(node);
+                let mut client = node.connect();
                 start.wait();
                 match call::<Option<String>>(&mut client, &format!("GET {key}")) {
                     Some(found) => assert_eq!(found, value),
@@ -72,7 +71,7 @@ fn deleted_hot_key_is_loaded_once() {
 fn further_byte_ends_the_wait() {
     let (node, mut client) = shielded("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-    let mut waiting = patient(&node);
+    let mut waiting = node.connect();
     send_waiting(&node, &mut waiting, "GET page:1", 0);
     send(&mut waiting, "PING");
     assert_eq!(receive(&mut waiting).unwrap(), Value::Nil);
@@ -88,7 +87,7 @@ fn pipelined_reads_never_wait() {
         pipeline.cmd("GET").arg("page:1");
     }
     pipeline.cmd("PING");
-    let replies: Vec<Value> = pipeline.query(&mut patient(&node)).unwrap();
+    let replies: Vec<Value> = pipeline.query(&mut node.connect()).unwrap();
     assert_eq!(replies.iter().filter(|reply| **reply == Value::Nil).count(), 10);
 }
 
@@ -96,7 +95,7 @@ fn pipelined_reads_never_wait() {
 fn disconnected_client_stops_waiting() {
     let (node, mut client) = shielded("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-    let mut waiting = patient(&node);
+    let mut waiting = node.connect();
     send_waiting(&node, &mut waiting, "GET page:1", 0);
     drop(waiting);
     wait_until_blocked(&mut client, 0);
@@ -109,7 +108,7 @@ fn lease_that_brings_nothing_passes_on() {
     let (node, mut client) = shielded("EARLY 10s LEASE 50ms");
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "EXPIRE page:1 9");
-    let (mut first, mut second) = (patient(&node), patient(&node));
+    let (mut first, mut second) = (node.connect(), node.connect());
     assert_eq!(call::<Value>(&mut first, "GET page:1"), Value::Nil);
     let began = Instant::now();
     while call::<Option<String>>(&mut second, "GET page:1").is_some() {}
@@ -120,7 +119,7 @@ fn lease_that_brings_nothing_passes_on() {
 fn limit_on_loads_lets_keys_wait_for_their_turn() {
     let (node, mut client) = shielded("LOADS 1");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-    let (mut second, mut third) = (patient(&node), patient(&node));
+    let (mut second, mut third) = (node.connect(), node.connect());
     send_waiting(&node, &mut second, "GET page:2", 0);
     send_waiting(&node, &mut third, "GET page:3", 1);
     call::<()>(&mut client, "SET page:1 v");
@@ -135,7 +134,7 @@ fn client_with_tokens_waits_for_the_value_of_another() {
     let (node, mut client) = shielded("");
     let (value, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     assert_eq!(value, Value::Nil);
-    let mut waiting = patient(&node);
+    let mut waiting = node.connect();
     send_waiting(&node, &mut waiting, "FETCH page:1", 0);
     call::<()>(&mut client, &format!("FILL page:1 {token} v EX 1000"));
     let (value, token, _): (String, Value, i64) = receive_as(&mut waiting);
@@ -144,7 +143,7 @@ fn client_with_tokens_waits_for_the_value_of_another() {
 
 #[test]
 fn rules_are_read_from_the_command_line() {
-    let node = TestNode::start_with(&["--shield-rules", "page: WAIT 1s user: LEASE 0"]);
+    let node = NodeProcess::alone(&["--shield-rules", "page: WAIT 1s user: LEASE 0"]);
     let rules: Vec<Vec<String>> = call(&mut node.connect(), "SHIELD LIST");
     assert_eq!(rules.iter().map(|rule| rule[0].as_str()).collect::<Vec<_>>(), ["page:", "user:"]);
 }
@@ -184,7 +183,7 @@ fn hits_are_counted_without_pipelines() {
 fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
     let (node, mut client) = shielded("LOADS 1 LEASE 60s");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-    let mut others = [(); 4].map(|()| patient(&node));
+    let mut others = [(); 4].map(|()| node.connect());
     for (already, (other, key)) in others.iter_mut().zip([2, 2, 3, 4]).enumerate() {
         send_waiting(&node, other, &format!("GET page:{key}"), already);
     }
@@ -257,7 +256,7 @@ fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
 fn loaders_that_never_return_hold_others_up_for_their_wait_only() {
     let (node, mut client) = shielded("LOADS 2 LEASE 60s WAIT 50ms");
     for number in 0..5 {
-        assert_eq!(call::<Value>(&mut patient(&node), &format!("GET page:{number}")), Value::Nil);
+        assert_eq!(call::<Value>(&mut node.connect(), &format!("GET page:{number}")), Value::Nil);
     }
     assert_eq!(counter(&mut client, "loading"), 2);
     call::<()>(&mut client, "SHIELD SET page: LOADS 2 LEASE 50ms");
@@ -269,7 +268,7 @@ fn waiting_client_gets_the_value_although_its_rule_changes() {
     for change in ["SHIELD DEL page:", "SHIELD SET page: LEASE 0", "SHIELD SET page:1 LOADS 1", "SHIELD SET p"] {
         let (node, mut client) = shielded("LEASE 60s");
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-        let mut waiting = patient(&node);
+        let mut waiting = node.connect();
         send_waiting(&node, &mut waiting, "GET page:1", 0);
         call::<()>(&mut client, change);
         call::<()>(&mut client, "SET page:1 v");
@@ -303,7 +302,7 @@ fn commands_of_each_framework_renew_a_due_key() {
         let (node, mut client) = shielded("LEASE 60s");
         ["GET page:1", "SET page:1 old", "EXPIRE page:1 9"].iter().for_each(|line| call::<()>(&mut client, line));
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
-        assert_eq!(call::<String>(&mut patient(&node), "GET page:1"), "old");
+        assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
         for line in lines {
             assert_ne!(call::<Value>(&mut client, line), Value::BulkString(b"old".to_vec()), "{framework}: {line}");
         }
@@ -317,8 +316,8 @@ fn commands_of_each_framework_renew_a_due_key() {
 fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
     let (node, mut client) = shielded("LEASE 60s");
     call_all(&mut client, &["SET page:1 old EX 1000", "GET page:1", "DEL page:1"]);
-    assert_eq!(call::<Value>(&mut patient(&node), "GET page:1"), Value::Nil);
-    let mut waiting = patient(&node);
+    assert_eq!(call::<Value>(&mut node.connect(), "GET page:1"), Value::Nil);
+    let mut waiting = node.connect();
     send_waiting(&node, &mut waiting, "GET page:1", 0);
     call::<()>(&mut client, "SET page:1 new PX 1000000");
     assert_eq!(receive_as::<String>(&mut waiting), "new");

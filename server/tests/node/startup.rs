@@ -2,12 +2,12 @@
 
 use std::{
     fs::File,
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    process::{Child, Command, Output, Stdio},
 };
 
-use super::support::{ANY_PORTS, logged_port};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 fn rondache(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
@@ -21,48 +21,6 @@ fn run(args: &[&str]) -> Output {
 
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// A node on a free port, and its log lines.
-struct Started {
-    process: Child,
-    log: BufReader<std::process::ChildStderr>,
-    port: u16,
-}
-
-impl Started {
-    fn new(args: &[&str]) -> Self {
-        let mut process = rondache(args).args(ANY_PORTS).spawn().unwrap();
-        let mut log = BufReader::new(process.stderr.take().unwrap());
-        let mut lines = String::new();
-        while logged_port(&lines).is_none() {
-            assert_ne!(log.read_line(&mut lines).unwrap(), 0, "the node ended at its start: {lines}");
-        }
-        Self { process, log, port: logged_port(&lines).unwrap() }
-    }
-
-    fn connect(&self) -> TcpStream {
-        TcpStream::connect(("127.0.0.1", self.port)).unwrap()
-    }
-
-    fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([&format!("-{name}"), &self.process.id().to_string()]).status();
-        assert!(status.unwrap().success());
-    }
-
-    fn wait(mut self) -> ExitStatus {
-        // Read the log to its end. Otherwise the node could wait for room in the pipe.
-        let mut rest = String::new();
-        let _ = self.log.read_to_string(&mut rest);
-        self.process.wait().unwrap()
-    }
-}
-
-fn ask(stream: &mut TcpStream, request: &str) -> String {
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line).unwrap();
-    line
 }
 
 #[test]
@@ -121,47 +79,48 @@ fn full_disk_does_not_hide_the_exit_code() {
 
 #[test]
 fn sigterm_stops_the_node() {
-    let node = Started::new(&[]);
-    let mut stream = node.connect();
-    assert_eq!(ask(&mut stream, "PING\r\n"), "+PONG\r\n");
-    node.signal("TERM");
-    assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0, "the connection is closed");
+    let mut node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    wire.call("PING", "+PONG|");
+    node.terminate();
+    wire.expect_end();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn sigterm_stops_a_node_with_a_blocked_client() {
-    let node = Started::new(&[]);
-    let mut stream = node.connect();
-    stream.write_all(b"BLPOP nothing 0\r\n").unwrap();
-    node.signal("INT");
+    let mut node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    wire.send("BLPOP nothing 0");
+    node.interrupt();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn shutdown_stops_the_node() {
-    let node = Started::new(&[]);
-    let mut stream = node.connect();
-    assert_eq!(ask(&mut stream, "SHUTDOWN NOSAVE\r\n"), "", "the connection is closed without a reply");
+    let mut node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    wire.send("SHUTDOWN NOSAVE");
+    wire.expect_end();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn shutdown_save_is_refused() {
-    let node = Started::new(&[]);
-    let mut stream = node.connect();
-    assert!(ask(&mut stream, "SHUTDOWN SAVE\r\n").starts_with("-ERR nothing is kept on disk"));
-    assert!(ask(&mut stream, "SHUTDOWN ABORT\r\n").starts_with("-ERR No shutdown in progress"));
-    node.signal("TERM");
+    let mut node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    assert!(wire.ask("SHUTDOWN SAVE").starts_with("-ERR nothing is kept on disk"));
+    assert!(wire.ask("SHUTDOWN ABORT").starts_with("-ERR No shutdown in progress"));
+    node.terminate();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn log_lines_can_be_json() {
-    let mut node = Started::new(&["--log-format", "json"]);
-    node.signal("TERM");
-    let mut line = String::new();
-    node.log.read_line(&mut line).unwrap();
+    let mut node = NodeProcess::alone(&["--log-format", "json"]);
+    node.terminate();
+    let log = node.log();
+    let line = log.lines().find(|line| line.contains("ready to accept")).unwrap();
     assert!(line.starts_with('{') && line.trim_end().ends_with('}'), "{line}");
     assert!(line.contains("\"level\":\"INFO\""), "{line}");
     assert_eq!(node.wait().code(), Some(0));
@@ -190,7 +149,7 @@ fn a_demo_runs_several_nodes_until_it_is_interrupted() {
         (first..).step_by(500).take(12).find_map(|port| Some((port, demo_on(port)?))).unwrap();
     assert!(text.starts_with(&format!("2 nodes on ports {port}, {}.", port + 1)), "{text}");
     for port in [port, port + 1] {
-        assert_eq!(ask(&mut TcpStream::connect(("127.0.0.1", port)).unwrap(), "PING\r\n"), "+PONG\r\n");
+        Wire::connect(([127, 0, 0, 1], port).into()).call("PING", "+PONG|");
     }
     let status = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
     assert!(status.unwrap().success());

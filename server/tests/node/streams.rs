@@ -3,10 +3,9 @@
 use std::collections::HashMap;
 
 use redis::Value;
-
-use super::{
-    lines::{call, patient, receive, receive_as, refusal, send, send_waiting, wait_until_blocked},
-    support::TestNode,
+use rondache_test_kit::{
+    lines::{call, receive, receive_as, refusal, send, send_waiting, wait_until_blocked},
+    process::NodeProcess,
 };
 
 /// An entry: its id, and its fields and values.
@@ -29,8 +28,8 @@ fn info(connection: &mut redis::Connection, line: &str) -> HashMap<String, Value
 
 #[test]
 fn entries_of_any_bytes_and_length_are_returned_unchanged() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     let large: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
     let mut expected = Vec::new();
     for number in 0..300_u32 {
@@ -57,8 +56,8 @@ fn entries_of_any_bytes_and_length_are_returned_unchanged() {
 
 #[test]
 fn trimming_keeps_the_newest_entries() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     (1..=1000).for_each(|id| drop(call::<String>(&mut client, &format!("XADD s {id} f v"))));
     assert_eq!(call::<i64>(&mut client, "XTRIM s MAXLEN ~ 555"), 400);
     assert_eq!(call::<i64>(&mut client, "XTRIM s MAXLEN 555"), 45);
@@ -72,10 +71,10 @@ fn trimming_keeps_the_newest_entries() {
 
 #[test]
 fn new_entry_reaches_all_waiting_readers() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<String>(&mut client, "XADD s 1 f old");
-    let mut readers: Vec<_> = (0..3).map(|_| patient(&node)).collect();
+    let mut readers: Vec<_> = (0..3).map(|_| node.connect()).collect();
     for (already, reader) in readers.iter_mut().enumerate() {
         send_waiting(&node, reader, "XREAD BLOCK 0 STREAMS none s $ $", already);
     }
@@ -87,8 +86,8 @@ fn new_entry_reaches_all_waiting_readers() {
 
 #[test]
 fn waiting_reader_gets_all_entries_of_a_transaction() {
-    let node = TestNode::start();
-    let (mut client, mut reader) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut reader) = (node.connect(), node.connect());
     send_waiting(&node, &mut reader, "XREAD BLOCK 0 STREAMS s $", 0);
     for line in ["MULTI", "XADD s 1 f a", "XADD s 2 f b", "EXEC"] {
         call::<Value>(&mut client, line);
@@ -99,8 +98,8 @@ fn waiting_reader_gets_all_entries_of_a_transaction() {
 
 #[test]
 fn reader_waits_on_if_entries_are_gone_again() {
-    let node = TestNode::start();
-    let (mut client, mut reader) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut reader) = (node.connect(), node.connect());
     send_waiting(&node, &mut reader, "XREAD BLOCK 0 STREAMS s $", 0);
     for line in ["MULTI", "XADD s 1 f v", "DEL s", "RPUSH s a", "EXEC", "DEL s"] {
         call::<Value>(&mut client, line);
@@ -113,10 +112,10 @@ fn reader_waits_on_if_entries_are_gone_again() {
 
 #[test]
 fn waiting_consumers_get_one_entry_each_in_order_of_arrival() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<()>(&mut client, "XGROUP CREATE s g $ MKSTREAM");
-    let mut consumers: Vec<_> = (0..3).map(|_| patient(&node)).collect();
+    let mut consumers: Vec<_> = (0..3).map(|_| node.connect()).collect();
     for (already, consumer) in consumers.iter_mut().enumerate() {
         send_waiting(&node, consumer, &format!("XREADGROUP GROUP g c{already} BLOCK 0 STREAMS s >"), already);
     }
@@ -131,8 +130,8 @@ fn waiting_consumers_get_one_entry_each_in_order_of_arrival() {
 
 #[test]
 fn waiting_consumer_gets_an_error_if_its_group_is_gone() {
-    let node = TestNode::start();
-    let (mut client, mut consumer) = (patient(&node), patient(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut consumer) = (node.connect(), node.connect());
     for (end, error) in [
         ("XGROUP DESTROY s g", "NOGROUP"),
         ("DEL s", "NOGROUP"),
@@ -156,12 +155,12 @@ fn waiting_consumer_gets_an_error_if_its_group_is_gone() {
 fn every_entry_is_delivered_once_with_many_threads() {
     const PAIRS: usize = 4;
     const ENTRIES: usize = 300;
-    let node = TestNode::start();
-    call::<()>(&mut patient(&node), "XGROUP CREATE s g $ MKSTREAM");
+    let node = NodeProcess::alone(&[]);
+    call::<()>(&mut node.connect(), "XGROUP CREATE s g $ MKSTREAM");
     let delivered: Vec<String> = std::thread::scope(|scope| {
         let consumers: Vec<_> = (0..PAIRS)
             .map(|number| {
-                let mut client = patient(&node);
+                let mut client = node.connect();
                 let line = format!("XREADGROUP GROUP g c{number} COUNT 1 BLOCK 0 STREAMS s >");
                 scope.spawn(move || {
                     let read = |_| call::<Streams>(&mut client, &line).remove(0).1.remove(0).0;
@@ -170,7 +169,7 @@ fn every_entry_is_delivered_once_with_many_threads() {
             })
             .collect();
         for _ in 0..PAIRS {
-            let mut client = patient(&node);
+            let mut client = node.connect();
             scope.spawn(move || (0..ENTRIES).for_each(|_| drop(call::<String>(&mut client, "XADD s * f v"))));
         }
         consumers.into_iter().flat_map(|consumer| consumer.join().expect("a thread that ends")).collect()
@@ -181,19 +180,19 @@ fn every_entry_is_delivered_once_with_many_threads() {
 
 #[test]
 fn requests_after_a_waiting_read_run_after_it() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     send(&mut client, "XREAD BLOCK 0 STREAMS s $");
     send_waiting(&node, &mut client, "XLEN s", 0);
-    call::<String>(&mut patient(&node), "XADD s 1 f v");
+    call::<String>(&mut node.connect(), "XADD s 1 f v");
     assert_eq!(receive_as::<Streams>(&mut client), one("s", "1-0", &["f", "v"]));
     assert_eq!(receive_as::<i64>(&mut client), 1);
 }
 
 #[test]
 fn dump_copy_and_rename_keep_groups_and_ids() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     for line in ["XADD s 1 f v", "XADD s 2 f v", "XADD s 3 f v", "XDEL s 3", "XGROUP CREATE s g 0"] {
         call::<Value>(&mut client, line);
     }
@@ -211,8 +210,8 @@ fn dump_copy_and_rename_keep_groups_and_ids() {
 
 #[test]
 fn lag_counts_the_entries_that_a_group_has_not_read() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     (1..=5).for_each(|id| drop(call::<String>(&mut client, &format!("XADD s {id} f v"))));
     call::<()>(&mut client, "XGROUP CREATE s g 0");
     let mut lag = |line: &str| {
@@ -228,8 +227,8 @@ fn lag_counts_the_entries_that_a_group_has_not_read() {
 
 #[test]
 fn events_are_those_of_valkey() {
-    let node = TestNode::start();
-    let (mut client, mut listener) = (patient(&node), node.connect());
+    let node = NodeProcess::alone(&[]);
+    let (mut client, mut listener) = (node.connect(), node.connect());
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Et");
     let mut events = listener.as_pubsub();
     events.psubscribe("__keyevent@0__:*").unwrap();
@@ -269,8 +268,8 @@ fn events_are_those_of_valkey() {
 
 #[test]
 fn scan_finds_streams_by_their_type() {
-    let node = TestNode::start();
-    let mut client = patient(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut client = node.connect();
     call::<String>(&mut client, "XADD s 1 f v");
     call::<()>(&mut client, "SET text v");
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
@@ -288,8 +287,8 @@ fn scan_finds_streams_by_their_type() {
 
 #[test]
 fn removal_of_entries_regards_the_groups_as_asked() {
-    let node = TestNode::start();
-    let mut wire = super::wire::Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = super::wire::node.wire();
     wire.send("XADD s 1 f v|XADD s 2 f v|XADD s 3 f v|XADD s 4 f v|XGROUP CREATE s a 0|XGROUP CREATE s b 0");
     wire.send("XREADGROUP GROUP a c STREAMS s >|XREADGROUP GROUP b c COUNT 3 STREAMS s >|PING");
     wire.read_until("PONG|");

@@ -1,22 +1,11 @@
 //! Strings, bitmaps and HyperLogLogs.
 
-use redis::{Connection, FromRedisValue, Value};
-
-use super::{support::TestNode, wire::Wire};
-
-/// Runs a command whose words are separated by spaces.
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
-    try_call(connection, line).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
-
-fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> redis::RedisResult<T> {
-    let mut words = line.split(' ');
-    let mut command = redis::cmd(words.next().unwrap_or_default());
-    words.for_each(|word| {
-        command.arg(word);
-    });
-    command.query(connection)
-}
+use redis::Connection;
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
+    wire::Wire,
+};
 
 fn text(connection: &mut Connection, line: &str) -> Option<String> {
     call(connection, line)
@@ -26,13 +15,9 @@ fn integer(connection: &mut Connection, line: &str) -> i64 {
     call(connection, line)
 }
 
-fn refusal(connection: &mut Connection, line: &str) -> String {
-    try_call::<Value>(connection, line).expect_err(line).to_string()
-}
-
 #[test]
 fn set_writes_only_under_its_condition() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(text(connection, "SET k 1 XX"), None);
     assert_eq!(text(connection, "SET k 1 NX"), Some("OK".into()));
@@ -47,7 +32,7 @@ fn set_writes_only_under_its_condition() {
 
 #[test]
 fn set_with_get_always_returns_the_old_value() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(text(connection, "SET k 1 GET"), None);
     assert_eq!(text(connection, "SET k 2 GET"), Some("1".into()));
@@ -62,7 +47,7 @@ fn set_with_get_always_returns_the_old_value() {
 
 #[test]
 fn overflowing_ttl_is_refused() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for ttl in ["EX 0", "PX -1", "EX 9223372036854775", "PX 9223372036854775807", "EXAT 9223372036854775807"] {
         assert!(
@@ -80,7 +65,7 @@ fn overflowing_ttl_is_refused() {
 
 #[test]
 fn a_deadline_that_has_passed_deletes_the_key() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k v");
     assert_eq!(text(connection, "SET k w EXAT 1"), Some("OK".into()));
@@ -92,7 +77,7 @@ fn a_deadline_that_has_passed_deletes_the_key() {
 
 #[test]
 fn getex_changes_the_ttl_only_on_request() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k v EX 5");
     assert_eq!(text(connection, "GETEX k"), Some("v".into()));
@@ -106,7 +91,7 @@ fn getex_changes_the_ttl_only_on_request() {
 
 #[test]
 fn jitter_shortens_relative_ttls_and_spreads_them() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "CONFIG SET ttl-jitter 50");
     let ttls: Vec<i64> = (0..200)
@@ -122,7 +107,7 @@ fn jitter_shortens_relative_ttls_and_spreads_them() {
 
 #[test]
 fn jitter_does_not_apply_to_locks_short_ttls_and_absolute_deadlines() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "CONFIG SET ttl-jitter 90");
     for number in 0..20 {
@@ -137,7 +122,7 @@ fn jitter_does_not_apply_to_locks_short_ttls_and_absolute_deadlines() {
 
 #[test]
 fn longest_matching_jitter_rule_applies() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     let rules = "session: LEASE 0 JITTER 0 session:guest: LEASE 0 JITTER 90";
     let _: () = redis::cmd("CONFIG").arg(&["SET", "shield-rules", rules]).query(connection).unwrap();
@@ -153,7 +138,7 @@ fn longest_matching_jitter_rule_applies() {
 
 #[test]
 fn counters_refuse_to_overflow() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k 9223372036854775806");
     assert_eq!(integer(connection, "INCR k"), i64::MAX);
@@ -167,7 +152,7 @@ fn counters_refuse_to_overflow() {
 
 #[test]
 fn a_counter_keeps_its_ttl_however_long_it_grows() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k 9 PXAT 33177117420000");
     assert_eq!(integer(connection, "INCRBY k 999999999999999999"), 1_000_000_000_000_000_008);
@@ -177,7 +162,7 @@ fn a_counter_keeps_its_ttl_however_long_it_grows() {
 
 #[test]
 fn ranges_count_from_both_ends() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k 0123456789");
     for (range, part) in
@@ -190,7 +175,7 @@ fn ranges_count_from_both_ends() {
 
 #[test]
 fn strings_grow_by_appending_and_overwriting_up_to_their_limit() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(integer(connection, "APPEND k abc"), 3);
     assert_eq!(integer(connection, "SETRANGE k 5 xyz"), 8);
@@ -207,7 +192,7 @@ fn strings_grow_by_appending_and_overwriting_up_to_their_limit() {
 
 #[test]
 fn mget_returns_null_for_other_types() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "MSET a 1 b 2 c 3");
     call::<()>(connection, "RPUSH list x");
@@ -217,7 +202,7 @@ fn mget_returns_null_for_other_types() {
 
 #[test]
 fn msetnx_writes_all_keys_or_none() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(integer(connection, "MSETNX a 1 b 2"), 1);
     assert_eq!(integer(connection, "MSETNX c 3 b 4"), 0);
@@ -227,7 +212,7 @@ fn msetnx_writes_all_keys_or_none() {
 
 #[test]
 fn lcs_returns_subsequence_length_and_positions() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "MSET a ohmytext b mynewtext");
     assert_eq!(text(connection, "LCS a b"), Some("mytext".into()));
@@ -240,7 +225,7 @@ fn lcs_returns_subsequence_length_and_positions() {
 
 #[test]
 fn bits_are_set_counted_and_found() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(integer(connection, "SETBIT k 100000 1"), 0);
     assert_eq!(integer(connection, "SETBIT k 100000 1"), 1);
@@ -256,7 +241,7 @@ fn bits_are_set_counted_and_found() {
 
 #[test]
 fn bitop_of_nothing_deletes_its_destination() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "MSET a abc b ab destination x");
     assert_eq!(integer(connection, "BITOP AND destination a b"), 3);
@@ -269,7 +254,7 @@ fn bitop_of_nothing_deletes_its_destination() {
 
 #[test]
 fn bitfield_returns_null_for_an_overflow_with_fail() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     let line =
         "BITFIELD k SET u8 0 255 INCRBY u8 0 1 OVERFLOW FAIL INCRBY u8 #1 256 OVERFLOW SAT INCRBY i5 16 100 GET u16 0";
@@ -282,7 +267,7 @@ fn bitfield_returns_null_for_an_overflow_with_fail() {
 
 #[test]
 fn hyperloglogs_count_distinct_elements() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     assert_eq!(integer(connection, "PFADD a x y z"), 1);
     assert_eq!(integer(connection, "PFADD a x y z"), 0);
@@ -299,8 +284,8 @@ fn hyperloglogs_count_distinct_elements() {
 
 #[test]
 fn msetex_stores_all_keys_or_none() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("MSETEX 2 a 1 b 2 NX EXAT 9000000000|EXPIRETIME b", ":1|:9000000000|");
     wire.call("MSETEX 2 c 3 b 3 NX|MSETEX 2 b 3 c 3 XX|MGET b c", ":0|:0|*2|$1|2|$-1|");
     wire.call("MSETEX 1 a 4 KEEPTTL|MSETEX 1 b 4|EXPIRETIME a|TTL b", ":1|:1|:9000000000|:-1|");
@@ -313,8 +298,8 @@ fn msetex_stores_all_keys_or_none() {
 
 #[test]
 fn deletions_and_set_compare_the_value() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("SET k a IFNE a|SET k b IFNE a|SET k b IFNE b", "+OK|$-1|+OK|");
     wire.call("DELIFEQ k a|DELEX k IFEQ a|DELEX k IFNE b|DELIFEQ k b|DELEX k IFNE b", ":0|:0|:0|:1|:0|");
     wire.call("SET k a|DELEX k IFNE b|DELEX k IFEQ", "+OK|:1|-ERR syntax error|");
@@ -324,19 +309,19 @@ fn deletions_and_set_compare_the_value() {
 
 #[test]
 fn increx_returns_the_value_and_the_applied_increment() {
-    let node = TestNode::start();
-    let mut wire = Wire::connect(&node);
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
     wire.call("INCREX n XX|INCREX n BYINT 5 EXAT 9000000000|INCREX n", "*2|$-1|:0|*2|:5|:5|*2|:6|:1|");
     wire.call("INCREX n NX EX 1|INCREX n BYINT 9223372036854775807|EXPIRETIME n", "*2|:6|:0|*2|:6|:0|:9000000000|");
     wire.call("INCREX n BYFLOAT 0.5|INCREX n", "*2|$3|6.5|$3|0.5|-ERR value is not an integer or out of range|");
     wire.call("INCREX n BYINT 1 BYFLOAT 1|INCREX n BYINT", "-ERR syntax error|-ERR syntax error|");
-    Wire::connect_resp3(&node).0.call("INCREX n BYFLOAT 1 PXAT 1|EXISTS n", "*2|,7.5|,1|:0|");
+    Wire::connect_resp3(node.addr()).0.call("INCREX n BYFLOAT 1 PXAT 1|EXISTS n", "*2|,7.5|,1|:0|");
 }
 
 #[test]
 fn deadline_in_the_past_counts_as_an_expiry() {
-    let node = TestNode::start_with(&["--notify-keyspace-events", "Kgx"]);
-    let (mut client, mut listener) = (node.connect(), Wire::connect(&node));
+    let node = NodeProcess::alone(&["--notify-keyspace-events", "Kgx"]);
+    let (mut client, mut listener) = (node.connect(), node.wire());
     listener.call("SUBSCRIBE __keyspace@0__:k", "*3|$9|subscribe|$16|__keyspace@0__:k|:1|");
     for line in ["EXPIRE k -1", "GETEX k EXAT 1", "SET k w PXAT 1"] {
         call::<()>(&mut client, "SET k v");

@@ -8,24 +8,24 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio_rustls::rustls::{
     CipherSuite, HandshakeKind,
     version::{TLS12, TLS13},
 };
 
-use super::{
-    certificates::{Certificates, TlsWire},
-    lines::{call, refusal},
-    support::TestNode,
-};
+use super::certificates::{Certificates, TlsWire, connect_with};
 
 /// The largest value in these tests. It is much longer than the buffers of a socket.
 const LONG: usize = 10_000_000;
 
 /// A node with TLS on any free ports.
 struct Secured {
-    node: TestNode,
+    node: NodeProcess,
     certificates: Certificates,
 }
 
@@ -39,7 +39,7 @@ impl Secured {
             ["--tls-key-file", &key],
             ["--tls-ca-cert-file", &authority],
         ];
-        let node = TestNode::start_with(&[tls.as_flattened(), args].concat());
+        let node = NodeProcess::alone(&[tls.as_flattened(), args].concat());
         Self { node, certificates }
     }
 
@@ -76,9 +76,9 @@ fn open() -> Secured {
 fn both_versions_serve_commands_and_pipelines() {
     let secured = open();
     for versions in [[&TLS12], [&TLS13]] {
-        let mut wire = TlsWire::new(secured.tls_port(), secured.certificates.client(&versions, None));
+        let mut wire = connect_with(secured.tls_port(), secured.certificates.client(&versions, None));
         assert_eq!(wire.ask("SET n 0"), "+OK");
-        wire.send("INCR n\r\n".repeat(10_000).as_bytes()).unwrap();
+        wire.send_bytes("INCR n\r\n".repeat(10_000).as_bytes());
         for number in 1..=10_000 {
             let mut line = String::new();
             wire.reader().read_line(&mut line).unwrap();
@@ -92,14 +92,14 @@ fn long_values_arrive_whole_in_both_directions() {
     let secured = open();
     let mut wire = secured.connect();
     let value: Vec<u8> = (0..=250).cycle().take(LONG).collect();
-    wire.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LONG}\r\n").as_bytes()).unwrap();
-    wire.send(&value).unwrap();
-    wire.send(b"\r\n").unwrap();
+    wire.send_bytes(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LONG}\r\n").as_bytes());
+    wire.send_bytes(&value);
+    wire.send_bytes(b"\r\n");
     let mut line = String::new();
     wire.reader().read_line(&mut line).unwrap();
     assert_eq!(line, "+OK\r\n");
     // The client reads only after all requests, so the node has to wait for it.
-    wire.send(&b"GET k\r\n".repeat(4)).unwrap();
+    wire.send_bytes(&b"GET k\r\n".repeat(4));
     for _ in 0..4 {
         let mut line = String::new();
         wire.reader().read_line(&mut line).unwrap();
@@ -115,19 +115,19 @@ fn long_values_arrive_whole_in_both_directions() {
 fn records_may_arrive_in_single_bytes_and_with_new_keys() {
     let secured = open();
     let mut wire = secured.connect();
-    wire.socket().set_nodelay(true).unwrap();
+    wire.transport().sock.set_nodelay(true).unwrap();
     let mut hello = Vec::new();
-    wire.connection().write_tls(&mut hello).unwrap();
-    hello.iter().for_each(|byte| wire.socket().write_all(&[*byte]).unwrap());
+    wire.transport().conn.write_tls(&mut hello).unwrap();
+    hello.iter().for_each(|byte| wire.transport().sock.write_all(&[*byte]).unwrap());
     assert_eq!(wire.ask("SET k v"), "+OK");
     for _ in 0..3 {
-        wire.connection().refresh_traffic_keys().unwrap();
-        wire.connection().writer().write_all(b"STRLEN k\r\n").unwrap();
+        wire.transport().conn.refresh_traffic_keys().unwrap();
+        wire.transport().conn.writer().write_all(b"STRLEN k\r\n").unwrap();
         let mut records = Vec::new();
-        while wire.connection().wants_write() {
-            wire.connection().write_tls(&mut records).unwrap();
+        while wire.transport().conn.wants_write() {
+            wire.transport().conn.write_tls(&mut records).unwrap();
         }
-        records.iter().for_each(|byte| wire.socket().write_all(&[*byte]).unwrap());
+        records.iter().for_each(|byte| wire.transport().sock.write_all(&[*byte]).unwrap());
         let mut line = String::new();
         wire.reader().read_line(&mut line).unwrap();
         assert_eq!(line, ":1\r\n");
@@ -143,7 +143,7 @@ fn clients_need_a_certificate_unless_the_settings_say_otherwise() {
     fs::copy(secured.certificates.path("ca.crt"), strangers.path("ca.crt")).unwrap();
     let answers = |certificates: &Certificates, name| {
         let config = certificates.client(&[&TLS12, &TLS13], name);
-        TlsWire::new(secured.tls_port(), config).try_ask("PING").is_ok()
+        connect_with(secured.tls_port(), config).try_ask("PING").is_ok()
     };
     let mut admin = secured.node.connect();
     for (setting, without, with_valid, with_foreign) in
@@ -186,12 +186,12 @@ fn changed_certificate_is_used_for_new_connections() {
     let secured = open();
     let mut before = secured.connect();
     assert_eq!(before.ask("PING"), "+PONG");
-    let old = before.connection().peer_certificates().unwrap()[0].clone();
+    let old = before.transport().conn.peer_certificates().unwrap()[0].clone();
     secured.certificates.certify("node");
     secured.wait_for_log("the files for TLS have changed");
     let mut after = secured.connect();
     assert_eq!((after.ask("PING"), before.ask("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
-    assert_ne!(after.connection().peer_certificates().unwrap()[0], old);
+    assert_ne!(after.transport().conn.peer_certificates().unwrap()[0], old);
     fs::write(secured.certificates.path("node.crt"), "damaged").unwrap();
     secured.wait_for_log("the changed files for TLS cannot be used");
     assert_eq!(secured.connect().ask("PING"), "+PONG");
@@ -214,7 +214,7 @@ fn settings_that_cannot_be_used_are_refused() {
     assert!(refusal.contains("not the key of the certificate"), "{refusal}");
     assert_eq!(set("tls-protocols", "TLSv1.2"), Ok(()));
     let only_13 = secured.certificates.client(&[&TLS13], None);
-    assert!(TlsWire::new(secured.tls_port(), only_13).try_ask("PING").is_err());
+    assert!(connect_with(secured.tls_port(), only_13).try_ask("PING").is_err());
     assert_eq!(secured.connect().ask("PING"), "+PONG");
 }
 
@@ -225,9 +225,9 @@ fn without_a_plain_port_only_tls_is_served() {
     let socket = socket.to_str().unwrap();
     let secured = Secured::start(&["--tls-auth-clients", "no", "--port", "0", "--unixsocket", socket]);
     assert!(!secured.node.log().contains("cluster clients are redirected"), "{}", secured.node.log());
-    assert_eq!(secured.node.port, secured.tls_port());
+    assert_eq!(secured.node.port(), secured.tls_port());
     let mut wire = secured.connect();
-    wire.send(b"CONFIG GET port\r\nQUIT\r\n").unwrap();
+    wire.send_bytes(b"CONFIG GET port\r\nQUIT\r\n");
     let mut reply = String::new();
     wire.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!(reply, "*2\r\n$4\r\nport\r\n$1\r\n0\r\n+OK\r\n");
@@ -241,12 +241,12 @@ fn cluster_clients_get_the_ports_of_their_kind() {
     let with_tls = secured.port("cluster clients with TLS are redirected on ");
     let plain = secured.port("cluster clients are redirected on ");
     let mut wire = secured.connect();
-    wire.send(b"CLUSTER SLOTS\r\nQUIT\r\n").unwrap();
+    wire.send_bytes(b"CLUSTER SLOTS\r\nQUIT\r\n");
     let mut listed = String::new();
     wire.reader().read_to_string(&mut listed).expect("an orderly end");
     assert!(listed.contains(&format!(":{with_tls}\r\n")) && !listed.contains(&format!(":{plain}\r\n")), "{listed}");
     assert!(listed.contains(&format!("\r\n{}\r\n", secured.tls_port())), "the main port: {listed}");
-    let mut stream = TcpStream::connect(("127.0.0.1", secured.node.port)).unwrap();
+    let mut stream = TcpStream::connect(("127.0.0.1", secured.node.port())).unwrap();
     stream.write_all(b"CLUSTER SLOTS\r\n").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let mut listed = String::new();
@@ -259,7 +259,7 @@ fn client_can_kill_the_script_that_blocks_its_thread() {
     let secured = Secured::start(&["--tls-auth-clients", "no", "--threads", "1", "--busy-reply-threshold", "50"]);
     let (mut busy, mut other) = (secured.connect(), secured.connect());
     assert_eq!((busy.ask("PING"), other.ask("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
-    busy.send(b"*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n").unwrap();
+    busy.send_bytes(b"*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n");
     // The commands before the script begins have their normal replies.
     while !other.ask("GET k").starts_with("-BUSY") {}
     assert_eq!(other.ask("SCRIPT KILL"), "+OK");
@@ -273,14 +273,14 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     assert_eq!(loader.ask("SHIELD SET page: WAIT 30s"), "+OK");
     assert_eq!((loader.ask("GET page:1"), reader.ask("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
     // The read and the end of the TLS connection arrive together. The TCP connection stays open.
-    let connection = reader.connection();
+    let connection = &mut reader.transport().conn;
     connection.writer().write_all(b"GET page:1\r\n").unwrap();
     connection.send_close_notify();
     let mut records = Vec::new();
     while connection.wants_write() {
         connection.write_tls(&mut records).unwrap();
     }
-    reader.socket().write_all(&records).unwrap();
+    reader.transport().sock.write_all(&records).unwrap();
     let mut reply = String::new();
     reader.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!((reply.as_str(), loader.ask("PING").as_str()), ("$-1\r\n", "+PONG"));
@@ -306,9 +306,9 @@ fn certificate_logs_in_the_user_that_it_names() {
         secured.certificates.certify(name);
         let config = secured.certificates.client(&[&TLS13], Some(name));
         for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
-            let mut wire = TlsWire::new(secured.tls_port(), config.clone());
+            let mut wire = connect_with(secured.tls_port(), config.clone());
             assert!(wire.ask("GET k").starts_with(reply), "{field} {name}");
-            assert_eq!(wire.connection().handshake_kind(), Some(kind));
+            assert_eq!(wire.transport().conn.handshake_kind(), Some(kind));
         }
     }
     assert!(call::<String>(&mut admin, "INFO stats").contains("acl_access_denied_tls_cert:6\r\n"));
@@ -319,9 +319,9 @@ fn password_that_is_set_during_a_handshake_applies_to_its_client() {
     let secured = open();
     let (mut admin, mut waiting) = (secured.node.connect(), secured.connect());
     let mut hello = Vec::new();
-    waiting.connection().write_tls(&mut hello).unwrap();
-    waiting.socket().write_all(&hello).unwrap();
-    waiting.socket().peek(&mut [0]).expect("the node's first message");
+    waiting.transport().conn.write_tls(&mut hello).unwrap();
+    waiting.transport().sock.write_all(&hello).unwrap();
+    waiting.transport().sock.peek(&mut [0]).expect("the node's first message");
     call::<()>(&mut admin, "CONFIG SET requirepass hush");
     assert!(waiting.ask("GET k").starts_with("-NOAUTH"));
 }
@@ -341,9 +341,9 @@ fn settings_choose_the_cipher_suite() {
         ("tls-ciphers ALL:+AES256", &TLS12, aes_128),
     ] {
         call::<()>(&mut admin, &format!("CONFIG SET {setting}"));
-        let mut wire = TlsWire::new(secured.tls_port(), secured.certificates.client(&[version], None));
+        let mut wire = connect_with(secured.tls_port(), secured.certificates.client(&[version], None));
         assert_eq!(wire.ask("PING"), "+PONG");
-        assert_eq!(wire.connection().negotiated_cipher_suite().unwrap().suite(), suite, "{setting}");
+        assert_eq!(wire.transport().conn.negotiated_cipher_suite().unwrap().suite(), suite, "{setting}");
     }
     assert!(refusal(&mut admin, "CONFIG SET tls-ciphers AES128-SHA256").contains("no supported cipher suite"));
 }
@@ -356,8 +356,8 @@ fn sessions_are_resumed_only_if_the_settings_allow_it() {
         for version in [&TLS12, &TLS13] {
             let config = secured.certificates.client(&[version], None);
             for kind in [HandshakeKind::Full, second] {
-                let mut wire = TlsWire::new(secured.tls_port(), config.clone());
-                assert_eq!((wire.ask("PING").as_str(), wire.connection().handshake_kind()), ("+PONG", Some(kind)));
+                let mut wire = connect_with(secured.tls_port(), config.clone());
+                assert_eq!((wire.ask("PING").as_str(), wire.transport().conn.handshake_kind()), ("+PONG", Some(kind)));
             }
         }
     }
@@ -403,7 +403,7 @@ fn tools_verify_the_node_and_log_in() {
 fn admin_port_can_be_https() {
     let secured = Secured::start(&["--tls-auth-clients", "no", "--tls-admin", "yes"]);
     let mut wire = secured.certificates.connect(secured.port("metrics on https://"));
-    wire.send(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();
+    wire.send_bytes(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n");
     let mut response = String::new();
     wire.reader().read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
@@ -420,7 +420,7 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
     assert_eq!(wire.ask("PING"), "+PONG");
     // The first message of a handshake costs the node the same, whether the client continues or not.
     let (mut hello, port) = (Vec::new(), secured.tls_port());
-    secured.connect().connection().write_tls(&mut hello).unwrap();
+    secured.connect().transport().conn.write_tls(&mut hello).unwrap();
     let flood = std::thread::spawn(move || {
         let begin = |_| {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();

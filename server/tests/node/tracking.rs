@@ -1,19 +1,19 @@
 //! CLIENT TRACKING: clients get invalidations for keys that they have read.
 
-use super::{support::TestNode, wire::Wire};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 const INVALID_K: &str = ">2|$10|invalidate|*1|$1|k|";
 
-fn tracking(node: &TestNode, options: &str) -> Wire {
-    let (mut wire, _) = Wire::connect_resp3(node);
+fn tracking(node: &NodeProcess, options: &str) -> Wire {
+    let (mut wire, _) = Wire::connect_resp3(node.addr());
     wire.call(&format!("CLIENT TRACKING ON {options}"), "+OK|");
     wire
 }
 
 #[test]
 fn change_of_a_read_key_is_sent_once() {
-    let node = TestNode::start();
-    let (mut reader, mut writer) = (tracking(&node, ""), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut reader, mut writer) = (tracking(&node, ""), node.wire());
     reader.call("GET k", "_|");
     writer.call("SET k 1|SET k 2|SET other 1", "+OK|+OK|+OK|");
     reader.expect(INVALID_K);
@@ -25,7 +25,7 @@ fn change_of_a_read_key_is_sent_once() {
 
 #[test]
 fn own_change_is_sent_after_the_reply_unless_noloop() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut wire = tracking(&node, "");
     wire.call("GET k|SET k 1|PING", &format!("_|+OK|{INVALID_K}+PONG|"));
     wire.call("MULTI|GET k|SET k 2|PING|EXEC", "+OK|+QUEUED|+QUEUED|+QUEUED|*3|$1|1|+OK|+PONG|");
@@ -36,8 +36,8 @@ fn own_change_is_sent_after_the_reply_unless_noloop() {
 
 #[test]
 fn broadcast_mode_sends_one_message_per_command() {
-    let node = TestNode::start();
-    let (mut listener, mut writer) = (tracking(&node, "BCAST PREFIX a"), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut writer) = (tracking(&node, "BCAST PREFIX a"), node.wire());
     writer.call("MSET a1 1 b1 1|PING", "+OK|+PONG|");
     listener.expect(">2|$10|invalidate|*1|$2|a1|");
     writer.call("MSET a1 2 b2 2 a2 2", "+OK|");
@@ -48,8 +48,8 @@ fn broadcast_mode_sends_one_message_per_command() {
 
 #[test]
 fn resp2_client_gets_invalidations_through_another_connection() {
-    let node = TestNode::start();
-    let (mut listener, mut reader, mut writer) = (Wire::connect(&node), Wire::connect(&node), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, mut reader, mut writer) = (node.wire(), node.wire(), node.wire());
     listener.send("CLIENT ID");
     let id = listener.read_until("|");
     let id = id.trim_matches([':', '|']);
@@ -61,21 +61,21 @@ fn resp2_client_gets_invalidations_through_another_connection() {
 
 #[test]
 fn end_of_the_redirect_connection_is_reported() {
-    let node = TestNode::start();
-    let (mut listener, id) = Wire::connect_resp3(&node);
+    let node = NodeProcess::alone(&[]);
+    let (mut listener, id) = Wire::connect_resp3(node.addr());
     let mut reader = tracking(&node, &format!("REDIRECT {id}"));
-    let mut writer = Wire::connect(&node);
+    let mut writer = node.wire();
     reader.call("GET k", "_|");
     listener.call("QUIT", "+OK|");
-    listener.expect_end();
+    listener.skip_to_end();
     writer.call("SET k 1", "+OK|");
     reader.expect(&format!(">2|$21|tracking-redir-broken|:{id}|"));
 }
 
 #[test]
 fn optin_records_only_selected_keys() {
-    let node = TestNode::start();
-    let (mut reader, mut writer) = (tracking(&node, "OPTIN"), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut reader, mut writer) = (tracking(&node, "OPTIN"), node.wire());
     reader.call("GET other|CLIENT CACHING YES|GET k|GET another", "_|+OK|_|_|");
     writer.call("MSET other 1 another 1 k 1", "+OK|");
     reader.expect(INVALID_K);
@@ -84,8 +84,8 @@ fn optin_records_only_selected_keys() {
 
 #[test]
 fn flush_invalidates_everything() {
-    let node = TestNode::start();
-    let (mut reader, mut writer) = (tracking(&node, ""), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut reader, mut writer) = (tracking(&node, ""), node.wire());
     reader.call("GET k", "_|");
     writer.call("FLUSHALL", "+OK|");
     reader.expect(">2|$10|invalidate|_|");
@@ -93,8 +93,8 @@ fn flush_invalidates_everything() {
 
 #[test]
 fn keys_beyond_the_limit_are_invalidated() {
-    let node = TestNode::start();
-    let (mut reader, mut other) = (tracking(&node, ""), Wire::connect(&node));
+    let node = NodeProcess::alone(&[]);
+    let (mut reader, mut other) = (tracking(&node, ""), node.wire());
     other.call("CONFIG SET tracking-table-max-keys 2", "+OK|");
     reader.call("GET a|GET b|PING", "_|_|+PONG|");
     reader.send("GET c");
@@ -103,7 +103,7 @@ fn keys_beyond_the_limit_are_invalidated() {
 
 #[test]
 fn expiry_is_sent_even_to_the_client_that_caused_it() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut wire = tracking(&node, "NOLOOP");
     wire.call("SET k v PX 1|GET k", "+OK|$1|v|");
     wire.expect(INVALID_K);

@@ -2,19 +2,14 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Write},
     os::unix::{fs::PermissionsExt, net::UnixStream},
     process::Command,
 };
 
-use super::support::{ANY_PORTS, TestNode};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 fn ask(path: &str, request: &str) -> String {
-    let mut stream = UnixStream::connect(path).unwrap();
-    stream.write_all(format!("{request}\r\n").as_bytes()).unwrap();
-    let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line).unwrap();
-    line
+    Wire::new(UnixStream::connect(path).unwrap()).ask(request)
 }
 
 #[test]
@@ -23,16 +18,17 @@ fn socket_has_its_mode_and_replaces_that_of_a_dead_node() {
     let path = dir.path().join("node.sock");
     let path = path.to_str().unwrap();
     let args = ["--unixsocket", path, "--unixsocketperm", "700"];
-    let node = TestNode::start_with(&args);
+    let node = NodeProcess::alone(&args);
     assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(ask(path, "PING"), "+PONG\r\n");
-    let second = Command::new(env!("CARGO_BIN_EXE_rondache")).args(ANY_PORTS).args(args).output().unwrap();
+    assert_eq!(ask(path, "PING"), "+PONG");
+    let second =
+        Command::new(env!("CARGO_BIN_EXE_rondache")).args(["--listen", "127.0.0.1:0"]).args(args).output().unwrap();
     let told = String::from_utf8_lossy(&second.stderr);
     assert!(!second.status.success() && told.contains(&format!("cannot listen on {path}: Address already in use")));
     // This kills the process, so its socket stays.
     drop(node);
-    let _node = TestNode::start_with(&args);
-    assert_eq!(ask(path, "PING"), "+PONG\r\n");
+    let _node = NodeProcess::alone(&args);
+    assert_eq!(ask(path, "PING"), "+PONG");
 }
 
 #[test]
@@ -40,9 +36,9 @@ fn clients_of_the_socket_are_shown_by_its_path() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.sock");
     let path = path.to_str().unwrap();
-    let node = TestNode::start_with(&["--unixsocket", path]);
+    let node = NodeProcess::alone(&["--unixsocket", path]);
     let client = UnixStream::connect(path).unwrap();
-    (&client).write_all(b"PING\r\n").unwrap();
+    (&client).write_all(b"PING").unwrap();
     let mut line = String::new();
     BufReader::new(&client).read_line(&mut line).unwrap();
     let list: String = redis::cmd("CLIENT").arg("LIST").query(&mut node.connect()).unwrap();
@@ -55,8 +51,8 @@ fn password_comes_from_a_file_and_is_never_shown() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("password");
     fs::write(&path, "hush\n").unwrap();
-    let node = TestNode::start_with(&["--requirepass-file", path.to_str().unwrap()]);
-    let client = redis::Client::open(format!("redis://:hush@127.0.0.1:{}/", node.port)).unwrap();
+    let node = NodeProcess::alone(&["--requirepass-file", path.to_str().unwrap()]);
+    let client = redis::Client::open(format!("redis://:hush@127.0.0.1:{}/", node.port())).unwrap();
     let mut connection = client.get_connection().expect("the password is right");
     let settings: Vec<String> = redis::cmd("CONFIG").arg("GET").arg("*").query(&mut connection).unwrap();
     assert!(!settings.iter().any(|text| text.contains("hush")) && !node.log().contains("hush"));

@@ -2,35 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use redis::{Connection, FromRedisValue, Value};
-
-use super::support::TestNode;
-
-/// Runs a command whose words are separated by spaces.
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
-    try_call(connection, line).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
-
-fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> redis::RedisResult<T> {
-    let mut words = line.split(' ');
-    let mut command = redis::cmd(words.next().unwrap_or_default());
-    words.for_each(|word| {
-        command.arg(word);
-    });
-    command.query(connection)
-}
+use redis::{Connection, Value};
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::NodeProcess,
+};
 
 fn words(connection: &mut Connection, line: &str) -> Vec<String> {
     call(connection, line)
 }
 
-fn refusal(connection: &mut Connection, line: &str) -> String {
-    try_call::<Value>(connection, line).expect_err(line).to_string()
-}
-
 #[test]
 fn zadd_counts_new_members_or_with_ch_changed_ones() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     assert_eq!(call::<i64>(&mut connection, "ZADD z 1 a 2 b"), 2);
     assert_eq!(call::<i64>(&mut connection, "ZADD z 1 a 3 b 4 c"), 1);
@@ -40,7 +24,7 @@ fn zadd_counts_new_members_or_with_ch_changed_ones() {
 
 #[test]
 fn zadd_options_keep_scores_that_they_exclude() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     assert_eq!(call::<i64>(&mut connection, "ZADD z XX 1 a"), 0);
     assert_eq!(call::<i64>(&mut connection, "ZCARD z"), 0);
@@ -55,7 +39,7 @@ fn zadd_options_keep_scores_that_they_exclude() {
 
 #[test]
 fn a_zadd_with_a_bad_score_or_option_changes_nothing() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     assert!(refusal(&mut connection, "ZADD z 1 a x b").contains("not a valid float"));
     assert!(refusal(&mut connection, "ZADD z nan a").contains("not a valid float"));
@@ -67,7 +51,7 @@ fn a_zadd_with_a_bad_score_or_option_changes_nothing() {
 
 #[test]
 fn an_increment_that_is_not_a_number_leaves_the_score() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z inf a");
     assert!(refusal(&mut connection, "ZINCRBY z -inf a").contains("not a number (NaN)"));
@@ -77,7 +61,7 @@ fn an_increment_that_is_not_a_number_leaves_the_score() {
 
 #[test]
 fn key_is_deleted_with_its_last_member() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     for removal in
         ["ZREM z a b", "ZREMRANGEBYRANK z 0 -1", "ZREMRANGEBYSCORE z 1 2", "ZREMRANGEBYLEX z - +", "ZPOPMIN z 9"]
@@ -91,7 +75,7 @@ fn key_is_deleted_with_its_last_member() {
 
 #[test]
 fn ranges_are_read_from_either_end() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c 4 d 5 e");
     assert_eq!(words(&mut connection, "ZRANGE z 1 -2"), ["b", "c", "d"]);
@@ -107,7 +91,7 @@ fn ranges_are_read_from_either_end() {
 
 #[test]
 fn members_of_equal_scores_are_found_by_name() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 0 a 0 b 0 c 0 d");
     assert_eq!(words(&mut connection, "ZRANGEBYLEX z [b (d"), ["b", "c"]);
@@ -118,7 +102,7 @@ fn members_of_equal_scores_are_found_by_name() {
 
 #[test]
 fn ranks_count_from_either_end() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c");
     assert_eq!(call::<Option<i64>>(&mut connection, "ZRANK z a"), Some(0));
@@ -129,7 +113,7 @@ fn ranks_count_from_either_end() {
 
 #[test]
 fn unions_weigh_and_aggregate_sorted_and_plain_sets() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD x 1 a 2 b");
     call::<i64>(&mut connection, "ZADD y 10 b 20 c");
@@ -143,7 +127,7 @@ fn unions_weigh_and_aggregate_sorted_and_plain_sets() {
 
 #[test]
 fn pops_remove_from_the_right_end() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c 4 d");
     assert_eq!(words(&mut connection, "ZPOPMAX z 2"), ["d", "4", "c", "3"]);
@@ -155,7 +139,7 @@ fn pops_remove_from_the_right_end() {
 
 #[test]
 fn a_blocked_pop_gets_the_member_that_another_client_adds() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let (mut waiting, mut adding) = (node.connect(), node.connect());
     let waiter = std::thread::spawn(move || words(&mut waiting, "BZPOPMAX z 20"));
     // In the first rounds the client may not be blocked yet. Then its command finds the member at once.
@@ -168,7 +152,7 @@ fn a_blocked_pop_gets_the_member_that_another_client_adds() {
 
 #[test]
 fn a_scan_visits_every_member_of_a_large_set() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let mut added = redis::cmd("ZADD");
     added.arg("z");
@@ -191,7 +175,7 @@ fn a_scan_visits_every_member_of_a_large_set() {
 
 #[test]
 fn random_members_are_distinct_unless_the_count_is_negative() {
-    let node = TestNode::start();
+    let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c");
     let mut all = words(&mut connection, "ZRANDMEMBER z 9");

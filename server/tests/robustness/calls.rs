@@ -4,11 +4,9 @@ use rondache_protocol::{
     command::{self, BeginSearch, CommandSpec, Flags},
     resp::value::Value,
 };
+use rondache_test_kit::wire::{Wire, text_of};
 
-use super::{
-    victim::Victim,
-    wire::{Wire, text_of},
-};
+use super::victim::Victim;
 
 /// Commands that return more or less than one reply, or end the connection or the node, by design.
 const APART: [&str; 11] = [
@@ -243,9 +241,9 @@ fn shown(args: &[Vec<u8>]) -> String {
 /// Sends a call and reads its reply. A call that may block is sent in a transaction, where it returns at once.
 fn send_call(wire: &mut Wire, args: &[Vec<u8>], may_block: bool) {
     let replies = if may_block {
-        vec![wire.call(&["MULTI"]), wire.call(args), wire.call(&["EXEC"])]
+        vec![wire.query(&["MULTI"]), wire.query(args), wire.query(&["EXEC"])]
     } else {
-        vec![wire.call(args)]
+        vec![wire.query(args)]
     };
     for reply in replies {
         let reply = reply.unwrap_or_else(|| panic!("the connection was closed by {}", shown(args)));
@@ -256,11 +254,11 @@ fn send_call(wire: &mut Wire, args: &[Vec<u8>], may_block: bool) {
 /// Sends several calls as one transaction.
 fn send_transaction(wire: &mut Wire, calls: &[Vec<Vec<u8>>]) {
     let shown = || calls.iter().map(|args| shown(args)).collect::<Vec<_>>().join(", ");
-    assert_eq!(wire.ask("MULTI"), "OK");
+    assert_eq!(wire.text("MULTI"), "OK");
     for args in calls {
-        assert!(wire.call(args).is_some(), "the connection was closed by {}", shown());
+        assert!(wire.query(args).is_some(), "the connection was closed by {}", shown());
     }
-    let reply = wire.call(&["EXEC"]).unwrap_or_else(|| panic!("the connection was closed by {}", shown()));
+    let reply = wire.query(&["EXEC"]).unwrap_or_else(|| panic!("the connection was closed by {}", shown()));
     assert!(!text_of(&reply).contains("internal error"), "{}", shown());
 }
 
@@ -271,7 +269,7 @@ fn call_randomly(wire: &mut Wire, seed: u64, calls: usize) {
         if number % 50 == 0 {
             for line in FILL {
                 let words: Vec<&str> = line.split(' ').collect();
-                assert!(wire.call(&words).is_some(), "{line} closed the connection");
+                assert!(wire.query(&words).is_some(), "{line} closed the connection");
             }
         }
         let spec = specs[rng.usize(..specs.len())];
@@ -287,7 +285,7 @@ fn every_command_without_arguments_gets_a_reply() {
     let victim = Victim::start();
     for spec in command::all().filter(|spec| spec.name != "shutdown" && spec.name != "quit") {
         let mut wire = victim.connect();
-        let reply = wire.call(&[spec.name]).unwrap_or_else(|| panic!("{} closed the connection", spec.name));
+        let reply = wire.query(&[spec.name]).unwrap_or_else(|| panic!("{} closed the connection", spec.name));
         let reply = text_of(&reply);
         if !spec.accepts(1) {
             let arity_error = format!("ERR wrong number of arguments for '{}' command", spec.name);
@@ -307,7 +305,7 @@ fn every_subcommand_without_arguments_gets_a_reply() {
             continue;
         }
         let mut wire = victim.connect();
-        let reply = wire.call(&args).unwrap_or_else(|| panic!("{} closed the connection", shown(&args)));
+        let reply = wire.query(&args).unwrap_or_else(|| panic!("{} closed the connection", shown(&args)));
         let is_error = matches!(reply, Value::Error(_));
         let reply = text_of(&reply);
         let is_refused = is_error && (reply.contains("internal error") || reply.contains("unknown"));

@@ -1,6 +1,8 @@
 //! Random bytes, and valid pipelines with errors.
 
-use super::{victim::Victim, wire::request};
+use rondache_test_kit::wire::request;
+
+use super::victim::Victim;
 
 /// Bytes with a meaning for the parser, which are rare in random data.
 const MEANINGFUL: [&[u8]; 16] = [
@@ -72,12 +74,12 @@ fn feed(victim: &Victim, bytes: &[u8], rng: &mut fastrand::Rng) {
     let mut rest = bytes;
     while !rest.is_empty() {
         let (piece, others) = rest.split_at(rng.usize(1..=rest.len()));
-        wire.send(piece);
+        wire.send_bytes(piece);
         rest = others;
     }
     // The node may have closed the connection already.
     let _ = wire.stream().shutdown(std::net::Shutdown::Write);
-    let last = wire.last_words();
+    let last = wire.last_reply();
     assert!(!last.contains("internal error"), "{:?}", bytes.escape_ascii().to_string());
 }
 
@@ -90,7 +92,7 @@ fn feed_often(make: fn(&mut fastrand::Rng) -> Vec<u8>) {
     for _ in 0..500 {
         let bytes = make(&mut rng);
         feed(&victim, &bytes, &mut rng);
-        assert_eq!(bystander.ask("PING"), "PONG");
+        assert_eq!(bystander.text("PING"), "PONG");
     }
 }
 
@@ -112,7 +114,7 @@ fn pipeline_with_errors_affects_only_its_own_connection() {
 fn inline_requests_may_contain_any_byte_except_line_ends() {
     let victim = Victim::start();
     let mut wire = victim.connect();
-    wire.send(b"SET k \"a\\x00\\\"\\r\\n\" \r\nSTRLEN k\r\n'GET' k\r\n\r\n  \r\nPI\0NG\r\nPING\r\n");
+    wire.send_bytes(b"SET k \"a\\x00\\\"\\r\\n\" \r\nSTRLEN k\r\n'GET' k\r\n\r\n  \r\nPI\0NG\r\nPING\r\n");
     let replies: Vec<_> = (0..5).map(|_| super::wire::text_of(&wire.reply().expect("the connection stays"))).collect();
     assert_eq!(replies[..3], ["OK", "5", "a\0\"\r\n"]);
     assert!(replies[3].starts_with("ERR unknown command"), "{}", replies[3]);

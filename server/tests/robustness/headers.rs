@@ -1,9 +1,8 @@
 //! Headers that announce more data than arrives.
 
-use super::{
-    victim::Victim,
-    wire::{request, text_of},
-};
+use rondache_test_kit::wire::{request, text_of};
+
+use super::victim::Victim;
 
 /// The tolerance for a node's memory: buffers of a connection, and memory that the allocator keeps.
 const SLACK_BYTES: u64 = 32 << 20;
@@ -22,8 +21,8 @@ fn a_header_beyond_a_limit_is_refused_and_the_connection_closed() {
         ("GET \"a\r\n", "ERR Protocol error: unbalanced quotes in request"),
     ] {
         let mut wire = victim.connect();
-        wire.send(header.as_bytes());
-        assert_eq!(wire.last_words(), error, "{header:?}");
+        wire.send_bytes(header.as_bytes());
+        assert_eq!(wire.last_reply(), error, "{header:?}");
         victim.assert_alive();
     }
 }
@@ -33,9 +32,9 @@ fn a_line_that_never_ends_is_refused() {
     let victim = Victim::start();
     for (first, error) in [("*1", "too big mbulk count string"), ("a", "too big inline request")] {
         let mut wire = victim.connect();
-        wire.send(first.as_bytes());
-        wire.send(&[b'1'; 70_000]);
-        assert_eq!(wire.last_words(), format!("ERR Protocol error: {error}"));
+        wire.send_bytes(first.as_bytes());
+        wire.send_bytes(&[b'1'; 70_000]);
+        assert_eq!(wire.last_reply(), format!("ERR Protocol error: {error}"));
     }
 }
 
@@ -48,7 +47,7 @@ fn announced_length_allocates_no_memory() {
     for (at, wire) in wires.iter_mut().enumerate() {
         let header: &[u8] =
             if at % 2 == 0 { b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$536870912\r\nbegin" } else { b"*1048576\r\n$3" };
-        wire.send(header);
+        wire.send_bytes(header);
     }
     victim.assert_alive();
     let grown = victim.rss_bytes().saturating_sub(before);
@@ -64,7 +63,7 @@ fn slowly_sent_request_with_a_million_arguments_is_executed() {
         bytes.extend_from_slice(b"$1\r\nk\r\n");
     }
     for (number, piece) in bytes.chunks(100_003).enumerate() {
-        wire.send(piece);
+        wire.send_bytes(piece);
         if number % 10 == 0 {
             victim.assert_alive();
         }
@@ -76,17 +75,17 @@ fn slowly_sent_request_with_a_million_arguments_is_executed() {
 fn a_client_that_has_not_authenticated_may_send_little() {
     let victim = Victim::start_with(&["--threads", "1", "--requirepass", "secret"]);
     let mut wire = victim.connect();
-    wire.send(b"*100\r\n");
-    assert_eq!(wire.last_words(), "ERR Protocol error: unauthenticated multibulk length");
+    wire.send_bytes(b"*100\r\n");
+    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated multibulk length");
     let mut wire = victim.connect();
-    wire.send(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n");
-    assert_eq!(wire.last_words(), "ERR Protocol error: unauthenticated bulk length");
+    wire.send_bytes(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n");
+    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
     let mut wire = victim.connect();
-    assert_eq!(wire.ask("GET k"), "NOAUTH Authentication required.");
-    assert!(wire.ask("AUTH wrong").starts_with("WRONGPASS"));
-    assert_eq!(wire.ask("AUTH secret"), "OK");
-    wire.call(&[&b"SET"[..], b"k", &vec![b'v'; 100_000]]).expect("a reply");
-    assert_eq!(wire.ask("STRLEN k"), "100000");
+    assert_eq!(wire.text("GET k"), "NOAUTH Authentication required.");
+    assert!(wire.text("AUTH wrong").starts_with("WRONGPASS"));
+    assert_eq!(wire.text("AUTH secret"), "OK");
+    wire.query(&[&b"SET"[..], b"k", &vec![b'v'; 100_000]]).expect("a reply");
+    assert_eq!(wire.text("STRLEN k"), "100000");
 }
 
 #[test]
@@ -96,13 +95,13 @@ fn a_large_request_may_follow_authentication_in_the_same_packet() {
     let mset = [vec!["MSET"], vec!["x"; 100]].concat();
     for (large, expected) in [(request(&["ECHO", &value]), value.as_str()), (request(&mset), "OK")] {
         let mut wire = victim.connect();
-        wire.send(&[request(&["AUTH", "secret"]), request(&["PING"]), large].concat());
+        wire.send_bytes(&[request(&["AUTH", "secret"]), request(&["PING"]), large].concat());
         for expected in ["OK", "PONG", expected] {
             assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some(expected));
         }
     }
     // A wrong password does not raise the limit.
     let mut wire = victim.connect();
-    wire.send(&[request(&["AUTH", "wrong"]), request(&["ECHO", &value])].concat());
-    assert_eq!(wire.last_words(), "ERR Protocol error: unauthenticated bulk length");
+    wire.send_bytes(&[request(&["AUTH", "wrong"]), request(&["ECHO", &value])].concat());
+    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
 }

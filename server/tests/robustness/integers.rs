@@ -126,7 +126,7 @@ fn call_all(calls: &[&str]) {
     let victim = Victim::start();
     let mut wire = victim.connect();
     for (call, number) in calls.iter().flat_map(|call| NUMBERS.iter().map(move |number| (call, number))) {
-        wire.ask("SELECT 0");
+        wire.text("SELECT 0");
         for fill in [
             "DEL s n l set h z t x",
             "SET s v",
@@ -139,15 +139,15 @@ fn call_all(calls: &[&str]) {
             "XGROUP CREATE x g 0",
             "XREADGROUP GROUP g c STREAMS x >",
         ] {
-            wire.ask(fill);
+            wire.text(fill);
         }
         // A blocking command returns at once in a transaction.
-        wire.ask("MULTI");
+        wire.text("MULTI");
         let line = call.replace("{n}", number);
         let words: Vec<&str> = line.split(' ').collect();
-        let queued = wire.call(&words);
+        let queued = wire.query(&words);
         assert!(queued.is_some(), "{line} closed the connection");
-        let reply = wire.call(&["EXEC"]).unwrap_or_else(|| panic!("{line} closed the connection"));
+        let reply = wire.query(&["EXEC"]).unwrap_or_else(|| panic!("{line} closed the connection"));
         assert!(!format!("{reply:?}").contains("internal error"), "{line}: {reply:?}");
     }
 }
@@ -166,7 +166,7 @@ fn a_float_out_of_range_is_refused_or_clamped() {
 fn error_names_the_valid_range_of_an_integer() {
     let victim = Victim::start();
     let mut wire = victim.connect();
-    wire.ask("RPUSH l a");
+    wire.text("RPUSH l a");
     for (line, error) in [
         ("INCRBY n 9223372036854775808", "ERR value is not an integer or out of range"),
         ("SET k v EX 0", "ERR invalid expire time in 'set' command"),
@@ -182,6 +182,6 @@ fn error_names_the_valid_range_of_an_integer() {
         ("ZUNION 0 z", "ERR at least 1 input key is needed for 'zunion' command"),
         ("BLPOP l -1", "ERR timeout is negative"),
     ] {
-        assert_eq!(wire.ask(line), error, "{line}");
+        assert_eq!(wire.text(line), error, "{line}");
     }
 }

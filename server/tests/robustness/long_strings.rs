@@ -4,11 +4,9 @@
 use std::collections::HashMap;
 
 use rondache_protocol::resp::value::Value;
+use rondache_test_kit::wire::{Wire, request, text_of};
 
-use super::{
-    victim::Victim,
-    wire::{Wire, request, text_of},
-};
+use super::victim::Victim;
 
 const ROUNDS: usize = 400;
 const KEYS: [&str; 4] = ["{t}a", "{t}b", "{t}c", "{t}d"];
@@ -28,7 +26,7 @@ fn bytes(len: usize, rng: &mut fastrand::Rng) -> Vec<u8> {
 fn send_cut(wire: &mut Wire, mut bytes: &[u8], rng: &mut fastrand::Rng) {
     while !bytes.is_empty() {
         let len = [1, 7, 30, 1_000, 70_000, 1 << 20][rng.usize(..6)].min(bytes.len());
-        wire.send(&bytes[..len]);
+        wire.send_bytes(&bytes[..len]);
         bytes = &bytes[len..];
     }
 }
@@ -116,12 +114,12 @@ fn long_reply_is_complete_after_its_key_was_overwritten_or_deleted() {
     let (mut slow, mut writer) = (victim.connect(), victim.connect());
     let value = bytes(8 << 20, &mut fastrand::Rng::with_seed(1));
     for then in ["SET big x", "DEL big", "SETRANGE big 0 0123456789", "APPEND big x"] {
-        writer.call(&["SET".as_bytes(), b"big", &value]).expect("a reply");
-        slow.send(&request(&["GET", "big"]));
+        writer.query(&["SET".as_bytes(), b"big", &value]).expect("a reply");
+        slow.send_bytes(&request(&["GET", "big"]));
         // The first byte has arrived. The rest waits for room in the socket.
         let mut begin = [0; 1];
         slow.stream().peek(&mut begin).expect("the reply begins");
-        writer.ask(then);
+        writer.text(then);
         assert!(bulk(&mut slow).as_ref() == Some(&value), "after {then}");
     }
 }

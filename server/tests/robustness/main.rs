@@ -18,9 +18,5 @@ mod integers;
 mod long_strings;
 mod payloads;
 mod slow_clients;
-#[path = "../node/support.rs"]
-#[allow(dead_code, reason = "shared with other test binaries, each of which uses a part")]
-mod support;
 mod victim;
-mod wire;
 mod wrong_types;

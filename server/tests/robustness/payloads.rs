@@ -2,11 +2,9 @@
 
 use rondache_protocol::resp::value::Value;
 use rondache_store::util::crc64;
+use rondache_test_kit::wire::{Wire, text_of};
 
-use super::{
-    victim::Victim,
-    wire::{Wire, text_of},
-};
+use super::victim::Victim;
 
 /// Commands that create values of every encoding.
 const MAKERS: [&str; 10] = [
@@ -24,23 +22,23 @@ const MAKERS: [&str; 10] = [
 
 fn payloads(wire: &mut Wire) -> Vec<Vec<u8>> {
     let keys = MAKERS.map(|line| {
-        wire.ask(line);
+        wire.text(line);
         line.split(' ').nth(1).unwrap_or_default()
     });
-    wire.ask("HEXPIRE volatile 1000 FIELDS 1 f");
+    wire.text("HEXPIRE volatile 1000 FIELDS 1 f");
     for line in [
         "XADD stream 2-1 f 70000 g text",
         "XADD stream 3-0 other 1",
         "XGROUP CREATE stream group 0",
         "XREADGROUP GROUP group consumer COUNT 2 STREAMS stream >",
     ] {
-        wire.ask(line);
+        wire.text(line);
     }
     for number in 0..600 {
-        wire.ask(&format!("ZADD large {number} member:{number}"));
+        wire.text(&format!("ZADD large {number} member:{number}"));
     }
     let keys = keys.into_iter().chain(["large"]);
-    keys.map(|key| match wire.call(&["DUMP", key]) {
+    keys.map(|key| match wire.query(&["DUMP", key]) {
         Some(Value::Bulk(payload)) => payload.to_vec(),
         other => panic!("DUMP {key}: {other:?}"),
     })
@@ -83,7 +81,7 @@ fn damaged_payload_is_refused_or_gives_a_valid_value() {
         mutate(&mut payload, &mut rng);
         sign(&mut payload);
         let restore: [&[u8]; 5] = [b"RESTORE", b"restored", b"0", &payload, b"REPLACE"];
-        let Some(reply) = wire.call(&restore) else { panic!("closed by {}", payload.escape_ascii()) };
+        let Some(reply) = wire.query(&restore) else { panic!("closed by {}", payload.escape_ascii()) };
         if text_of(&reply) != "OK" {
             continue;
         }
@@ -91,7 +89,7 @@ fn damaged_payload_is_refused_or_gives_a_valid_value() {
             ["DEBUG DIGEST-VALUE restored", "DUMP restored", "OBJECT ENCODING restored", "COPY restored copied REPLACE"]
         {
             let words: Vec<&str> = line.split(' ').collect();
-            assert!(wire.call(&words).is_some(), "{line} failed after {}", payload.escape_ascii());
+            assert!(wire.query(&words).is_some(), "{line} failed after {}", payload.escape_ascii());
         }
     }
     let grown = victim.rss_bytes().saturating_sub(before);

@@ -2,10 +2,9 @@
 
 use std::{io::Write, time::Duration};
 
-use super::{
-    victim::Victim,
-    wire::{Wire, request, text_of},
-};
+use rondache_test_kit::wire::{Wire, request, text_of};
+
+use super::victim::Victim;
 
 /// The most memory that a node may use for a client that does not read, in all buffers between the two.
 const UNREAD_BYTES_MAX: u64 = 64 << 20;
@@ -14,17 +13,17 @@ const UNREAD_BYTES_MAX: u64 = 64 << 20;
 fn client_that_never_reads_uses_bounded_memory() {
     let victim = Victim::start();
     let mut working = victim.connect();
-    working.call(&["SET".as_bytes(), b"big", &vec![b'v'; 1 << 20]]).expect("a reply");
+    working.query(&["SET".as_bytes(), b"big", &vec![b'v'; 1 << 20]]).expect("a reply");
     let before = victim.rss_bytes();
     let mut silent: Vec<_> = (0..4).map(|_| victim.connect()).collect();
     // Half a gigabyte of replies for each of them.
     let pipeline = request(&["GET", "big"]).repeat(500);
     for wire in &mut silent {
-        wire.send(&pipeline);
+        wire.send_bytes(&pipeline);
     }
     let mut grown_max = 0;
     for _ in 0..2_000 {
-        assert!(working.ask("INCR n").parse::<u64>().is_ok(), "another client works on");
+        assert!(working.text("INCR n").parse::<u64>().is_ok(), "another client works on");
         grown_max = grown_max.max(victim.rss_bytes().saturating_sub(before));
     }
     assert!(grown_max < UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
@@ -42,14 +41,14 @@ fn incomplete_requests_use_little_memory() {
     let mut wires: Vec<_> = (0..300).map(|_| victim.connect()).collect();
     let whole = request(&["SET", "key", "value"]);
     for (number, wire) in wires.iter_mut().enumerate() {
-        wire.send(&whole[..number % whole.len()]);
+        wire.send_bytes(&whole[..number % whole.len()]);
     }
     victim.assert_alive();
     let grown = victim.rss_bytes().saturating_sub(before);
     assert!(grown < 300 * 100_000, "grew by {grown} bytes");
     // Each of them can continue where it stopped.
     for (number, wire) in wires.iter_mut().enumerate() {
-        wire.send(&whole[number % whole.len()..]);
+        wire.send_bytes(&whole[number % whole.len()..]);
         assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("OK"));
     }
 }
@@ -75,7 +74,7 @@ fn endless_pipeline_does_not_block_other_clients() {
         let reply = text_of(&endless.reply().expect("the connection stays"));
         assert_eq!(number % 100 == 0, reply != "OK", "{reply}");
         if number % 1000 == 0 {
-            assert_eq!(bystander.ask("PING"), "PONG");
+            assert_eq!(bystander.text("PING"), "PONG");
         }
     }
     writer.join().expect("all was sent");
@@ -87,20 +86,20 @@ fn endless_pipeline_does_not_block_other_clients() {
 fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
     let victim = Victim::start();
     let mut silent = victim.connect();
-    silent.call(&["SUBSCRIBE", "c"]);
+    silent.query(&["SUBSCRIBE", "c"]);
     let mut publisher = victim.connect();
     let before = victim.rss_bytes();
     let message = "m".repeat(1 << 20);
     // The limit of a subscriber is 32 MB. Sockets hold some more.
     let mut grown_max = 0;
     for _ in 0..200 {
-        let receivers = text_of(&publisher.call(&["PUBLISH", "c", &message]).expect("a reply"));
+        let receivers = text_of(&publisher.query(&["PUBLISH", "c", &message]).expect("a reply"));
         grown_max = grown_max.max(victim.rss_bytes().saturating_sub(before));
         if receivers == "0" {
             break;
         }
     }
-    assert_eq!(text_of(&publisher.call(&["PUBLISH", "c", "last"]).expect("a reply")), "0");
+    assert_eq!(text_of(&publisher.query(&["PUBLISH", "c", "last"]).expect("a reply")), "0");
     assert!(grown_max < 2 * UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
 }
 
@@ -108,12 +107,12 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
 fn one_busy_worker_does_not_stop_new_connections() {
     let victim = Victim::start_with(&["--threads", "2", "--enable-debug-command", "local"]);
     let mut busy = victim.connect();
-    busy.send(&request(&["DEBUG", "SLEEP", "10"]));
+    busy.send_bytes(&request(&["DEBUG", "SLEEP", "10"]));
     // The busy worker may get a few connections before it is known to be busy. They have to wait for it.
     let mut waiting = Vec::new();
     for _ in 0..100 {
         let mut wire = victim.connect();
-        wire.send(&request(&["PING"]));
+        wire.send_bytes(&request(&["PING"]));
         wire.stream().set_read_timeout(Some(Duration::from_millis(50))).expect("a socket option");
         if wire.stream().peek(&mut [0]).is_err() {
             waiting.push(wire);

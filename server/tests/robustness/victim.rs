@@ -1,11 +1,11 @@
 //! The node that gets the bad input.
 
-use super::{support::TestNode, wire::Wire};
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 /// A node that must survive. When the value is dropped, the node must still reply, and its log must not contain a
 /// panic.
 pub(crate) struct Victim {
-    node: TestNode,
+    node: NodeProcess,
     password: Option<String>,
 }
 
@@ -17,14 +17,14 @@ impl Victim {
 
     /// Starts a node with these arguments.
     pub(crate) fn start_with(args: &[&str]) -> Self {
-        let node = TestNode::start_with(args);
+        let node = NodeProcess::alone(args);
         let password = args.iter().position(|&arg| arg == "--requirepass").map(|at| args[at + 1].to_owned());
         Self { node, password }
     }
 
     /// A new connection.
     pub(crate) fn connect(&self) -> Wire {
-        Wire::connect(self.node.port)
+        self.node.wire()
     }
 
     /// The resident memory of the process, in bytes.
@@ -38,9 +38,9 @@ impl Victim {
     pub(crate) fn assert_alive(&self) {
         let mut wire = self.connect();
         if let Some(password) = &self.password {
-            assert_eq!(wire.ask(&format!("AUTH {password}")), "OK");
+            assert_eq!(wire.text(&format!("AUTH {password}")), "OK");
         }
-        assert_eq!(wire.ask("PING"), "PONG");
+        assert_eq!(wire.text("PING"), "PONG");
     }
 
     fn panics(&self) -> String {

@@ -190,13 +190,13 @@ fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
     let victim = Victim::start();
     let mut wire = victim.connect();
     for (kind, make, _) in FAMILIES {
-        wire.ask(&make.replace("{k}", kind));
+        wire.text(&make.replace("{k}", kind));
     }
     for (kind, _, calls) in FAMILIES {
         let others = FAMILIES.iter().map(|(other, ..)| *other).filter(|&other| other != kind);
         for (other, call) in others.flat_map(|other| calls.iter().map(move |call| (other, call))) {
             let line = call.replace("{k}", other);
-            let reply = wire.ask(&line);
+            let reply = wire.text(&line);
             // For a string that is not a HyperLogLog, the type is right but the content is wrong. So only the code is
             // compared.
             assert!(reply.starts_with("WRONGTYPE "), "{line}: {reply}");
@@ -205,10 +205,10 @@ fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
     for line in
         FOR_SETS_TOO.iter().flat_map(|call| ["string", "list", "hash", "stream"].map(|kind| call.replace("{k}", kind)))
     {
-        assert!(wire.ask(&line).starts_with("WRONGTYPE "), "{line}");
+        assert!(wire.text(&line).starts_with("WRONGTYPE "), "{line}");
     }
     for (kind, ..) in FAMILIES {
-        assert_eq!(wire.ask(&format!("TYPE {kind}")), kind);
+        assert_eq!(wire.text(&format!("TYPE {kind}")), kind);
     }
-    assert_eq!(wire.ask("EXISTS to"), "0");
+    assert_eq!(wire.text("EXISTS to"), "0");
 }

@@ -11,9 +11,12 @@ use std::{
 };
 
 use redis::{Commands, Connection};
-use rondache_cluster_tests::process::{ClusterProcess, SETTLE_TIMEOUT};
+use rondache_test_kit::{
+    process::{ClusterProcess, SETTLE_TIMEOUT},
+    programs,
+};
 
-use super::{javascript::node_js_with, programs, shared};
+use super::javascript::node_js_with;
 
 /// A process of an application.
 struct Program {
@@ -61,7 +64,7 @@ fn wait_until_one_waits(admin: &mut Connection, prefix: &str) {
 fn check(command: &mut Command, prefix: &str) {
     let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s DOUBT 20s");
     let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
-    let (mut admin, key) = (shared::connect(&cluster.nodes[0]), format!("{prefix}7"));
+    let (mut admin, key) = (cluster.nodes[0].connect(), format!("{prefix}7"));
     command.env("PORT", cluster.nodes[0].port().to_string());
     let (mut first, mut second) = (Program::start(command), Program::start(command));
 

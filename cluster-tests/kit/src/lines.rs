@@ -1,13 +1,10 @@
 //! Helpers for commands that are written as lines.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use redis::{Cmd, Connection, FromRedisValue, RedisResult, Value};
 
-use super::support::TestNode;
-
-/// The timeout for anything that should happen at once.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::{PATIENCE, process::NodeProcess};
 
 fn parse(line: &str) -> Cmd {
     let mut words = line.split(' ');
@@ -19,46 +16,47 @@ fn parse(line: &str) -> Cmd {
 }
 
 /// Runs a command whose words are separated by spaces.
-pub(crate) fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+pub fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     parse(line).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
+/// As [`call`], for a command that may fail.
+///
+/// # Errors
+/// The reply is an error, or no `T`.
+pub fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> RedisResult<T> {
+    parse(line).query(connection)
+}
+
 /// The error that a command returns.
-pub(crate) fn refusal(connection: &mut Connection, line: &str) -> String {
+pub fn refusal(connection: &mut Connection, line: &str) -> String {
     parse(line).query::<Value>(connection).expect_err(line).to_string()
 }
 
-/// A connection with a timeout, so that a missing reply fails the test.
-pub(crate) fn patient(node: &TestNode) -> Connection {
-    let connection = node.connect();
-    connection.set_read_timeout(Some(PATIENCE)).expect("a positive timeout");
-    connection
-}
-
 /// Sends a command without waiting for its reply.
-pub(crate) fn send(connection: &mut Connection, line: &str) {
+pub fn send(connection: &mut Connection, line: &str) {
     connection.send_packed_command(&parse(line).get_packed_command()).expect(line);
 }
 
 /// The next reply.
-pub(crate) fn receive(connection: &mut Connection) -> RedisResult<Value> {
+pub fn receive(connection: &mut Connection) -> RedisResult<Value> {
     connection.recv_response().and_then(Value::extract_error)
 }
 
 /// The next reply, read as `T`.
-pub(crate) fn receive_as<T: FromRedisValue>(connection: &mut Connection) -> T {
+pub fn receive_as<T: FromRedisValue>(connection: &mut Connection) -> T {
     let value = receive(connection).expect("a reply that is no error");
     T::from_redis_value(value).expect("a reply of the expected type")
 }
 
 /// Sends a blocking command, and returns when it is blocked. `already` other clients are blocked before.
-pub(crate) fn send_waiting(node: &TestNode, connection: &mut Connection, line: &str, already: usize) {
+pub fn send_waiting(node: &NodeProcess, connection: &mut Connection, line: &str, already: usize) {
     send(connection, line);
     wait_until_blocked(&mut node.connect(), already + 1);
 }
 
 /// Returns when `count` clients are blocked.
-pub(crate) fn wait_until_blocked(connection: &mut Connection, count: usize) {
+pub fn wait_until_blocked(connection: &mut Connection, count: usize) {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let clients: String = call(connection, "CLIENT LIST");

@@ -11,7 +11,7 @@ use std::{
 ///
 /// # Panics
 /// If the program is missing but required.
-pub(crate) fn find(name: &str) -> Option<PathBuf> {
+pub fn find(name: &str) -> Option<PathBuf> {
     let on_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
         .map(|folder| folder.join(name))
         .find(|candidate| candidate.is_file());
@@ -19,7 +19,7 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
 }
 
 /// A Python with a module: `redis`, `glide`.
-pub(crate) fn python_with(module: &str) -> Option<PathBuf> {
+pub fn python_with(module: &str) -> Option<PathBuf> {
     let python = env::var_os("TEST_PYTHON").map_or_else(|| PathBuf::from("python3"), PathBuf::from);
     let probe = Command::new(&python).args(["-c", &format!("import {module}")]).stderr(Stdio::null()).status();
     if probe.is_ok_and(|status| status.success()) { Some(python) } else { skip(&format!("Python's {module}")) }
@@ -29,14 +29,14 @@ pub(crate) fn python_with(module: &str) -> Option<PathBuf> {
 ///
 /// # Panics
 /// If it is required.
-pub(crate) fn skip(what: &str) -> Option<PathBuf> {
+pub fn skip(what: &str) -> Option<PathBuf> {
     assert!(env::var_os("TEST_REQUIRE_CLIENTS").is_none_or(|value| value != "1"), "{what} is required, and missing");
     eprintln!("SKIPPED: {what} is not on this machine");
     None
 }
 
 /// Runs a command to its end, with `input` as its standard input.
-pub(crate) fn run(command: &mut Command, input: &[u8]) -> Output {
+pub fn run(command: &mut Command, input: &[u8]) -> Output {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -10,8 +10,13 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 
-use crate::ports::{self, ADMIN_OFFSET, BUS_OFFSET, REDIRECT_OFFSET};
+use crate::{
+    PATIENCE,
+    ports::{self, ADMIN_OFFSET, BUS_OFFSET, REDIRECT_OFFSET},
+    wire::Wire,
+};
 
 /// The timeout for a node to be ready, to leave, or to agree with the others. It usually takes seconds, but can take
 /// longer for an unoptimised node that shares its processors with clients.
@@ -26,7 +31,7 @@ pub struct NodeProcess {
     child: Child,
     addr: SocketAddr,
     /// Contains the files that the node needs after a restart, and its log.
-    dir: PathBuf,
+    dir: TempDir,
 }
 
 /// The `rondache` binary: that in `TEST_NODE_BINARY`, or the one next to this program.
@@ -46,6 +51,36 @@ pub fn binary() -> PathBuf {
 }
 
 impl NodeProcess {
+    /// Starts a node that no other one will join, and waits until it accepts connections.
+    ///
+    /// The system chooses its ports, so they have no fixed distances. `CONFIG GET` returns the others.
+    #[must_use]
+    pub fn alone(arguments: &[&str]) -> Self {
+        let mut node = Self::start_on(0, &arguments.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let mut port = None;
+        node.wait_until("listens", |node| {
+            port = logged_port(&node.log());
+            port.is_some()
+        });
+        node.addr.set_port(port.unwrap_or_default());
+        node
+    }
+
+    /// A new connection with redis-rs. A missing reply is an error after [`PATIENCE`].
+    #[must_use]
+    pub fn connect(&self) -> redis::Connection {
+        let client = redis::Client::open(format!("redis://{}/", self.addr)).expect("a well-formed address");
+        let connection = client.get_connection().expect("the node accepts connections");
+        connection.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+        connection
+    }
+
+    /// A new connection without a client library.
+    #[must_use]
+    pub fn wire(&self) -> Wire {
+        Wire::connect(self.addr)
+    }
+
     /// Starts a node on free ports. Its log is written to a file. If a wait for the node fails, the end of the log is
     /// printed.
     ///
@@ -72,11 +107,8 @@ impl NodeProcess {
     /// If the process cannot be started.
     #[must_use]
     pub fn start_with(command: Command, addr: SocketAddr, arguments: &[String]) -> Self {
-        let dir = std::env::temp_dir().join(format!("rondache-{}-{addr}", std::process::id()));
-        // An earlier node of this program may have used the address.
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
-        Self { child: spawn(command, addr, arguments, &dir), addr, dir }
+        let dir = TempDir::with_prefix("rondache-").expect("the temporary directory is writable");
+        Self { child: spawn(command, addr, arguments, dir.path()), addr, dir }
     }
 
     /// Starts a stopped node again, with the same address and directory. Returns before the node is ready.
@@ -84,13 +116,13 @@ impl NodeProcess {
     /// # Panics
     /// If the process cannot be started.
     pub fn start_again(&mut self, arguments: &[String]) {
-        self.child = spawn(Command::new(binary()), self.addr, arguments, &self.dir);
+        self.child = spawn(Command::new(binary()), self.addr, arguments, self.dir.path());
     }
 
     /// The file in which the node saves its cluster.
     #[must_use]
     pub fn saved_cluster(&self) -> PathBuf {
-        self.dir.join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
+        self.dir.path().join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
     }
 
     /// The id of the node's cluster. `None`: it is in none yet.
@@ -151,6 +183,11 @@ impl NodeProcess {
     /// Sends SIGTERM, so that the node leaves the cluster and stops.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
+    }
+
+    /// Sends SIGINT, as Ctrl-C does.
+    pub fn interrupt(&self) {
+        self.signal(Signal::INT);
     }
 
     /// Waits for the end of the process.
@@ -232,10 +269,16 @@ impl NodeProcess {
         self.child.try_wait().expect("a child process").is_none()
     }
 
+    /// The node's log so far.
+    #[must_use]
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.dir.path().join(LOG)).unwrap_or_default()).into_owned()
+    }
+
     /// The last lines of the node's log.
     #[must_use]
     pub fn log_tail(&self) -> String {
-        let log = std::fs::read_to_string(self.dir.join(LOG)).unwrap_or_default();
+        let log = self.log();
         let lines: Vec<_> = log.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
     }
@@ -252,10 +295,8 @@ impl Drop for NodeProcess {
     fn drop(&mut self) {
         self.thaw();
         self.kill();
-        if !std::thread::panicking() {
-            // Remove the log if no test has failed.
-            let _ = std::fs::remove_dir_all(&self.dir);
-        }
+        // The log of a failed test stays.
+        self.dir.disable_cleanup(std::thread::panicking());
     }
 }
 
@@ -270,6 +311,12 @@ pub fn wait_agreed(nodes: &mut [NodeProcess]) {
         let slots = first.settled_slots(live);
         slots.is_some() && others.iter().all(|other| other.settled_slots(live) == slots)
     });
+}
+
+/// The port for clients in a node's log, once its line is complete.
+fn logged_port(log: &str) -> Option<u16> {
+    let (line, _) = log.split_once("ready to accept connections on 127.0.0.1:")?.1.split_once('\n')?;
+    line.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
 fn spawn(mut command: Command, addr: SocketAddr, arguments: &[String], dir: &Path) -> Child {
@@ -300,7 +347,7 @@ pub fn cpu_time_of(pid: u32) -> Duration {
 }
 
 /// The pause between two checks of another process, for which there is no event to wait for.
-pub(crate) fn pause() {
+fn pause() {
     std::thread::park_timeout(Duration::from_millis(10));
 }
 

@@ -1,0 +1,212 @@
+//! A connection without a client library. It can send any bytes, and compare all bytes that arrive.
+//!
+//! A command is a line whose words are separated by spaces. In the texts of [`Wire::send`] and [`Wire::expect`], `|`
+//! stands for a line end.
+
+use std::{
+    io::{self, BufRead, BufReader, ErrorKind, Read, Write},
+    net::{SocketAddr, TcpStream},
+};
+
+use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+
+use crate::PATIENCE;
+
+/// One connection: over TCP, TLS or a Unix socket.
+pub struct Wire<S = TcpStream>(BufReader<S>);
+
+/// Opens a socket with timeouts, so that a node that hangs fails the test.
+pub fn socket(addr: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(addr).expect("the node accepts connections");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+    stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+    stream.set_nodelay(true).expect("a socket option");
+    stream
+}
+
+impl Wire {
+    /// Connects over TCP.
+    pub fn connect(addr: SocketAddr) -> Self {
+        Self::new(socket(addr))
+    }
+
+    /// Connects with RESP3. Returns the client's id, too.
+    pub fn connect_resp3(addr: SocketAddr) -> (Self, u64) {
+        let mut wire = Self::connect(addr);
+        wire.text("HELLO 3");
+        let id = wire.text("CLIENT ID").parse().expect("an id");
+        (wire, id)
+    }
+
+    /// A second handle of the socket, for another thread.
+    pub fn stream(&self) -> TcpStream {
+        self.0.get_ref().try_clone().expect("a second handle of the socket")
+    }
+}
+
+impl<S: Read + Write> Wire<S> {
+    /// Uses an open stream.
+    pub fn new(stream: S) -> Self {
+        Self(BufReader::with_capacity(64 * 1024, stream))
+    }
+
+    /// The stream.
+    pub fn transport(&mut self) -> &mut S {
+        self.0.get_mut()
+    }
+
+    /// The bytes that the node sends.
+    pub fn reader(&mut self) -> &mut impl BufRead {
+        &mut self.0
+    }
+
+    /// Sends bytes. If the node has closed the connection, the next read shows that.
+    pub fn send_bytes(&mut self, bytes: &[u8]) {
+        let _ = self.transport().write_all(bytes);
+    }
+
+    /// Sends commands in one write. A line with double quotes is sent inline, so that the node finds its words.
+    pub fn send_all(&mut self, lines: &[&str]) {
+        let encode = |line: &&str| match line.contains('"') {
+            true => format!("{line}\r\n").into_bytes(),
+            false => request(&line.split(' ').collect::<Vec<_>>()),
+        };
+        self.send_bytes(&lines.iter().map(encode).collect::<Vec<_>>().concat());
+    }
+
+    /// Sends commands that are separated by `|`.
+    pub fn send(&mut self, commands: &str) {
+        self.send_all(&commands.split('|').collect::<Vec<_>>());
+    }
+
+    /// Reads exactly the expected bytes.
+    #[track_caller]
+    pub fn expect(&mut self, expected: &str) {
+        let (expected, mut read) = (expected.replace('|', "\r\n"), Vec::new());
+        // After an error, the comparison shows how far the reply came.
+        let _ = self.reader().take(expected.len() as u64).read_to_end(&mut read);
+        assert_eq!(String::from_utf8_lossy(&read), expected);
+    }
+
+    /// Sends commands, and reads exactly the expected bytes.
+    #[track_caller]
+    pub fn call(&mut self, commands: &str, expected: &str) {
+        self.send(commands);
+        self.expect(expected);
+    }
+
+    /// Reads up to the first `end`, inclusive.
+    #[track_caller]
+    pub fn read_until(&mut self, end: &str) -> String {
+        let (end, mut read) = (end.replace('|', "\r\n").into_bytes(), Vec::new());
+        while !read.ends_with(&end) {
+            let len = self.0.read_until(end[end.len() - 1], &mut read);
+            assert!(matches!(len, Ok(1..)), "{len:?} after {}", read.escape_ascii());
+        }
+        String::from_utf8_lossy(&read).replace("\r\n", "|")
+    }
+
+    fn try_line(&mut self) -> io::Result<String> {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            if self.0.read_until(b'\n', &mut line)? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+    }
+
+    /// Reads a line.
+    #[track_caller]
+    pub fn line(&mut self) -> String {
+        self.try_line().expect("a line")
+    }
+
+    /// Sends a command, and returns the first line of the reply.
+    ///
+    /// # Errors
+    /// The connection is closed.
+    pub fn try_ask(&mut self, line: &str) -> io::Result<String> {
+        self.send_all(&[line]);
+        self.try_line()
+    }
+
+    /// Sends a command, and returns the first line of the reply.
+    #[track_caller]
+    pub fn ask(&mut self, line: &str) -> String {
+        self.try_ask(line).expect("a reply")
+    }
+
+    /// The next reply, without push messages. `None`: the node has closed the connection.
+    pub fn reply(&mut self) -> Option<Value> {
+        let (mut decoder, mut received) = (ReplyDecoder::default(), Vec::new());
+        // A reply ends with a line, so no byte of the next one is taken.
+        while len_or_end(self.0.read_until(b'\n', &mut received)) > 0 {
+            let decoded = decoder.decode(&received).expect("the node sends well-formed replies");
+            received.drain(..decoded.consumed);
+            if let Some(value) = decoded.value.filter(|value| !matches!(value, Value::Push(_))) {
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    /// Sends a request, and returns its reply. `None`: the node has closed the connection.
+    pub fn query(&mut self, args: &[impl AsRef<[u8]>]) -> Option<Value> {
+        self.send_bytes(&request(args));
+        self.reply()
+    }
+
+    /// Sends a command, and returns its reply as [`text_of`] shows it.
+    #[track_caller]
+    pub fn text(&mut self, line: &str) -> String {
+        self.send_all(&[line]);
+        text_of(&self.reply().unwrap_or_else(|| panic!("{line} closed the connection")))
+    }
+
+    /// Reads replies until the node closes the connection. Returns the last one as text.
+    pub fn last_reply(&mut self) -> String {
+        std::iter::from_fn(|| self.reply()).last().as_ref().map(text_of).unwrap_or_default()
+    }
+
+    /// Reads until the node closes the connection.
+    #[track_caller]
+    pub fn skip_to_end(&mut self) {
+        len_or_end(self.0.read_to_end(&mut Vec::new()));
+    }
+
+    /// The node must close the connection without a further byte.
+    #[track_caller]
+    pub fn expect_end(&mut self) {
+        assert_eq!(len_or_end(self.0.read(&mut [0])), 0, "the connection goes on");
+    }
+}
+
+/// The length of a read. A reset counts as the end of the stream.
+#[track_caller]
+fn len_or_end(read: io::Result<usize>) -> usize {
+    let is_late = read.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut));
+    assert!(!is_late, "the node neither replies nor closes the connection");
+    read.unwrap_or(0)
+}
+
+/// Encodes a request.
+pub fn request(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        let arg = arg.as_ref();
+        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        bytes.extend_from_slice(arg);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}
+
+/// A short form of a reply: texts and errors unchanged, all others in Rust's debug format.
+pub fn text_of(reply: &Value) -> String {
+    match reply {
+        Value::Simple(text) | Value::Error(text) | Value::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+        Value::Integer(number) => number.to_string(),
+        other => format!("{other:?}"),
+    }
+}
