@@ -76,7 +76,7 @@ fn position_outside_of_the_map_is_refused() {
 #[test]
 fn polygon_finds_the_members_inside_it() {
     let node = NodeProcess::alone(&[]);
-    let mut wire = super::wire::node.wire();
+    let mut wire = node.wire();
     wire.call("GEOADD g 1 1 a 5 4 b 5 8 notch -100 70 far", ":4|");
     wire.call("GEOSEARCH g BYPOLYGON 5 0 0 10 0 10 10 5 5 0 10 ASC", "*2|$1|b|$1|a|");
     wire.call("GEOSEARCHSTORE d g BYPOLYGON 4 -179 60 179 60 179 80 -179 80", ":1|");

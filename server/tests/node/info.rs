@@ -112,7 +112,7 @@ fn memory_usage_returns_the_size_of_a_key() {
 #[test]
 fn probes_of_tools_and_libraries_get_replies() {
     let node = NodeProcess::alone(&["--availability-zone", "west"]);
-    let mut wire = super::wire::node.wire();
+    let mut wire = node.wire();
     wire.call("MODULE LIST|REPLICAOF NO ONE|CLIENT PAUSE 100000 WRITE", "*0|+OK|+OK|");
     wire.send("SLAVEOF localhost 1|HELLO");
     assert!(wire.read_until("availability_zone|$4|west|").contains("--join"));
@@ -144,7 +144,7 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
 #[test]
 fn command_docs_describe_the_arguments() {
     let node = NodeProcess::alone(&[]);
-    let mut wire = super::wire::node.wire();
+    let mut wire = node.wire();
     wire.send("COMMAND DOCS lmpop|PING");
     wire.read_until("arguments|*4|");
     let reply = wire.read_until("+PONG");

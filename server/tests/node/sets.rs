@@ -86,7 +86,7 @@ fn absurd_counts_are_refused_without_using_memory() {
 #[test]
 fn sismember_with_xx_reports_a_missing_set() {
     let node = NodeProcess::alone(&[]);
-    let mut wire = super::wire::node.wire();
+    let mut wire = node.wire();
     wire.call("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
     wire.call("SISMEMBER s a b", "-ERR syntax error|");
 }

@@ -288,7 +288,7 @@ fn scan_finds_streams_by_their_type() {
 #[test]
 fn removal_of_entries_regards_the_groups_as_asked() {
     let node = NodeProcess::alone(&[]);
-    let mut wire = super::wire::node.wire();
+    let mut wire = node.wire();
     wire.send("XADD s 1 f v|XADD s 2 f v|XADD s 3 f v|XADD s 4 f v|XGROUP CREATE s a 0|XGROUP CREATE s b 0");
     wire.send("XREADGROUP GROUP a c STREAMS s >|XREADGROUP GROUP b c COUNT 3 STREAMS s >|PING");
     wire.read_until("PONG|");

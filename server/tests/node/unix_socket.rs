@@ -37,10 +37,8 @@ fn clients_of_the_socket_are_shown_by_its_path() {
     let path = dir.path().join("node.sock");
     let path = path.to_str().unwrap();
     let node = NodeProcess::alone(&["--unixsocket", path]);
-    let client = UnixStream::connect(path).unwrap();
-    (&client).write_all(b"PING").unwrap();
-    let mut line = String::new();
-    BufReader::new(&client).read_line(&mut line).unwrap();
+    let mut client = Wire::new(UnixStream::connect(path).unwrap());
+    client.call("PING", "+PONG|");
     let list: String = redis::cmd("CLIENT").arg("LIST").query(&mut node.connect()).unwrap();
     let shown = list.lines().find(|line| line.contains(" flags=U ")).expect("a client of the socket");
     assert!(shown.contains(&format!(" addr={path}:0 laddr={path}:0 ")), "{shown}");

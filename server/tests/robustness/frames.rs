@@ -115,7 +115,8 @@ fn inline_requests_may_contain_any_byte_except_line_ends() {
     let victim = Victim::start();
     let mut wire = victim.connect();
     wire.send_bytes(b"SET k \"a\\x00\\\"\\r\\n\" \r\nSTRLEN k\r\n'GET' k\r\n\r\n  \r\nPI\0NG\r\nPING\r\n");
-    let replies: Vec<_> = (0..5).map(|_| super::wire::text_of(&wire.reply().expect("the connection stays"))).collect();
+    let replies: Vec<_> =
+        (0..5).map(|_| rondache_test_kit::wire::text_of(&wire.reply().expect("the connection stays"))).collect();
     assert_eq!(replies[..3], ["OK", "5", "a\0\"\r\n"]);
     assert!(replies[3].starts_with("ERR unknown command"), "{}", replies[3]);
     assert_eq!(replies[4], "PONG");
