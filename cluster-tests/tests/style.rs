@@ -145,3 +145,21 @@ fn command_names_are_compared_only_in_their_families() {
     let places: Vec<String> = sources().iter().filter(is_checked).flat_map(|source| source.places(compares)).collect();
     assert_none("facts that belong into the command table", &places);
 }
+
+#[test]
+fn module_with_a_folder_is_its_mod_rs() {
+    let has_folder = |path: &String| path.strip_suffix(".rs").is_some_and(|folder| root().join(folder).is_dir());
+    let places: Vec<String> = sources().into_iter().map(|source| source.path).filter(has_folder).collect();
+    assert_none("files beside a folder of their name", &places);
+}
+
+#[test]
+fn files_that_the_guides_for_engineers_name_exist() {
+    let sources = sources();
+    let read = |name| fs::read_to_string(root().join(name)).expect("a readable document");
+    let text = ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/simulation.md"].map(read).concat();
+    let is_path = |code: &&str| !code.contains(char::is_whitespace) && (code.ends_with(".rs") || code.ends_with('/'));
+    let is_missing = |path: &&str| !sources.iter().any(|source| source.path.contains(path));
+    let places: Vec<String> = text.split('`').filter(is_path).filter(is_missing).map(str::to_owned).collect();
+    assert_none("paths that do not exist", &places);
+}

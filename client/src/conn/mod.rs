@@ -12,7 +12,6 @@
 
 pub(crate) mod connect;
 mod driver;
-mod observer;
 mod queue;
 mod request;
 #[cfg(feature = "tls")]
@@ -26,17 +25,19 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use rondache_protocol::resp::value::Value;
 
-pub(crate) use observer::ConnectionObserver;
-pub(crate) use queue::{Failure, FailureKind, Outcome, Refusal};
-pub(crate) use request::{Payload, Request};
-
+use self::queue::{Queue, QueueLimits, Status};
+pub(crate) use self::{
+    queue::{Failure, FailureKind, Outcome, Refusal},
+    request::{Payload, Request},
+};
 use crate::{
+    Cmd,
     config::{LinkConfig, seed::Seed},
     error::{ClientError, LinkError},
     runtime::Runtime,
 };
-use queue::{Queue, QueueLimits, Status};
 
 /// A connection to one address. It is established when a request needs it, and again after it was lost.
 pub(crate) struct Conn {
@@ -217,5 +218,31 @@ pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
             ClientError::NotSent { node, reason: why }
         }
         Refusal::Down(why) => ClientError::NotSent { node, reason: LinkError::BackingOff(why.to_string().into()) },
+    }
+}
+
+/// An observer of a client's shared connections. For example, a near cache uses it to receive invalidations, and to
+/// learn when some may have been missed. The methods run in the task of the connection, so they must return quickly.
+pub(crate) trait ConnectionObserver: Send + Sync {
+    /// Returns commands for each new connection, such as CLIENT TRACKING. They are sent after the handshake and before
+    /// any request. If one returns an error, the connection fails.
+    fn greeting(&self) -> Vec<Cmd> {
+        Vec::new()
+    }
+
+    /// Called when a connection to a node can be used. `node` is the node's address.
+    fn connected(&self, node: &str) {
+        let _ = node;
+    }
+
+    /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Replies that arrived
+    /// before it have been passed to their callers, but these may not have run yet.
+    fn pushed(&self, node: &str, kind: &[u8], message: &[Value]) {
+        let _ = (node, kind, message);
+    }
+
+    /// Called when a connection that could be used has ended.
+    fn disconnected(&self, node: &str, why: &LinkError) {
+        let _ = (node, why);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondache_protocol::resp::value::Value;
 
-use super::{config::NearConfig, observer::TrackingObserver, reader::Near, store::NearStore};
+use super::{config::NearConfig, keeper::TrackingObserver, reader::Near, store::NearStore};
 use crate::{Client, ClientBuilder, ClientError, ConfigError, convert::FromValue, metrics::NearCounts};
 
 /// A near cache. Cloning is cheap: clones share the entries and the client.

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use moka::Equivalent;
 use tokio::time::Instant;
 
-use super::node::NearNode;
+use super::keeper::NearNode;
 
 /// The first reads of an entry are reported to moka, and after that one in this many. moka's TinyLFU counts only to 15,
 /// so more reports are useless. With too few, it would evict popular entries.

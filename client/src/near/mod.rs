@@ -28,20 +28,17 @@
 #[cfg(feature = "cache")]
 mod backend;
 mod cache;
-mod client_source;
 mod config;
 mod entry;
 mod fills;
-mod hasher;
 mod keeper;
-mod node;
-mod observer;
 mod reader;
 mod source;
 mod store;
-
-pub use cache::{NearCache, NearSnapshot};
-pub use config::{NearConfig, Tracking};
-
 #[cfg(test)]
 mod tests;
+
+pub use self::{
+    cache::{NearCache, NearSnapshot},
+    config::{NearConfig, Tracking},
+};

@@ -1,18 +1,23 @@
 //! The entries of the near cache and their invalidation, without the network.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, Hasher},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use moka::{Expiry, sync::Cache};
 use parking_lot::RwLock;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     config::NearConfig,
     entry::{Entry, SoughtKey, StoredKey},
     fills::Fills,
-    hasher::KeyHash,
-    node::NearNode,
+    keeper::NearNode,
 };
 use crate::metrics::cache::NearCounters;
 
@@ -181,5 +186,41 @@ impl Fetch<'_> {
 impl Drop for Fetch<'_> {
     fn drop(&mut self) {
         self.store.fills.end(self.key, self.token);
+    }
+}
+
+/// Creates hashers with the same seed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyHash {
+    seed: u64,
+}
+
+impl KeyHash {
+    pub(super) fn new() -> Self {
+        Self { seed: fastrand::u64(..) }
+    }
+}
+
+impl BuildHasher for KeyHash {
+    type Hasher = KeyHasher;
+
+    fn build_hasher(&self) -> KeyHasher {
+        KeyHasher(self.seed)
+    }
+}
+
+/// Hashes a key that is written in one piece, such as a byte string.
+pub(super) struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    /// Ignores the length that a slice writes first. The hash of the bytes depends on it already.
+    fn write_usize(&mut self, _: usize) {}
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

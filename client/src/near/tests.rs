@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     config::NearConfig,
-    observer::TrackingObserver,
+    keeper::TrackingObserver,
     reader::Near,
     source::{Fetched, Route, Source},
     store::NearStore,

@@ -4,7 +4,7 @@ use std::{cell::RefCell, sync::Arc};
 
 use rondache_cluster::{member::{Addrs, MemberInfo, WEIGHT_ONE}, plane::{DataPlane, Follow}};
 use rondache_protocol::{bus::identity::{Identity, NodeId}, slot::SLOTS};
-use rondache_server::{cluster::{replication::{Outlets, Replication, plane::Plane}, routing::Peer}, config::settings::Settings, node::Node, remote::wire::Wire};
+use rondache_server::{cluster::{replication::{Outlets, Replication, plane::Plane}, routing::Peer}, config::settings::Settings, node::Node, remote::socket::Wire};
 use tokio::runtime::{Builder, Runtime};
 
 

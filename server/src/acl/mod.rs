@@ -11,7 +11,7 @@
 //! | [`audit`] | the audit log |
 //! | [`failed_logins`] | the delay of clients that guess passwords |
 //!
-//! The entry node checks a client's calls before it runs or forwards them (`session/execute/access.rs`). Other nodes do
+//! The entry node checks a client's calls before it runs or forwards them (`session/checks.rs`). Other nodes do
 //! not check them again. Only the commands of a script are checked where it runs.
 
 pub mod audit;

@@ -2,35 +2,20 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`awaited`] | slots whose writes wait for replicas |
 //! | [`bus`] | connections between nodes |
-//! | [`control_requests`] | requests of operators to the control plane |
-//! | [`forward`] | requests for slots that other nodes own |
-//! | [`grace`] | slots that the redirect port still serves after they have moved |
-//! | [`guard`] | keeps a node that was frozen from serving slots that it may have lost |
-//! | [`live`] | the status, updated with the current routes |
-//! | [`read_routes`] | which replicas serve reads |
 //! | [`replication`] | replicas of slots, and handoffs |
 //! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
 //! | [`runtime`] | connects these parts on a running node |
-//! | [`saved`] | the file by which a restarted node finds its cluster |
-//! | `saved_users` | the file by which users outlast a restart of all nodes |
+//! | [`saved`] | the files by which a restarted node finds its cluster and its users |
 //! | [`settings`] | settings that all nodes share |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
 
-pub mod awaited;
 pub mod bus;
-pub mod control_requests;
-pub mod grace;
-pub mod guard;
-pub mod live;
-pub mod read_routes;
 pub mod replication;
 pub mod routing;
 pub mod runtime;
 pub mod saved;
-pub(crate) mod saved_users;
 pub mod settings;
 #[cfg(test)]
 mod simulation;
@@ -43,13 +28,9 @@ use rondache_cluster::member::{Addrs, ClientAddrs};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
-    awaited::AwaitedReplicas,
-    control_requests::ControlRequests,
-    grace::Grace,
-    guard::Guard,
-    read_routes::ReadRoutes,
-    replication::ReplicationStats,
-    routing::Routing,
+    replication::{ReplicationStats, awaited::AwaitedReplicas},
+    routing::{Routing, grace::Grace, guard::Guard, read_routes::ReadRoutes},
+    runtime::control_requests::ControlRequests,
     settings::SharedSettings,
     status::{ClusterStatus, StatusCell},
     thread::net::GossipStats,

@@ -5,7 +5,7 @@ use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield:
 
 use super::{
     args::{Args, OwnedArgs},
-    connection::auth::WRONG_PASSWORD,
+    connection::WRONG_PASSWORD,
 };
 use crate::{
     config::settings::Settings,

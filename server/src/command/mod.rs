@@ -26,21 +26,17 @@
 //!   `ctx.must_queue_for(&key)`: if other clients wait already, it treats the key as empty.
 //! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
 
+pub mod acl;
 pub mod args;
+pub mod bitmap;
 pub mod block_args;
 pub mod byte_range;
+pub mod cluster;
+pub mod connection;
 pub mod ctx;
 pub mod deadline;
 pub mod error;
 pub mod expire_args;
-pub(crate) mod redact;
-pub mod registry;
-pub mod scan_args;
-
-pub mod acl;
-pub mod bitmap;
-pub mod cluster;
-pub mod connection;
 pub mod expiry;
 pub mod generic;
 pub mod geo;
@@ -49,6 +45,9 @@ pub(crate) mod help;
 pub mod hyperloglog;
 pub mod list;
 pub mod pubsub;
+pub(crate) mod redact;
+pub mod registry;
+pub mod scan_args;
 pub mod scripting;
 pub mod server;
 pub mod set;
@@ -58,10 +57,9 @@ pub mod string;
 pub mod transaction;
 pub mod zset;
 
-pub use error::CommandError;
-use registry::HandlerList;
-
-use crate::config::suggest;
+pub use self::error::CommandError;
+use self::registry::HandlerList;
+use crate::config::source;
 
 /// The result of a handler.
 pub type CommandResult = Result<(), CommandError>;
@@ -102,7 +100,7 @@ pub(crate) fn unknown_command(args: &args::Args<'_>) -> CommandError {
         }
         shown.push_str(&format!("'{}' ", cut(arg, SHOWN_LEN_MAX - shown.len())));
     }
-    let hint = suggest::hint(&name, rondache_protocol::command::all().map(|spec| spec.name));
+    let hint = source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name));
     CommandError::err(format_args!("unknown command '{name}', with args beginning with: {shown}{}", hint.trim_start()))
 }
 

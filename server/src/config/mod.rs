@@ -16,7 +16,6 @@ pub mod settings;
 pub mod shield;
 pub mod sizes;
 pub mod source;
-pub mod suggest;
 pub mod tls;
 
-pub use source::ConfigError;
+pub use self::source::ConfigError;

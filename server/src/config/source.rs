@@ -6,7 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{cli, env, file, parameters, parameters::Parameter, settings::Settings, suggest};
+use super::{
+    cli, env, file,
+    parameters::{self, Parameter},
+    settings::Settings,
+};
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +40,7 @@ pub(super) struct Given {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// No parameter has this name.
-    #[error("{}: unknown parameter{}", At(origin, name), suggest::hint(name, parameters::names()))]
+    #[error("{}: unknown parameter{}", At(origin, name), hint(name, parameters::names()))]
     Unknown {
         /// The name.
         name: String,
@@ -148,6 +152,33 @@ fn is_named(parameter: &Parameter, name: &str) -> bool {
     parameter.names().any(|known| known.eq_ignore_ascii_case(name))
 }
 
+/// The candidate most similar to `name`, if any is similar enough.
+///
+/// A third of the letters may differ. Two swapped letters are always accepted.
+#[must_use]
+pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// Longer inputs are not typing mistakes, and the cost grows with the product of the lengths.
+    const LEN_MAX: usize = 64;
+    let length = name.chars().count();
+    if length > LEN_MAX {
+        return None;
+    }
+    let name = name.to_ascii_lowercase();
+    let distance_max = (length / 3).clamp(1, 4);
+    candidates
+        .into_iter()
+        .map(|candidate| (strsim::damerau_levenshtein(&name, candidate), candidate))
+        .filter(|(distance, candidate)| *distance <= distance_max && *distance < candidate.len())
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+/// The suggestion as the end of a sentence, or nothing.
+#[must_use]
+pub fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    nearest(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -240,5 +271,21 @@ mod tests {
         assert_eq!(from(&["serve", "--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
         assert_eq!(from(&["--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
         assert!(from(&["sreve"], &[]).is_err());
+    }
+
+    const NAMES: [&str; 4] = ["maxmemory", "maxmemory-policy", "maxclients", "ttl-jitter"];
+
+    #[test]
+    fn typing_mistake_finds_the_intended_name() {
+        assert_eq!(nearest("maxmemry", NAMES), Some("maxmemory"));
+        assert_eq!(nearest("TTL-JITER", NAMES), Some("ttl-jitter"));
+        assert_eq!(nearest("maxmemory-polcy", NAMES), Some("maxmemory-policy"));
+    }
+
+    #[test]
+    fn unrelated_name_finds_nothing() {
+        assert_eq!(nearest("colour", NAMES), None);
+        assert_eq!(nearest("x", ["y", "z"]), None);
+        assert_eq!(nearest(&"m".repeat(1000), NAMES), None);
     }
 }

@@ -2,15 +2,21 @@
 //! the tracking data of clients that have left.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    cmp::Reverse,
+    sync::{
+        Arc,
+        atomic::Ordering::{self, Relaxed},
+    },
     time::Duration,
 };
 
-use super::client_memory;
 use crate::{
     config::settings::Settings,
     node::{Node, clock},
-    session::{client::Client, mailbox::CloseReason},
+    session::{
+        client::{self, Client},
+        mailbox::CloseReason,
+    },
 };
 
 /// How often tracking data is cleaned up, and the memory of clients is checked.
@@ -31,7 +37,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
         }
         node.cluster.grace.sweep(clock::unix_ms());
-        client_memory::enforce(&node);
+        enforce(&node);
         node.hub.tracking.tidy();
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) {
@@ -61,4 +67,41 @@ fn is_idle(client: &Client, settings: &Settings, now_ms: u64) -> bool {
     // Clients that wait for messages or for a blocked command are not idle.
     let facts = client.facts.lock();
     !client.is_subscribed() && !facts.is_blocked && !facts.is_monitor
+}
+
+/// Closes the clients with the largest buffers, until the others use less than `maxmemory-clients`.
+pub(crate) fn enforce(node: &Node) {
+    let bytes_max = node.settings.load().client_bytes_max();
+    if bytes_max == 0 {
+        return;
+    }
+    let mut clients = Vec::new();
+    let mut sum = 0;
+    for client in node.clients.all() {
+        // Clients that are already closing will free their memory soon.
+        if client.mailbox.is_closing() {
+            continue;
+        }
+        let facts = client.facts.lock();
+        let bytes = client::memory_usage(&client, &facts) as u64;
+        let may_go = !facts.no_evict;
+        drop(facts);
+        sum += bytes;
+        if may_go {
+            clients.push((bytes, client));
+        }
+    }
+    if sum <= bytes_max {
+        return;
+    }
+    clients.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+    for (bytes, client) in clients {
+        if sum <= bytes_max {
+            break;
+        }
+        tracing::warn!(client = client.id, bytes, "closing the client with the largest buffers: see maxmemory-clients");
+        client.mailbox.close(CloseReason::OutputLimit);
+        node.stats.clients_evicted.fetch_add(1, Relaxed);
+        sum -= bytes;
+    }
 }

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
     os::unix::{
         fs::{FileTypeExt, PermissionsExt},
         net::UnixStream,
@@ -16,7 +16,7 @@ use std::{
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::{accepted::Accepted, worker::Workers};
+use super::{tls::stream::TlsStream, transport::Transport, worker::Workers};
 use crate::{node::Node, session::caller::PortKind};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
@@ -168,5 +168,38 @@ fn set_options(socket: &Socket, keepalive_s: u64) {
             .with_interval(Duration::from_secs((keepalive_s / 3).max(1)))
             .with_retries(3);
         let _ = socket.set_tcp_keepalive(&keepalive);
+    }
+}
+
+/// An accepted connection.
+#[derive(Debug)]
+pub struct Accepted {
+    pub(crate) socket: Socket,
+    /// The client's address. `None`: the client uses the Unix socket.
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) purpose: PortKind,
+    /// Whether the connection begins with a TLS handshake.
+    pub(crate) uses_tls: bool,
+}
+
+impl Accepted {
+    /// The client's address and the node's. For the Unix socket both are loopback, because the client is on this machine.
+    pub(super) fn addrs(&self) -> io::Result<(SocketAddr, SocketAddr)> {
+        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let Some(peer) = self.peer else { return Ok((here, here)) };
+        Ok((peer, self.socket.local_addr()?.as_socket().unwrap_or(here)))
+    }
+
+    /// Adds the socket to the runtime of this thread.
+    pub(super) fn into_transport(self, node: &Node) -> io::Result<Transport> {
+        if self.peer.is_none() {
+            return tokio::net::UnixStream::from_std(UnixStream::from(self.socket)).map(Transport::Unix);
+        }
+        let stream = tokio::net::TcpStream::from_std(TcpStream::from(self.socket))?;
+        if !self.uses_tls {
+            return Ok(Transport::Tcp(stream));
+        }
+        let config = node.tls.config().ok_or_else(|| io::Error::other("TLS is not configured"))?;
+        Ok(Transport::Tls(Box::new(TlsStream::new(stream, config)?)))
     }
 }

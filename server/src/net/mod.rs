@@ -8,9 +8,7 @@
 //! hop to another core, and no channel. The control plane has its own thread and runtime, so that load on the workers
 //! cannot delay it.
 
-pub mod accepted;
 pub(crate) mod admin;
-pub(crate) mod client_memory;
 pub mod connection;
 pub(crate) mod housekeeping;
 pub mod listener;

@@ -19,7 +19,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{accepted::Accepted, connection::Connection, standin};
+use super::{connection::Connection, listener::Accepted, standin};
 use crate::{
     cluster::{bus::stream::DetachedStream, replication::withheld::Withheld},
     config::settings::SettingsView,

@@ -13,8 +13,7 @@ use crate::{
     command::{CommandError, args::Args},
     session::{
         Session,
-        client::{Client, LastCommand},
-        describe::describe,
+        client::{Client, LastCommand, describe},
     },
 };
 

@@ -1,16 +1,14 @@
 //! The cluster's status, completed with the node's own figures.
 
-use rondache_store::SHARDS;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use rondache_store::SHARDS;
+
 use super::Node;
-use crate::cluster::{
-    live,
-    status::{ClusterStatus, MemberState},
-};
+use crate::cluster::status::{self, ClusterStatus, MemberState};
 
 /// How long the count of keys waits for shards that commands have locked.
 const COUNT_PATIENCE: Duration = Duration::from_millis(100);
@@ -28,7 +26,7 @@ impl Node {
     /// The cluster's status as this node knows it.
     #[must_use]
     pub fn cluster_status(&self) -> Arc<ClusterStatus> {
-        live::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
+        status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
     /// The same, with the node's own keys and memory. `keys` is the number of keys in slots that it owns.

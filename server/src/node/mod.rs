@@ -6,20 +6,16 @@ pub mod clock;
 pub mod cluster_status;
 pub mod command_log;
 pub(crate) mod evicting;
-mod files;
 pub mod histogram;
 pub mod hot_keys;
 pub mod housekeeping;
 pub mod hub;
-mod incidents;
 pub mod latency;
 pub mod local;
 pub mod logging;
 pub mod memory;
 pub mod pause;
 pub mod progress;
-pub mod quiet;
-pub mod sampler;
 pub(crate) mod secret;
 mod sockets;
 pub mod start;
@@ -83,7 +79,7 @@ pub struct Node {
     /// Scripts and functions.
     pub scripts: Scripts,
     /// Commands and bytes per second.
-    pub rates: sampler::Rates,
+    pub rates: stats::Rates,
     /// Slow and large commands.
     pub command_logs: command_log::CommandLogs,
     /// The keys that commands use most.
@@ -91,7 +87,7 @@ pub struct Node {
     /// Slow events.
     pub latency: latency::LatencyMonitor,
     /// Log lines about clients.
-    pub incidents: incidents::Incidents,
+    pub incidents: logging::Incidents,
     /// ACL LOG, and the audit log.
     pub records: Records,
     /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
@@ -141,11 +137,11 @@ impl Node {
             progress: progress::Progress::default(),
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
-            rates: sampler::Rates::default(),
+            rates: stats::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
             hot_keys: hot_keys::HotKeys::default(),
             latency: latency::LatencyMonitor::default(),
-            incidents: incidents::Incidents::default(),
+            incidents: logging::Incidents::default(),
             records,
             settings_changed: Notify::new(),
             shutdown: CancellationToken::new(),

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Node, stats::WorkerStats};
-use crate::cluster::guard::BEAT_INTERVAL_MS;
+use crate::cluster::routing::guard::BEAT_INTERVAL_MS;
 
 /// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
 /// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be

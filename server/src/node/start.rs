@@ -15,17 +15,17 @@ use std::{
 };
 
 use rondache_protocol::bus::hello::Refusal;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
 use super::{
-    Node, advertise, evicting, files, housekeeping, local::LocalNode, logging, sampler, sockets::Sockets, topology_push,
+    Node, advertise, evicting, housekeeping, local::LocalNode, logging, sockets::Sockets, stats, topology_push,
 };
 use crate::{
     acl::{audit::Event, file as acl_file},
     cluster::{
         runtime::{self, SavedAt},
-        saved::{self, SavedCluster, SavedError},
-        saved_users::UsersFile,
+        saved::{self, SavedCluster, SavedError, users::UsersFile},
         thread::seeds::{Seed, SeedError},
     },
     config::{parameters, ports::ClientPorts, settings::Settings},
@@ -147,7 +147,7 @@ impl Node {
         settings.cluster.is_new = false;
         let (sockets, bus) = Sockets::bind(&mut settings)?;
         let tls = Loaded::load(&settings)?;
-        settings.clients_max = files::clients_allowed(settings.clients_max, settings.threads);
+        settings.clients_max = clients_allowed(settings.clients_max, settings.threads);
         log_differences_from_redis(&settings);
         let node = Self::new(settings);
         node.tls.set(tls);
@@ -329,7 +329,7 @@ async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers, users: Opt
     tasks.spawn(apply_settings(node.clone()));
     tasks.spawn(current::watch(node.clone()));
     tasks.spawn(watch_secret_file(node.clone()));
-    tasks.spawn(sampler::run(node.clone()));
+    tasks.spawn(stats::run(node.clone()));
     tasks.spawn(topology_push::run(node.clone()));
     tasks.spawn(housekeeping::run(node.clone()));
     tasks.spawn(evicting::run(node.clone()));
@@ -419,4 +419,50 @@ fn log_differences_from_redis(settings: &Settings) {
         );
     }
     parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).for_each(logging::warn_without_effect);
+}
+
+/// Files that the node needs in addition to its clients' sockets.
+const RESERVED: usize = 32;
+/// Files that each worker's runtime needs.
+const RESERVED_PER_THREAD: usize = 4;
+
+/// Raises the limit to what `clients_max` clients need. If that is not possible, logs a warning and returns the
+/// possible number of clients.
+pub(crate) fn clients_allowed(clients_max: usize, threads: usize) -> usize {
+    let reserved = RESERVED + RESERVED_PER_THREAD * threads;
+    let needed = clients_max.saturating_add(reserved) as u64;
+    let limit = getrlimit(Resource::Nofile);
+    // `None`: no limit.
+    let Some(current) = limit.current.filter(|current| *current < needed) else { return clients_max };
+    let raised = limit.maximum.map_or(needed, |maximum| maximum.min(needed));
+    let granted = match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum: limit.maximum }) {
+        Ok(()) => raised,
+        Err(_) => current,
+    };
+    if granted >= needed {
+        return clients_max;
+    }
+    let allowed = usize::try_from(granted).unwrap_or(usize::MAX).saturating_sub(reserved).max(1);
+    tracing::warn!(
+        open_files = granted,
+        needed,
+        "the system allows too few open files: maxclients is lowered from {clients_max} to {allowed}; 'ulimit -n {needed}' \
+         before the start would allow all"
+    );
+    allowed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_clients_are_allowed_as_they_are() {
+        assert_eq!(clients_allowed(1, 1), 1);
+    }
+
+    #[test]
+    fn more_clients_than_files_are_lowered() {
+        assert!(clients_allowed(usize::MAX, 1) >= 1);
+    }
 }

@@ -1,17 +1,24 @@
 //! Counters. Each worker writes to its own, on its own cache lines, and a reader adds them up. So no command writes to
 //! a cache line that several threads use.
 
-use rondache_store::keyspace::KeyspaceCounts;
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use crossbeam_utils::CachePadded;
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rondache_store::keyspace::KeyspaceCounts;
+use tokio::time::{Instant, MissedTickBehavior};
 
-use super::histogram::{Distribution, Histogram};
+use super::{
+    Node,
+    histogram::{Distribution, Histogram},
+};
 use crate::command::{CommandError, registry};
 
 /// A counter with a single writer. It uses a plain load and store, and no locked instruction.
@@ -276,5 +283,55 @@ impl Stats {
     #[must_use]
     pub fn workers(&self) -> Vec<Arc<CachePadded<WorkerStats>>> {
         self.workers.lock().clone()
+    }
+}
+
+// Measures commands and bytes per second. As in Redis, it takes ten samples a second and returns the average of the
+// last ones.
+
+/// The interval between two samples.
+const TICK: Duration = Duration::from_millis(100);
+/// The number of samples in the average.
+const SAMPLES: usize = 16;
+
+/// Average rates over the last 1.6 s.
+#[derive(Debug, Default)]
+pub struct Rates {
+    /// Commands per second.
+    pub commands: AtomicU64,
+    /// Received bytes per second.
+    pub bytes_in: AtomicU64,
+    /// Sent bytes per second.
+    pub bytes_out: AtomicU64,
+}
+
+/// Takes samples until the node shuts down.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut before = (Instant::now(), [0; 3]);
+    let mut samples = [[0; 3]; SAMPLES];
+    let mut turn = 0;
+    loop {
+        tokio::select! {
+            biased;
+            () = node.shutdown.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        let now = Instant::now();
+        let totals = [
+            node.stats.sum(|worker| worker.executed.get()),
+            node.stats.sum(|worker| worker.bytes_in.get()),
+            node.stats.sum(|worker| worker.bytes_out.get()),
+        ];
+        let elapsed_us = now.duration_since(before.0).as_micros().max(1) as u64;
+        // After a reset of the counters the difference would be negative. The rate is unknown then, and counts as 0.
+        samples[turn % SAMPLES] =
+            std::array::from_fn(|index| totals[index].saturating_sub(before.1[index]) * 1_000_000 / elapsed_us);
+        before = (now, totals);
+        turn += 1;
+        for (index, rate) in [&node.rates.commands, &node.rates.bytes_in, &node.rates.bytes_out].iter().enumerate() {
+            rate.store(samples.iter().map(|sample| sample[index]).sum::<u64>() / SAMPLES as u64, Relaxed);
+        }
     }
 }

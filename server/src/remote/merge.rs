@@ -10,7 +10,7 @@ use rondache_protocol::{
 };
 
 use super::{batch::RemoteBatch, error::ForwardFailure};
-use crate::command::server::{hotkeys, info::keyspace};
+use crate::command::server::{hotkeys, info};
 
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Gather {
         if self.merge == Merge::Keyspace {
             // INFO must not fail because another node sent no reply.
             let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", text)).collect();
-            return ReplyWriter::new(out, version).verbatim(*b"txt", keyspace::merge(&reports).as_bytes());
+            return ReplyWriter::new(out, version).verbatim(*b"txt", info::merge(&reports).as_bytes());
         }
         if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_done)) {
             return ReplyWriter::new(out, version).ok();

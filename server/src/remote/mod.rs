@@ -21,9 +21,7 @@
 //! | `late` | replies and invalidations that are sent later |
 //! | [`broadcast`] | messages for the subscribers of other nodes |
 //! | `scripts` | fetches scripts and functions that this node has missed |
-//! | [`dial`] | how a link connects |
 //! | [`error`] | the errors that a client gets if no owner replied |
-//! | [`wire`] | both ends of a link without a socket, for tests |
 //!
 //! 1. The entry node's worker executes a batch. Requests for slots of other nodes are collected in a
 //!    `RemoteBatch` instead. Each write gets a write id.
@@ -41,7 +39,6 @@
 
 pub(crate) mod batch;
 pub mod broadcast;
-pub mod dial;
 pub(crate) mod entry;
 pub mod error;
 mod first_ready;
@@ -55,16 +52,15 @@ pub(crate) mod place;
 #[cfg(test)]
 mod retry_tests;
 pub(crate) mod scripts;
-pub(crate) mod socket;
+pub mod socket;
 pub(crate) mod units;
 pub(crate) mod wait;
-pub mod wire;
 
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use self::dial::{Dial, PlainDial};
+use self::socket::{Dial, PlainDial};
 
 /// Longest payload of a frame: the longest request or reply, and some room.
 pub const FRAME_LEN_MAX: usize = 1 << 31;

@@ -8,7 +8,7 @@ use rondache_protocol::{
 use rondache_store::scan::SlotCursor;
 
 use crate::{
-    command::{CommandError, args::Args, generic, server::info::keyspace},
+    command::{CommandError, args::Args, generic, server::info},
     session::{
         execute::{Executor, Planned},
         keys::{for_each_slot, named_subcommand, slot_of_database, uses_all_slots},
@@ -167,7 +167,7 @@ impl Executor<'_, '_> {
             _ if slot_of_database(db, spec).is_some() => return Ok(None),
             Spread::AllNodes(_) if self.caller.is_node() => Place::Here,
             Spread::AllNodes(Merge::Replicas) => generic::wait::place_wait(self.node, args)?,
-            Spread::AllNodes(Merge::Keyspace) if !keyspace::is_asked_for(args) => Place::Here,
+            Spread::AllNodes(Merge::Keyspace) if !info::is_asked_for(args) => Place::Here,
             Spread::AllNodes(merge) => Place::Everywhere(merge),
             Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot),
             Spread::Never => {

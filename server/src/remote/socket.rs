@@ -1,10 +1,12 @@
 //! The tasks behind a worker's links: one for the socket of each link, and one timer for all waiting batches.
 
 use std::{
+    future::Future,
     io,
+    net::{Ipv4Addr, SocketAddr},
     os::fd::AsFd,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -12,13 +14,17 @@ use std::{
 use rondache_protocol::bus::{
     forward::{Invalidation, kind},
     frame::{self, Frame},
+    hello::Purpose,
 };
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{FRAME_LEN_MAX, links::Links};
+use super::{FRAME_LEN_MAX, links::Links, owner::Serving};
 use crate::{
-    cluster::{bus::stream::BusStream, routing::PeerIndex},
+    cluster::{
+        bus::{credentials::Credentials, relay::dial_member, stream::BusStream},
+        routing::{Peer, PeerIndex},
+    },
     net::worker::{Worker, with_worker},
     node::Node,
 };
@@ -234,6 +240,89 @@ async fn run_timer(node: Arc<Node>) {
             () = earlier_tick.notified() => {}
             () = tokio::time::sleep_until(next_tick.into()) => {}
         }
+    }
+}
+
+/// A link between a node and a peer that may send anything.
+pub struct Wire {
+    node: Arc<Node>,
+    worker: Worker,
+    serving: Serving,
+}
+
+impl Wire {
+    /// A link without any traffic yet.
+    #[must_use]
+    pub fn new(node: &Arc<Node>) -> Self {
+        let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let client = node.clients.unlisted(nowhere, nowhere, 0);
+        Self { node: node.clone(), worker: Worker::without_sockets(node), serving: Serving::new(node, client) }
+    }
+
+    /// Handles a frame with requests for this node's slots. Returns the frames that it sends back.
+    ///
+    /// # Errors
+    /// The frame is invalid, and the link must end.
+    pub fn take_requests(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+        let mut out = Vec::new();
+        self.serving.take_frame(&mut self.worker, Frame { kind, flags: 0, payload }, &mut out)?;
+        Ok(out)
+    }
+
+    /// Handles a frame with replies to requests of this node's clients.
+    ///
+    /// # Errors
+    /// The frame is invalid, and the link must end.
+    pub fn take_replies(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+        let frame = Frame { kind, flags: 0, payload };
+        take_frame(&self.node, &mut self.worker.links, PeerIndex(0), frame, Instant::now())
+    }
+}
+
+/// A connection attempt. Its result is authenticated and ready for frames.
+pub type Dialled = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
+
+/// Opens connections that carry requests to a peer. Called on worker threads.
+pub trait Dial: Send + Sync {
+    /// Connects to the peer's bus.
+    fn dial(&self, peer: Peer) -> Dialled;
+}
+
+/// Connects with the handshake of the bus: both sides prove that they know the cluster's secret, and the peer proves
+/// its identity.
+#[derive(Clone, Debug)]
+pub struct BusDial {
+    /// This node's credentials for every handshake.
+    pub credentials: Arc<Credentials>,
+    /// Provides the addresses of other members, through which a peer may be reached. Weak, because the node holds this
+    /// value.
+    pub node: Weak<Node>,
+}
+
+impl Dial for BusDial {
+    fn dial(&self, peer: Peer) -> Dialled {
+        let credentials = self.credentials.clone();
+        let node = self.node.upgrade();
+        let others = node.map(|node| node.cluster.routing.bus_addrs_but(&peer.identity)).unwrap_or_default();
+        Box::pin(async move {
+            let dialled = dial_member(peer.addrs.bus, &credentials, Purpose::Forward, peer.identity, others).await;
+            let (stream, _) = dialled.map_err(io::Error::other)?;
+            Ok(stream)
+        })
+    }
+}
+
+/// Connects without a handshake, for tests of the frames on a link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlainDial;
+
+impl Dial for PlainDial {
+    fn dial(&self, peer: Peer) -> Dialled {
+        Box::pin(async move {
+            let stream = tokio::net::TcpStream::connect(peer.addrs.bus).await?;
+            stream.set_nodelay(true)?;
+            Ok(BusStream::new(stream, None))
+        })
     }
 }
 

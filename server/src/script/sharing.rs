@@ -1,4 +1,4 @@
-//! Keeps scripts and functions the same on all nodes: compares and copies them. See `cluster/forward/scripts.rs`.
+//! Keeps scripts and functions the same on all nodes: compares and copies them. See `remote/scripts.rs`.
 
 use rondache_store::rdb::libraries;
 use std::sync::atomic::Ordering::Relaxed;

@@ -490,7 +490,7 @@ pub(crate) fn run_batch(
         long: if session.caller.is_node() || guards_writes { None } else { worker.long.as_mut() },
         nth: None,
         is_audited: false,
-        observed_bytes_min: crate::session::observe::observed_bytes_min(&worker.settings),
+        observed_bytes_min: super::timing::observed_bytes_min(&worker.settings),
     };
     let batch = &mut worker.batch;
     // A bug in a command must affect only its own client.

@@ -10,7 +10,6 @@ pub mod blocking;
 pub mod caller;
 mod checks;
 pub mod client;
-pub mod describe;
 pub mod execute;
 mod foreign;
 #[cfg(test)]
@@ -19,8 +18,6 @@ pub(crate) mod keys;
 mod login;
 pub(crate) mod long_replies;
 pub mod mailbox;
-mod nested;
-pub(crate) mod observe;
 pub(crate) mod redirect;
 pub(crate) mod timing;
 pub mod transaction;

@@ -19,10 +19,9 @@
 //! Offsets follow from the flags. A change of a flag that moves them therefore needs a new block.
 #![allow(unsafe_code)]
 
-mod value;
-
 use std::{
     alloc::{Layout, alloc, dealloc, handle_alloc_error},
+    borrow::Cow,
     marker::PhantomData,
     mem::{ManuallyDrop, size_of},
     ptr::{self, NonNull},
@@ -34,10 +33,8 @@ use std::{
 
 use bitflags::bitflags;
 
-pub(crate) use self::value::Payload;
-pub use self::value::Value;
-use super::{
-    object::Object,
+use crate::{
+    object::{Kind, Object},
     size_class::{round_down, round_up},
     string::{LongString, SharedString, StringRef},
 };
@@ -598,6 +595,52 @@ unsafe fn allocate(size: usize) -> NonNull<u8> {
 unsafe fn free(block: NonNull<u8>, size: usize) {
     // SAFETY: as promised by the caller.
     unsafe { dealloc(block.as_ptr(), Layout::from_size_align_unchecked(size, 8)) }
+}
+
+/// The value for a new entry.
+pub(crate) enum Payload<'v> {
+    /// A string's bytes, which are copied.
+    Bytes(&'v [u8]),
+    /// A long string, which is moved.
+    Shared(SharedString),
+    /// A collection, which is moved.
+    Object(Object),
+}
+
+/// A borrowed value.
+#[derive(Clone, Copy, Debug)]
+pub enum Value<'a> {
+    /// A string.
+    String(StringRef<'a>),
+    /// A collection.
+    Object(&'a Object),
+}
+
+impl<'a> Value<'a> {
+    /// The type of the value.
+    #[must_use]
+    pub fn kind(self) -> Kind {
+        match self {
+            Value::String(_) => Kind::String,
+            Value::Object(object) => object.kind(),
+        }
+    }
+
+    /// The string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn as_string(self) -> Option<StringRef<'a>> {
+        match self {
+            Value::String(string) => Some(string),
+            Value::Object(_) => None,
+        }
+    }
+
+    /// The string's bytes in one contiguous slice, or `None` for a collection.
+    #[must_use]
+    pub fn as_bytes(self) -> Option<Cow<'a, [u8]>> {
+        self.as_string().map(StringRef::joined)
+    }
 }
 
 #[cfg(test)]

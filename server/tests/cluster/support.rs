@@ -12,7 +12,7 @@ use rondache_server::{
     cluster::routing::{Peer, PeerIndex, Route},
     config::settings::Settings,
     node::{Node, start::RunningNode},
-    remote::dial::PlainDial,
+    remote::socket::PlainDial,
 };
 use rondache_test_kit::wire::Wire;
 

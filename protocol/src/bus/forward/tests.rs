@@ -99,3 +99,32 @@ proptest! {
         let _ = (Publish::decode(&payload), decode_track(&payload), Invalidation::decode(&payload), decode_release(&payload), decode_unblock(&payload));
     }
 }
+
+#[test]
+fn invalidation_is_decoded_unchanged() {
+    let keys = [Invalidation::Key(b"k"), Invalidation::Key(b""), Invalidation::KeyBy((1, 2), b"k")];
+    for told in [Invalidation::Begun, Invalidation::All].into_iter().chain(keys) {
+        let mut buf = Vec::new();
+        told.encode(&mut buf);
+        assert_eq!(Invalidation::decode(&buf), Ok(told));
+    }
+}
+
+#[test]
+fn malformed_invalidation_is_refused() {
+    assert_eq!(Invalidation::decode(b""), Err(ForwardError::CutShort));
+    assert_eq!(Invalidation::decode(b"\x01x"), Err(ForwardError::Trailing));
+    assert_eq!(Invalidation::decode(b"\x09"), Err(ForwardError::UnknownInvalidation(9)));
+}
+
+#[test]
+fn positions_are_decoded_unchanged_or_refused() {
+    let written = [(7, SlotPosition { epoch: 1, seq: 2 }), (16_383, SlotPosition { epoch: u64::MAX, seq: 0 })];
+    let mut payload = Vec::new();
+    encode_written(9, written.into_iter(), &mut payload);
+    let (id, decoded) = decode_written(&payload).unwrap();
+    assert_eq!((id, decoded.collect::<Vec<_>>().as_slice()), (9, &written[..]));
+    for len in (0..payload.len()).filter(|len| *len < 8 || (len - 8) % ENTRY_LEN != 0) {
+        assert_eq!(decode_written(&payload[..len]).err(), Some(ForwardError::CutShort), "{len}");
+    }
+}

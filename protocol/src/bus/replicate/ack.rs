@@ -1,6 +1,6 @@
 //! Acknowledgements from a replica to the owner.
 
-use super::{ReplicateError, SlotPosition, reader::Reader};
+use super::{Reader, ReplicateError, SlotPosition};
 
 mod kind {
     pub(super) const APPLIED: u8 = 1;

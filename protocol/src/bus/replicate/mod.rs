@@ -8,7 +8,6 @@
 //! frame. No length is trusted: decoded values are views into the received bytes.
 
 mod ack;
-mod reader;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -21,6 +20,7 @@ pub use self::{
         put_lead, put_part, put_word, put_words_count, put_wrote,
     },
 };
+use crate::slot::SLOTS;
 
 /// Bytes of a frame before its records.
 pub const FRAME_HEAD_LEN: usize = 8;
@@ -61,4 +61,57 @@ pub struct SlotPosition {
 pub fn split_frame(frame: &[u8]) -> Result<(u64, &[u8]), ReplicateError> {
     let (head, records) = frame.split_first_chunk::<FRAME_HEAD_LEN>().ok_or(ReplicateError::CutShort)?;
     Ok((u64::from_le_bytes(*head), records))
+}
+
+/// The bytes of a record that were not read yet.
+#[derive(Clone, Copy, Debug)]
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8], ReplicateError> {
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(ReplicateError::CutShort)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], ReplicateError> {
+        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or(ReplicateError::CutShort)?;
+        self.0 = rest;
+        Ok(*taken)
+    }
+
+    fn u8(&mut self) -> Result<u8, ReplicateError> {
+        Ok(self.array::<1>()?[0])
+    }
+
+    fn u16(&mut self) -> Result<u16, ReplicateError> {
+        Ok(u16::from_le_bytes(self.array()?))
+    }
+
+    fn u32(&mut self) -> Result<u32, ReplicateError> {
+        Ok(u32::from_le_bytes(self.array()?))
+    }
+
+    fn u64(&mut self) -> Result<u64, ReplicateError> {
+        Ok(u64::from_le_bytes(self.array()?))
+    }
+
+    fn u128(&mut self) -> Result<u128, ReplicateError> {
+        Ok(u128::from_le_bytes(self.array()?))
+    }
+
+    fn slot(&mut self) -> Result<u16, ReplicateError> {
+        let slot = self.u16()?;
+        if slot < SLOTS { Ok(slot) } else { Err(ReplicateError::Slot(slot)) }
+    }
+
+    /// Bytes with their length in front.
+    fn bytes(&mut self) -> Result<&'a [u8], ReplicateError> {
+        let len = self.u32()?;
+        self.take(len as usize)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }

@@ -12,26 +12,28 @@ use rondache_cluster::member::{MemberInfo, View};
 use rondache_protocol::bus::{
     codec::{self, MESSAGE_LEN_MAX},
     frame,
-    hello::{Peer, Purpose, Refusal},
+    hello::{Accepted, Accepter, HelloError, Peer, Purpose, Refusal},
     identity::Identity,
+    record::Records,
 };
 use serde::de::DeserializeOwned;
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    accept::accept,
     control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question, to_frame},
     credentials::Credentials,
+    dial::{DialError, HELLO_DEADLINE, prepare, refuse, take_frame},
     handshakes::Handshakes,
     stream::{BusStream, DetachedStream},
 };
-use crate::node::quiet::Quiet;
+use crate::node::logging::Quiet;
 
 /// Limit for a node to send its question.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(2);
@@ -254,4 +256,51 @@ impl MessageReader {
             }
         }
     }
+}
+
+/// Runs the handshake with a node that has connected. Its address must be admitted. `gate` decides whether the
+/// authenticated peer is accepted.
+///
+/// # Errors
+/// The peer does not speak the protocol, is too slow, or one side rejects the other.
+pub async fn accept(
+    mut stream: TcpStream,
+    credentials: &Credentials,
+    gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
+) -> Result<(BusStream, Peer), DialError> {
+    prepare(&stream);
+    let shaken = timeout(HELLO_DEADLINE, shake(&mut stream, credentials, gate));
+    let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
+    Ok((BusStream::new(stream, records).until(revocation), peer))
+}
+
+async fn shake(
+    stream: &mut TcpStream,
+    credentials: &Credentials,
+    gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
+) -> Result<(Peer, Option<Records>, CancellationToken), DialError> {
+    let proven = prove(stream, credentials).await;
+    if let Err(DialError::Hello(HelloError::Refusing(refusal))) = &proven {
+        refuse(stream, refusal).await;
+    }
+    let accepted = proven?;
+    if let Err(refusal) = accepted.check().and_then(|()| gate(accepted.peer())) {
+        stream.write_all(&accepted.refuse(refusal.clone())?).await?;
+        let _ = stream.shutdown().await;
+        return Err(HelloError::Refusing(refusal).into());
+    }
+    let revocation = credentials.revocation_of(accepted.key()).map_err(HelloError::Refusing)?;
+    let (peer, answer, records) = accepted.admit()?;
+    stream.write_all(&answer).await?;
+    Ok((peer, records, revocation))
+}
+
+/// Lets the peer prove that it knows the secret.
+async fn prove(stream: &mut TcpStream, credentials: &Credentials) -> Result<Accepted, DialError> {
+    credentials.admits(stream.peer_addr()?.ip()).map_err(HelloError::Refusing)?;
+    let local = credentials.local();
+    let second_key = credentials.key_besides(&local.key);
+    let (accepter, greeting) = Accepter::start(local)?;
+    stream.write_all(&greeting).await?;
+    take_frame(stream, |frame| accepter.or_with(second_key).on_frame(frame)).await
 }

@@ -2,7 +2,6 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`accept`] | the accepting side of the handshake |
 //! | [`control`] | the messages of the control plane |
 //! | [`credentials`] | this node's identity and secret |
 //! | [`dial`] | the connecting side of the handshake |
@@ -18,7 +17,6 @@
 //! everything is encrypted. A cluster without a secret must stay on one machine, and is not encrypted. Datagrams have a
 //! key of their own: see [`seal`](rondache_cluster::membership::seal).
 
-pub mod accept;
 pub mod control;
 pub mod credentials;
 pub mod dial;

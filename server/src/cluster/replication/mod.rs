@@ -7,10 +7,9 @@
 //! | `inbound` | the state of a peer's stream, kept between two connections |
 //! | `ahead` | prefetches memory for the next records |
 //! | [`mover`] | makes replicas, slot by slot |
-//! | [`pace`] | limits the bytes per second |
 //! | [`link`] | carries a stream over a connection |
-//! | `reach` | which peers the streams reach |
 //! | `shedding` | eviction for a replica that is short of memory |
+//! | [`awaited`] | slots whose writes wait for replicas |
 //! | `withheld` | replies that wait for acknowledgements: `write-acks` |
 //!
 //! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] and the mover's thread do I/O
@@ -18,12 +17,11 @@
 
 mod ahead;
 pub mod apply;
+pub mod awaited;
 mod inbound;
 pub mod link;
 pub mod mover;
-pub mod pace;
 pub mod plane;
-mod reach;
 mod shedding;
 #[cfg(test)]
 mod tests;
@@ -94,7 +92,7 @@ pub struct Replication {
     /// Replicas that are to be made, in order. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
-    reach: Mutex<reach::Reach>,
+    reach: Mutex<Reach>,
     /// Losses that the store has not handled yet: it still counts the replicas concerned.
     losses: Mutex<Losses>,
     /// The node's counters.
@@ -338,5 +336,45 @@ impl Replication {
         for slot in slots {
             self.node.store.control(slot, |control| control.compare(now_ms));
         }
+    }
+}
+
+/// A peer counts as unreachable after this many beats, about as many seconds, without an acknowledgement. Every stream
+/// carries a heartbeat each second, so there is always something to acknowledge.
+const SILENT_BEATS: u8 = 4;
+
+/// The acknowledgements of each peer that has streams. Bound: the number of peers.
+#[derive(Debug, Default)]
+struct Reach(BTreeMap<Identity, Heard>);
+
+#[derive(Debug, Default)]
+struct Heard {
+    /// The sum of the acknowledged positions of all streams to the peer, at the last beat.
+    acked: u64,
+    /// For how many beats this sum has not changed although records were waiting.
+    silent_beats: u8,
+}
+
+impl Replication {
+    /// Checks which peers have acknowledged something since the last beat.
+    fn look_at_reach(&self) {
+        let mut reach = self.reach.lock();
+        let peers = self.outgoing.read();
+        reach.0.retain(|peer, _| peers.contains_key(peer));
+        for (peer, streams) in peers.iter() {
+            let acked = streams.iter().map(|stream| stream.acked()).sum();
+            let is_waiting = streams.iter().any(|stream| stream.lag(0).records > 0);
+            let heard = reach.0.entry(*peer).or_default();
+            let is_silent = is_waiting && heard.acked == acked;
+            heard.silent_beats = if is_silent { heard.silent_beats.saturating_add(1) } else { 0 };
+            heard.acked = acked;
+        }
+    }
+
+    /// The peers that have acknowledged nothing for some seconds.
+    #[must_use]
+    pub fn unreachable(&self) -> Vec<Identity> {
+        let reach = self.reach.lock();
+        reach.0.iter().filter(|(_, heard)| heard.silent_beats >= SILENT_BEATS).map(|(peer, _)| *peer).collect()
     }
 }

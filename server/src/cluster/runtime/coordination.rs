@@ -17,21 +17,21 @@ use rondache_cluster::{
 };
 use rondache_protocol::bus::identity::Identity;
 use tokio::{
-    sync::mpsc,
-    time::{MissedTickBehavior, interval},
+    sync::{mpsc, oneshot},
+    time::{MissedTickBehavior, interval, timeout},
 };
 
-use super::{departure::Departure, guarding::Fence, peers, reports::Reports, snapshot::Snapshots};
+use super::{reports::Reports, snapshot::Snapshots};
 use crate::{
     acl::audit::Event,
     cluster::{
         bus::control::Control,
-        read_routes::ChosenBy,
         replication::{Replication, plane::Plane},
-        thread::net::{ClusterNet, Joined, JoinedAs},
+        routing::{Peer, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
+        thread::net::{ClusterNet, Joined, JoinedAs, Standing},
     },
     config::{cluster as config, settings::Settings as NodeSettings},
-    node::{Node, clock},
+    node::{Node, clock, progress::StallWatch},
 };
 
 /// Time between two of the coordinator's ticks.
@@ -226,7 +226,7 @@ impl Coordination {
     fn view_changed(&mut self) {
         let view = self.net.view.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.view, view.clone());
-        peers::take_in(&view, &self.replication);
+        take_in(&view, &self.replication);
         let agreed = Control::Settings(self.node.cluster.control.agreed());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.net.links.send_all(new, &agreed);
@@ -369,5 +369,123 @@ pub(in crate::cluster) fn policy_of(settings: &NodeSettings) -> PartitionPolicy 
     match settings.cluster.partition_policy {
         config::PartitionPolicy::Available => PartitionPolicy::Available,
         config::PartitionPolicy::Majority => PartitionPolicy::Majority,
+    }
+}
+
+/// A node that could not hand over any slot for this long ends anyway.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A node that is leaving.
+#[derive(Debug)]
+pub(super) struct Departure {
+    /// The time since when no slot was handed over.
+    stuck_since: Instant,
+    /// Slots that were left at that time.
+    left: usize,
+}
+
+impl Coordination {
+    /// Begins to leave: notifies the others and hands slots over to replicas in sync.
+    pub(super) async fn begin_departure(&mut self) {
+        if self.departure.is_some() {
+            return;
+        }
+        let left = self.coordinator.owned();
+        tracing::info!(slots = left, "leaving: slots are handed to the other nodes first");
+        self.departure = Some(Departure { stuck_since: Instant::now(), left });
+        self.net.change(|me| me.is_leaving = true).await;
+        self.drive(|coordinator, io| coordinator.leave(io));
+    }
+
+    /// Ends the node once it has left, or if no other node can take its slots.
+    pub(super) async fn tick_departure(&mut self) {
+        // Counted only while leaving, because it looks at every slot.
+        let Some(departure) = &self.departure else { return };
+        let (owned, has_takers) = (self.coordinator.owned(), self.has_takers());
+        let is_stuck = departure.stuck_since.elapsed() > PATIENCE;
+        if owned < departure.left {
+            self.departure = Some(Departure { stuck_since: Instant::now(), left: owned });
+        }
+        if !self.coordinator.has_left() && has_takers && !is_stuck {
+            return;
+        }
+        if owned > 0 && has_takers {
+            tracing::warn!(slots = owned, "leaving although some slots could not be handed over");
+        }
+        self.coordinator.depart();
+        self.net.depart().await;
+        tracing::info!("left the cluster");
+        self.node.shutdown.cancel();
+    }
+
+    /// Whether there is another node that can take slots.
+    fn has_takers(&self) -> bool {
+        let me = self.node.cluster.identity;
+        self.net.view().live().any(|member| member.info.identity != me && !member.info.is_leaving)
+    }
+}
+
+/// Asks the coordinator to compare slot tables with all members. Resolved when all have replied.
+pub(super) type Fence = oneshot::Sender<()>;
+
+/// Limit for the others to report what they own. A slower node is treated like a dead one: its rows arrive later.
+const FENCE_DEADLINE: Duration = Duration::from_millis(1_000);
+
+/// Sends a heartbeat while the cluster's thread runs. After a gap, requests wait until another member has confirmed
+/// that this node is still a member, and all members have reported the slots that they took over meanwhile.
+pub(super) async fn run(node: Arc<Node>, net: ClusterNet, fences: mpsc::Sender<Fence>) {
+    let guard = &node.cluster.guard;
+    let mut beats = interval(Duration::from_millis(BEAT_INTERVAL_MS));
+    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let me = node.cluster.identity;
+    let mut stalls = StallWatch::default();
+    loop {
+        beats.tick().await;
+        stalls.stand_still_while_stalled(&node);
+        if guard.beat(clock::boot_ms()) {
+            continue;
+        }
+        let is_alone = || net.view().live().all(|member| member.info.identity == me);
+        let standing = if is_alone() { Standing::Alone } else { net.confirm_membership().await };
+        match standing {
+            Standing::Alone => {}
+            Standing::Member => {
+                let (asked, answered) = oneshot::channel();
+                if fences.send(asked).await.is_err() {
+                    return;
+                }
+                // Members that do not reply in time report later, as after any partition.
+                let _ = timeout(FENCE_DEADLINE, answered).await;
+            }
+            // The node comes back by itself, or becomes alone in its own view. The next heartbeat then opens the guard.
+            Standing::Dead | Standing::Unknown => continue,
+        }
+        // If the node freezes between the reply and this line, the next heartbeat detects the gap.
+        tracing::warn!(?standing, "the node was frozen; it has checked its slots and continues");
+        guard.open();
+    }
+}
+
+/// Updates the data plane for a new view. Called before the coordinator gets the view, because its orders refer to
+/// peers.
+pub(in crate::cluster) fn take_in(view: &View, replication: &Replication) {
+    let node = &replication.node;
+    let routing = &node.cluster.routing;
+    let known = routing.peers();
+    for member in view.members.values().filter(|member| member.info.identity != node.cluster.identity) {
+        let peer = Peer { identity: member.info.identity, addrs: member.info.addrs, is_dead: !member.may_serve() };
+        if !known.contains(&peer) && routing.put_peer(peer).is_none() {
+            tracing::error!("this node has known too many other nodes: restart it");
+        }
+    }
+    for peer in known.iter().filter(|peer| !peer.is_dead && !view.is_alive(&peer.identity)) {
+        routing.put_peer(Peer { is_dead: true, ..*peer });
+        replication.close_peer(&peer.identity);
+    }
+    // Wakes requests that wait for an owner's return or death.
+    routing.publish();
+    if view.live().count() > 1 {
+        routing.set_clustered(true);
+        node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());
     }
 }

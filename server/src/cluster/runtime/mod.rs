@@ -9,18 +9,14 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`control_requests`] | requests of operators to the control plane |
 //! | [`coordination`] | the coordinator's thread |
-//! | `departure` | leaving the cluster: slots first, then the node |
-//! | `guarding` | the frozen-node guard's heartbeats and questions |
-//! | `peers` | what a new view changes in the data plane |
 //! | [`reports`] | keys, memory, lag and clocks that members report to each other |
 //! | `snapshot` | the status for users and operators |
 //! | `streams` | replication streams and forward links on the workers |
 
+pub mod control_requests;
 pub mod coordination;
-mod departure;
-mod guarding;
-pub(in crate::cluster) mod peers;
 pub mod reports;
 mod snapshot;
 mod streams;
@@ -39,10 +35,11 @@ use super::{
     own_addrs,
     replication::{Replication, mover::Mover},
     saved::{self, SavedCluster},
-    thread::{self as cluster_thread, Options, Sockets, seeds::Seed},
+    thread as cluster_thread,
+    thread::{Options, Sockets, seeds::Seed},
 };
 use crate::{
-    acl::audit::Event, config::cluster::ClusterSettings, net::worker::Workers, node::Node, remote::dial::BusDial,
+    acl::audit::Event, config::cluster::ClusterSettings, net::worker::Workers, node::Node, remote::socket::BusDial,
 };
 
 /// The file in which a node saves its cluster.
@@ -141,7 +138,7 @@ pub(crate) fn start(
         started.runtime.spawn(saved::keep(started.net.clone(), member_info(node), name, path, before));
     }
     let (fences, fences_asked) = tokio::sync::mpsc::channel(1);
-    started.runtime.spawn(guarding::run(node.clone(), started.net.clone(), fences));
+    started.runtime.spawn(coordination::run(node.clone(), started.net.clone(), fences));
     let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone());
     let ends = coordination::Ends { control: started.control, events: outlets.events, fences: fences_asked };
     let runtime = node.memory.runtime()?;

@@ -31,7 +31,7 @@ mod shield;
 mod wires;
 mod world;
 
-use rondache_cluster::simulation::seeds;
+use rondache_cluster::simulation;
 
 use self::{faults::Scenario, world::World};
 
@@ -53,7 +53,7 @@ fn run(seed: u64, scenario: Scenario) -> u64 {
 }
 
 fn run_all(number: u64, scenario: Scenario) {
-    seeds::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
+    simulation::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
 }
 
 #[test]

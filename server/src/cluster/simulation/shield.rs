@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondache_cluster::simulation::seeds;
+use rondache_cluster::simulation;
 
 use super::{
     SEEDS,
@@ -22,7 +22,7 @@ const CUT_MS: u64 = 3_500;
 
 #[test]
 fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
-    seeds::run_all(SCENARIO, &REGRESSIONS, SEEDS, |seed| {
+    simulation::run_all(SCENARIO, &REGRESSIONS, SEEDS, |seed| {
         let mut world =
             World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
         world.let_clients(false);

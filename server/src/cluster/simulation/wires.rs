@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rondache_cluster::simulation::network::Network;
+use rondache_cluster::simulation::Network;
 use rondache_protocol::bus::identity::Identity;
 
 /// The purpose of a connection.

@@ -42,7 +42,7 @@ use crate::{
         },
         saved::SavedCluster,
     },
-    node::quiet::Quiet,
+    node::logging::Quiet,
 };
 
 /// In clusters of up to this many members all links are always open, so that the death of a process is detected at

@@ -3,62 +3,55 @@
 //! These commands list each node's *redirect port*, which follows the rules of Redis Cluster. So a cluster client can
 //! start at any main port, and connects to the owners directly from then on.
 
-mod by_hand;
 mod describe;
-mod endpoint;
-mod mode;
-mod nodes;
-mod orders;
 mod replicas;
-mod role;
-mod shards;
-mod slot_keys;
 mod slot_stats;
-mod slots;
+mod topology;
 
-pub(super) use replicas::master_of;
-pub(super) use role::copiers;
+use rondache_protocol::slot::SLOTS;
 
+pub(super) use self::{replicas::master_of, topology::copiers};
 use super::{
     CommandError, CommandResult, args::Args, ctx::Ctx, help, registry::HandlerList, subcommand, unknown_subcommand,
 };
+use crate::config::parameters;
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
-    ("asking", mode::asking),
+    ("asking", asking),
     ("cluster", cluster),
-    ("readonly", mode::readonly),
-    ("readwrite", mode::readwrite),
-    ("role", role::role),
+    ("readonly", readonly),
+    ("readwrite", readwrite),
+    ("role", topology::role),
 ];
 
 /// `CLUSTER …`
 fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let name = subcommand(ctx.spec, args)?.name;
-    if let Some(instead) = by_hand::instead(name) {
+    if let Some(instead) = instead(name) {
         return Err(CommandError::err(instead));
     }
     match name {
-        "count-failure-reports" => nodes::count_failure_reports(ctx, args),
-        "countkeysinslot" => slot_keys::count(ctx, args),
-        "getkeysinslot" => slot_keys::list(ctx, args),
+        "count-failure-reports" => topology::count_failure_reports(ctx, args),
+        "countkeysinslot" => count(ctx, args),
+        "getkeysinslot" => list(ctx, args),
         "help" => {
             help::reply(ctx, args, HELP);
             Ok(())
         }
         "info" => describe::info(ctx),
-        "keyslot" => slot_keys::slot_of_key(ctx, args),
-        "leave" => orders::leave(ctx),
+        "keyslot" => slot_of_key(ctx, args),
+        "leave" => leave(ctx),
         "links" => describe::links(ctx),
         "myid" => describe::my_id(ctx),
         "myshardid" => describe::my_shard_id(ctx),
-        "nodes" => nodes::nodes(ctx),
-        "replicas" | "slaves" => nodes::replicas(ctx, args),
-        "shards" => shards::shards(ctx),
+        "nodes" => topology::nodes(ctx),
+        "replicas" | "slaves" => topology::replicas(ctx, args),
+        "shards" => topology::shards(ctx),
         "slot-stats" => slot_stats::slot_stats(ctx, args),
-        "slots" => slots::slots(ctx),
+        "slots" => topology::slots(ctx),
         "status" => describe::status(ctx),
-        "weight" => orders::weight(ctx, args),
+        "weight" => weight(ctx, args),
         _ => Err(unknown_subcommand(ctx.spec, args)),
     }
 }
@@ -80,6 +73,127 @@ const HELP: &[(&str, &str)] = &[
     ("STATUS", "Show all that this node knows of the cluster, as JSON."),
     ("WEIGHT [<weight>]", "Show or change this node's share against the others'."),
 ];
+
+/// `ASKING`: no effect, because no node ever returns ASK.
+fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `READONLY`
+fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    ctx.session.reads_copies = true;
+    ctx.session.client.facts.lock().is_readonly = true;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `READWRITE`
+fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    ctx.session.reads_copies = false;
+    ctx.session.client.facts.lock().is_readonly = false;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// Advice to use instead of the subcommand. `None`: the subcommand works.
+fn instead(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "meet" => {
+            "nodes are not introduced by hand: start the node that is to join with '--join HOST:PORT', the address of any \
+             member"
+        }
+        "forget" => {
+            "members that stay dead are forgotten after 'forget-after'; to take out one that lives, use 'rondache leave --node \
+             HOST:PORT'"
+        }
+        "reset" => {
+            "a node belongs to its cluster until it ends: use 'rondache leave --node HOST:PORT', then start it without \
+             '--join'"
+        }
+        "failover" => {
+            "there is nothing to fail over: when a node dies, copies in sync take over its slots by themselves; to move a node's \
+             share to others, use 'rondache leave' or 'rondache weight'"
+        }
+        "replicate" => {
+            "no node is another's replica: each owns slots and copies others'; how many copies there are is 'CONFIG SET \
+             replicas'"
+        }
+        "addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "setslot" | "flushslots" => {
+            "slots are not dealt out by hand: nodes share them by weight and move them by themselves; to give a node more or less, \
+             use 'rondache weight --node HOST:PORT WEIGHT'"
+        }
+        "saveconfig" => "there is no cluster configuration file: members tell each other all there is to know",
+        "set-config-epoch" | "bumpepoch" => "epochs are counted by the owners of slots, and cannot be set",
+        _ => return None,
+    })
+}
+
+/// `CLUSTER LEAVE`: returns at once. `CLUSTER STATUS` shows the progress. The node exits when it owns no slots.
+fn leave(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let cluster = &ctx.node.cluster;
+    if !cluster.routing.is_clustered() {
+        return Err(CommandError::err(
+            "this node is alone, so nobody could take its keys; to end it all the same, use SHUTDOWN",
+        ));
+    }
+    if cluster.control.request_leave() {
+        tracing::info!(client = %ctx.session.client.addr, "the node was told to leave: handing its slots over");
+    }
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `CLUSTER WEIGHT [weight]`: the same as CONFIG GET and CONFIG SET of `weight`.
+fn weight(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let Some(parameter) = parameters::lookup("weight") else { return Err(CommandError::Syntax) };
+    match args.len() {
+        2 => {
+            let shown = parameter.get(&ctx.node.settings.load());
+            ctx.reply.bulk(shown.as_bytes());
+        }
+        3 => {
+            let text = String::from_utf8_lossy(args.get(2));
+            ctx.node.settings.update(|settings| parameter.set(settings, &text).map_err(CommandError::err))?;
+            ctx.node.cluster.control.note_own_change();
+            tracing::info!(weight = %text, "the node's weight was changed");
+            ctx.reply.ok();
+        }
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(())
+}
+
+/// `CLUSTER KEYSLOT key`
+fn slot_of_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    ctx.reply.integer(i64::from(ctx.ks.database().slot_of(args.get(2))));
+    Ok(())
+}
+
+/// `CLUSTER COUNTKEYSINSLOT slot`
+fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let slot = slot_at(args, 2, "Invalid slot")?;
+    let count = ctx.ks.count_keys_in_slot(slot);
+    ctx.reply.count(count);
+    Ok(())
+}
+
+/// `CLUSTER GETKEYSINSLOT slot count`
+fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    const REFUSAL: &str = "Invalid slot or number of keys";
+    let slot = slot_at(args, 2, REFUSAL)?;
+    let count = usize::try_from(args.integer(3)?).map_err(|_| CommandError::err(REFUSAL))?;
+    let keys = ctx.ks.keys_in_slot(slot, count);
+    ctx.reply.array(keys.len());
+    keys.iter().for_each(|key| ctx.reply.bulk(key));
+    Ok(())
+}
+
+/// The slot that an argument names.
+fn slot_at(args: &Args<'_>, index: usize, refusal: &'static str) -> Result<u16, CommandError> {
+    let slot = args.integer(index)?;
+    u16::try_from(slot).ok().filter(|slot| *slot < SLOTS).ok_or_else(|| CommandError::err(refusal))
+}
 
 #[cfg(test)]
 mod tests {
@@ -129,5 +243,48 @@ mod tests {
             assert!(reply.starts_with("-ERR ") && reply.contains(hint), "{line}: {reply}");
         }
         assert!(harness.run("CLUSTER NONSENSE").starts_with("-ERR unknown subcommand"));
+    }
+
+    #[test]
+    fn a_weight_is_set_and_shown() {
+        let mut harness = Harness::unjittered();
+        assert_eq!(harness.call("CLUSTER WEIGHT"), "1");
+        assert_eq!(harness.run("CLUSTER WEIGHT 2.5"), "+OK|");
+        assert_eq!(harness.call("CLUSTER WEIGHT"), "2.5");
+        assert_eq!(harness.call("CONFIG GET weight"), "weight 2.5");
+        assert!(harness.run("CLUSTER WEIGHT -1").starts_with("-ERR argument must be a decimal number"));
+        assert_eq!(harness.run("CLUSTER WEIGHT 1 2"), "-ERR syntax error|");
+    }
+
+    #[test]
+    fn single_node_cannot_leave() {
+        let mut harness = Harness::unjittered();
+        assert!(harness.run("CLUSTER LEAVE").starts_with("-ERR this node is alone"));
+        harness.node().cluster.routing.set_clustered(true);
+        assert_eq!(harness.run("CLUSTER LEAVE"), "+OK|");
+        assert!(harness.node().cluster.control.is_leaving() && !harness.node().is_ready());
+    }
+
+    #[test]
+    fn the_keys_of_a_slot_are_counted_and_listed() {
+        let mut harness = Harness::unjittered();
+        assert_eq!(harness.run("CLUSTER KEYSLOT {foo}x"), ":12182|");
+        harness.run("SET {foo}1 v");
+        harness.run("SET {foo}2 v");
+        assert_eq!(harness.run("CLUSTER COUNTKEYSINSLOT 12182"), ":2|");
+        assert_eq!(harness.run("CLUSTER COUNTKEYSINSLOT 0"), ":0|");
+        assert!(harness.run("CLUSTER GETKEYSINSLOT 12182 1").starts_with("*1|$6|{foo}"));
+        assert_eq!(harness.run("CLUSTER COUNTKEYSINSLOT 16384"), "-ERR Invalid slot|");
+        assert_eq!(harness.run("CLUSTER GETKEYSINSLOT 1 -1"), "-ERR Invalid slot or number of keys|");
+    }
+
+    #[test]
+    fn keys_of_a_slot_are_counted_inside_a_transaction() {
+        let mut harness = Harness::unjittered();
+        harness.run("MULTI");
+        harness.run("SET foo v");
+        harness.run("CLUSTER COUNTKEYSINSLOT 12182");
+        harness.run("CLUSTER COUNTKEYSINSLOT 5061");
+        assert_eq!(harness.run("EXEC"), "*3|+OK|:1|:0|");
     }
 }

@@ -10,8 +10,11 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use super::{super::ctx::Ctx, endpoint};
-use crate::cluster::status::{ClusterStatus, MemberStatus};
+use super::topology;
+use crate::{
+    cluster::status::{ClusterStatus, MemberStatus},
+    command::ctx::Ctx,
+};
 
 /// The id of a member's replica port: 40 hex digits that differ from every node's and shard's id.
 pub(super) fn id(member: &MemberStatus) -> String {
@@ -49,7 +52,7 @@ pub(in crate::command) fn master_of(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -
         return None;
     }
     let (_, owner) = complete(status).into_iter().find(|(place, _)| *place == status.myself)?;
-    Some(endpoint::redirect(ctx, status, owner, status.member(owner)?))
+    Some(topology::redirect(ctx, status, owner, status.member(owner)?))
 }
 
 #[cfg(test)]

@@ -4,10 +4,8 @@ use std::cmp::Reverse;
 
 use rondache_protocol::slot::SLOTS;
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    slot_keys::slot_at,
-};
+use super::slot_at;
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx};
 
 /// The error for an invalid slot, in Redis's words.
 const BAD_SLOT: &str = "Invalid or out of range slot";

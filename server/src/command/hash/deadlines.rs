@@ -7,15 +7,13 @@ use rondache_store::{
     types::hash::{FieldDeadline, Hash},
 };
 
-use super::{
-    super::{
-        CommandError, CommandResult,
-        args::Args,
-        ctx::Ctx,
-        expire_args::{ExpireForm, Expiry, TtlChange},
-        expiry::expire::Condition,
-    },
-    BAD_COUNT, Fields, edit, edit_or_insert, record,
+use super::{BAD_COUNT, Fields, edit, edit_or_insert, record};
+use crate::command::{
+    CommandError, CommandResult,
+    args::Args,
+    ctx::Ctx,
+    expire_args::{ExpireForm, Expiry, TtlChange},
+    expiry::Condition,
 };
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`

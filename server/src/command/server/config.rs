@@ -11,7 +11,7 @@ use crate::{
         parameters::{self, Parameter},
         rewrite,
         settings::Settings,
-        suggest,
+        source,
     },
     net::tls::current::Loaded,
     node::logging,
@@ -163,7 +163,7 @@ fn load_tls(ctx: &Ctx<'_, '_>, changes: &[Change<'_>]) -> Result<Option<Loaded>,
 }
 
 fn unknown(name: &str) -> CommandError {
-    let hint = suggest::hint(name, parameters::names());
+    let hint = source::hint(name, parameters::names());
     CommandError::err(format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'{hint}"))
 }
 

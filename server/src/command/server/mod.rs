@@ -6,12 +6,15 @@ mod config;
 pub(crate) mod debug;
 pub(crate) mod hotkeys;
 pub(crate) mod info;
-mod keyspace;
 mod latency;
 mod memory;
-mod process;
 
-use super::registry::HandlerList;
+use rondache_store::util::number;
+
+use super::{
+    CommandError, CommandResult, args::Args, ctx::Ctx, generic::database, help, registry::HandlerList, subcommand,
+};
+use crate::node::clock;
 
 /// The version of Redis whose commands and replies this node has, for clients that ask for a version.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
@@ -21,21 +24,166 @@ pub(super) const HANDLERS: HandlerList = &[
     ("command", command::command),
     ("commandlog", command_log::commandlog),
     ("config", config::config),
-    ("dbsize", keyspace::dbsize),
+    ("dbsize", dbsize),
     ("debug", debug::debug),
-    ("flushall", keyspace::flushall),
-    ("flushdb", keyspace::flushdb),
+    ("flushall", flushall),
+    ("flushdb", flushdb),
     ("hotkeys", hotkeys::hotkeys),
     ("info", info::info),
-    ("lastsave", process::lastsave),
+    ("lastsave", lastsave),
     ("latency", latency::latency),
-    ("lolwut", process::lolwut),
+    ("lolwut", lolwut),
     ("memory", memory::memory),
-    ("module", process::module),
-    ("replicaof", process::replicaof),
-    ("shutdown", process::shutdown),
-    ("slaveof", process::replicaof),
+    ("module", module),
+    ("replicaof", replicaof),
+    ("shutdown", shutdown),
+    ("slaveof", replicaof),
     ("slowlog", command_log::slowlog),
-    ("time", process::time),
-    ("swapdb", keyspace::swapdb),
+    ("time", time),
+    ("swapdb", swapdb),
 ];
+
+/// `DBSIZE`
+fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let keys = ctx.ks.len();
+    ctx.reply.count(keys);
+    Ok(())
+}
+
+/// `FLUSHALL [ASYNC | SYNC]`
+fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    flush(ctx, args, None)
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`
+fn flushdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let db = ctx.session.db;
+    flush(ctx, args, Some(db))
+}
+
+fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandResult {
+    let waits = match args.len() {
+        1 => false,
+        2 if args.is(1, "sync") => true,
+        2 if args.is(1, "async") => false,
+        _ => return Err(CommandError::Syntax),
+    };
+    let flushed = ctx.ks.flush(db);
+    let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
+    if ctx.ks.forwarded.is_some() && !is_whole {
+        // The entry node needs the flushed slots, to detect one that moved meanwhile and was missed.
+        ctx.reply.bulk(flushed.slots());
+    } else {
+        ctx.reply.ok();
+    }
+    // The shard of a whole database is still locked.
+    if waits && !is_whole {
+        drop(flushed);
+    } else {
+        ctx.node.memory.free_in_background(flushed);
+    }
+    Ok(())
+}
+
+/// `SWAPDB index1 index2`
+fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let index = |at: usize, refusal: &'static str| {
+        number::parse_i64(args.get(at)).and_then(|index| i32::try_from(index).ok()).ok_or(CommandError::coded(refusal))
+    };
+    if ctx.session.caller.is_redirected() || ctx.node.cluster.routing.is_clustered() {
+        return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
+    }
+    index(1, "ERR invalid first DB index")?;
+    index(2, "ERR invalid second DB index")?;
+    let (first, second) = (database(args, 1)?, database(args, 2)?);
+    ctx.ks.swap_databases(first, second);
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`
+fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let asks = |word| (1..args.len()).any(|index| args.is(index, word));
+    let known = ["nosave", "save", "now", "force", "abort"];
+    let is_known = |arg: &[u8]| known.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()));
+    if !args.from(1).all(is_known) || asks("save") && asks("nosave") || asks("abort") && args.len() > 2 {
+        return Err(CommandError::Syntax);
+    }
+    if asks("abort") {
+        return Err(CommandError::err("No shutdown in progress."));
+    }
+    if asks("save") {
+        return Err(CommandError::err("nothing is kept on disk here, so SHUTDOWN SAVE cannot be done; use NOSAVE"));
+    }
+    tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
+    ctx.session.closes = true;
+    if asks("now") {
+        ctx.node.shutdown.cancel();
+    } else {
+        ctx.node.stop();
+    }
+    Ok(())
+}
+
+/// `LASTSAVE`: the time of the start, as in a Redis that has not saved yet.
+fn lastsave(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    ctx.reply.integer((ctx.node.started_ms / 1000) as i64);
+    Ok(())
+}
+
+/// `MODULE LIST | HELP`
+fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "list" => ctx.reply.array(0),
+        _ => help::reply(ctx, args, &[("LIST", "List the modules. There are none.")]),
+    }
+    Ok(())
+}
+
+/// `REPLICAOF NO ONE`
+fn replicaof(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if !(args.is(1, "no") && args.is(2, "one")) {
+        return Err(CommandError::err("a cluster places its replicas itself; start the node with --join HOST:PORT"));
+    }
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `TIME`
+fn time(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    const US_PER_S: u64 = 1_000_000;
+    let now_us = clock::unix_us();
+    ctx.reply.array(2);
+    ctx.reply.bulk_integer((now_us / US_PER_S) as i64);
+    ctx.reply.bulk_integer((now_us % US_PER_S) as i64);
+    Ok(())
+}
+
+/// `LOLWUT [VERSION version] [argument …]`
+fn lolwut(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let text = format!("{}\nRondache ver. {} (Redis ver. {REDIS_VERSION})\n", shield(), env!("CARGO_PKG_VERSION"));
+    ctx.reply.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// Draws a rondache: a round shield with a boss and rivets.
+fn shield() -> String {
+    const RADIUS: i32 = 8;
+    let mut text = String::new();
+    for y in -RADIUS..=RADIUS {
+        for x in -2 * RADIUS..=2 * RADIUS {
+            // A character is twice as high as it is wide.
+            let distance = f64::from(x * x).mul_add(0.25, f64::from(y * y)).sqrt();
+            text.push(match distance {
+                d if d < 1.5 => '@',
+                d if d < 6.5 => ['.', ':'][((x + 2 * y).rem_euclid(4) / 2) as usize],
+                d if d < 7.5 => '#',
+                d if d < 8.3 => 'o',
+                _ => ' ',
+            });
+        }
+        text.truncate(text.trim_end().len());
+        text.push('\n');
+    }
+    text
+}

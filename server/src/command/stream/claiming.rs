@@ -7,10 +7,10 @@ use rondache_store::{
 };
 
 use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
     entries::{reply_all, reply_entry},
-    ids, no_group, note_change,
+    no_group, note_change,
 };
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
 
 /// XAUTOCLAIM looks at up to this many entries for each one that it may return.
 const ATTEMPTS_FACTOR: usize = 10;
@@ -61,7 +61,7 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let min_idle_ms = min_idle_ms(args, "XAUTOCLAIM")?;
-    let start = ids::first(args.get(5))?;
+    let start = stream::first(args.get(5))?;
     let (count, only_ids) = auto_options(args)?;
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
     let missing = || no_group(key.bytes, args.get(2), "");
@@ -227,7 +227,7 @@ impl ClaimOptions {
                 options.deliveries = u64::try_from(number(at, "RETRYCOUNT")?).ok();
             } else if args.is(at, "lastid") && has_value {
                 at += 1;
-                options.last_id = ids::exact(args.get(at), 0)?;
+                options.last_id = stream::exact(args.get(at), 0)?;
             } else {
                 let option = String::from_utf8_lossy(args.get(at));
                 return Err(CommandError::err(format_args!("Unrecognized XCLAIM option '{option}'")));

@@ -6,17 +6,14 @@ use rondache_store::{
     types::stream::{Id, Stream},
 };
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    ids,
-};
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
 
 /// `XDEL key id [id …]`
 pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut removed = 0;
     if let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? {
-        let ids = ids::list(args, 2)?;
+        let ids = stream::list(args, 2)?;
         removed = ids.into_iter().filter(|id| stream.log.remove(*id)).count();
     }
     if removed > 0 {
@@ -109,6 +106,6 @@ fn parse(args: &Args<'_>, mode_at: usize) -> Result<(Mode, Vec<Id>), CommandErro
     match args.integer(at + 1)? {
         ..=0 => Err(CommandError::err("The IDs argument must be a positive integer")),
         count if usize::try_from(count) != Ok(args.from(at + 2).len()) => Err(CommandError::Syntax),
-        _ => Ok((mode.unwrap_or(Mode::KeepPending), ids::list(args, at + 2)?)),
+        _ => Ok((mode.unwrap_or(Mode::KeepPending), stream::list(args, at + 2)?)),
     }
 }

@@ -10,11 +10,8 @@ use rondache_store::{
     },
 };
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    ids::{self, NewId},
-    note_change,
-};
+use super::{NewId, note_change};
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
 
 /// The largest sum of an entry's fields and values in bytes.
 const ENTRY_LEN_MAX: usize = 1 << 30;
@@ -112,7 +109,7 @@ impl AddOptions {
                 let value_at = at + 1 + usize::from(is_marked);
                 keep = Some(match args.is(at, "maxlen") {
                     true => Keep::Last(not_negative(args, value_at, "MAXLEN")?),
-                    false => Keep::From(ids::exact(args.get(value_at), 0)?),
+                    false => Keep::From(stream::exact(args.get(value_at), 0)?),
                 });
                 at = value_at;
             } else if has_value && args.is(at, "limit") {
@@ -174,14 +171,14 @@ pub(super) fn xlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
 pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let last_id = ids::exact(args.get(2), 0)?;
+    let last_id = stream::exact(args.get(2), 0)?;
     let (mut added, mut max_removed_id) = (None, Id::MIN);
     for at in (3..args.len()).step_by(2) {
         if at + 1 < args.len() && args.is(at, "entriesadded") {
             let positive = u64::try_from(args.integer(at + 1)?);
             added = Some(positive.map_err(|_| CommandError::err("entries_added must be positive"))?);
         } else if at + 1 < args.len() && args.is(at, "maxdeletedid") {
-            max_removed_id = ids::exact(args.get(at + 1), 0)?;
+            max_removed_id = stream::exact(args.get(at + 1), 0)?;
             if last_id < max_removed_id {
                 return Err(too_small("ID", "provided max_deleted_entry_id"));
             }
@@ -225,13 +222,13 @@ pub(super) fn xrevrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult
 }
 
 fn range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> CommandResult {
-    let ids = if is_reversed { ids::range(args, 3, 2)? } else { ids::range(args, 2, 3)? };
+    let ids = if is_reversed { stream::range(args, 3, 2)? } else { stream::range(args, 2, 3)? };
     let mut count = usize::MAX;
     for at in (4..args.len()).step_by(2) {
         if at + 1 == args.len() || !args.is(at, "count") {
             return Err(CommandError::Syntax);
         }
-        count = ids::count(args, at + 1)?;
+        count = stream::count(args, at + 1)?;
     }
     let key = ctx.key(args, 1);
     match ctx.ks.read_object::<Stream>(&key)? {

@@ -6,10 +6,8 @@ use rondache_store::{
     types::stream::{Group, Id, Stream},
 };
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
-    ids, no_group, no_such_group, note_change,
-};
+use super::{no_group, no_such_group, note_change};
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, stream, subcommand};
 
 /// `XACK key group id [id …]`
 pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -17,7 +15,7 @@ pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut acknowledged = 0;
     let stream = ctx.ks.object_mut::<Stream>(&key)?;
     if let Some((group, _)) = stream.and_then(|stream| stream.group_mut(args.get(2))) {
-        let ids = ids::list(args, 3)?;
+        let ids = stream::list(args, 3)?;
         acknowledged = ids.into_iter().filter(|id| group.acknowledge(*id)).count();
     }
     ctx.ks.counts.changes += acknowledged as u64;
@@ -77,7 +75,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         (_, Some((group, _))) => {
             let id = args.get(4);
-            group.last_id = if id == b"$" { last_id } else { ids::any(id, 0)? };
+            group.last_id = if id == b"$" { last_id } else { stream::any(id, 0)? };
             group.entries_read = options.entries_read;
             note_change(ctx, &key, "xgroup-setid");
             ctx.reply.ok();
@@ -97,7 +95,7 @@ fn needs_key() -> CommandError {
 fn create(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, key: &Key<'_>, options: &GroupOptions) -> CommandResult {
     let exact = match args.get(4) {
         b"$" => None,
-        id => Some(ids::exact(id, 0)?),
+        id => Some(stream::exact(id, 0)?),
     };
     let is_new = !ctx.ks.exists(key);
     let stream = ctx.ks.object_or_insert::<Stream>(key)?;
@@ -221,8 +219,8 @@ impl<'a> PendingQuery<'a> {
             }
             at = 5;
         }
-        let count = ids::count(args, at + 2)?;
-        let ids = ids::range(args, at, at + 1)?;
+        let count = stream::count(args, at + 2)?;
+        let ids = stream::range(args, at, at + 1)?;
         Ok(Self { ids, min_idle_ms, count, consumer: (at + 3 < args.len()).then(|| args.get(at + 3)) })
     }
 

@@ -4,11 +4,11 @@ use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::types::stream::{Consumer, Entry, Group, Id, Log, Stream};
 
 use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
     entries::{reply_all, reply_entry},
     groups::wrong_arguments,
-    ids, no_such_group,
+    no_such_group,
 };
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, stream, subcommand};
 
 /// `XINFO STREAM FULL` returns this many entries of each kind, unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
@@ -63,7 +63,7 @@ fn full_count(args: &Args<'_>) -> Result<Option<usize>, CommandError> {
         6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
             ..0 => Ok(Some(COUNT_DEFAULT)),
             0 => Ok(Some(usize::MAX)),
-            _ => ids::count(args, 5).map(Some),
+            _ => stream::count(args, 5).map(Some),
         },
         _ => Err(wrong_arguments(args)),
     }

@@ -15,14 +15,15 @@ use rondache_store::{
 };
 
 use super::{
-    super::{
-        CommandError, CommandResult,
-        args::{Args, OwnedArgs},
-        block_args,
-        ctx::{BlockSpec, Ctx, TimeoutReply},
-    },
     entries::{reply_all, reply_entry, reply_name, reply_removed},
-    ids, no_group, note_change,
+    no_group, note_change,
+};
+use crate::command::{
+    CommandError, CommandResult,
+    args::{Args, OwnedArgs},
+    block_args,
+    ctx::{BlockSpec, Ctx, TimeoutReply},
+    stream,
 };
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
@@ -47,7 +48,7 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 ));
             }
-            id => ids::exact(id, 0)?,
+            id => stream::exact(id, 0)?,
         };
         if let Some((log, from)) = log.zip(after.next())
             && log.last_entry().is_some_and(|last| last >= from)
@@ -82,7 +83,7 @@ pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         wanted.push(match args.get(request.id_at(index)) {
             b">" => Wanted::New,
             id @ (b"$" | b"+") => return Err(meaningless(id)),
-            id => Wanted::Pending(ids::exact(id, 0)?),
+            id => Wanted::Pending(stream::exact(id, 0)?),
         });
     }
     let open = ctx.reply.begin();
@@ -154,7 +155,7 @@ impl<'a> Request<'a> {
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.
-                request.count = Some(ids::count(args, at + 1)?).filter(|count| *count > 0).unwrap_or(usize::MAX);
+                request.count = Some(stream::count(args, at + 1)?).filter(|count| *count > 0).unwrap_or(usize::MAX);
                 at += 2;
             } else if args.is(at, "streams") && behind > 0 {
                 if !behind.is_multiple_of(2) {

@@ -7,10 +7,10 @@ use rondache_store::{
 };
 
 use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
     peek_string,
-    set_options::{Condition, SetOptions, TtlOption},
+    set::{Condition, SetOptions, TtlOption},
 };
+use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx};
 
 /// `INCR key`
 pub(super) fn incr(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

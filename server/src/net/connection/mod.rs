@@ -30,8 +30,9 @@ use self::{
     waiting::READ_WHILE_BLOCKED_MAX,
 };
 use super::{
-    accepted::Accepted,
-    client_memory, standin,
+    housekeeping,
+    listener::Accepted,
+    standin,
     transport::Transport,
     unsent::Unsent,
     worker::{READ_BUF_LEN, Worker, with_worker},
@@ -435,7 +436,7 @@ impl Connection {
             self.node.memory.count_client_buffers(before, bytes);
         }
         if bytes > before && self.node.memory.clients_have_too_much() {
-            client_memory::enforce(&self.node);
+            housekeeping::enforce(&self.node);
         }
     }
 

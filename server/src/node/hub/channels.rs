@@ -14,7 +14,7 @@ use rondache_store::{
     util::glob,
 };
 
-use super::{Live, message::Shared};
+use super::{Live, Shared};
 use crate::session::client::Client;
 
 /// Kinds of subscription.

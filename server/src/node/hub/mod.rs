@@ -11,8 +11,6 @@
 //! closed.
 
 pub mod channels;
-pub mod events;
-pub mod message;
 pub mod monitor;
 pub mod tracking;
 
@@ -21,15 +19,19 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
+use bytes::Bytes;
 use parking_lot::RwLock;
-use rondache_protocol::bus::forward::ChannelKind;
+use rondache_protocol::{
+    bus::forward::ChannelKind,
+    resp::writer::{ReplyWriter, RespVersion},
+};
 use rondache_store::observer::{EventClass, Interest, Observer};
 
 use self::{channels::Channels, monitor::Monitors, tracking::Tracking};
 use crate::{
     config::settings::{OutputLimit, Settings, SettingsCell},
     remote::broadcast::Broadcasts,
-    session::Session,
+    session::{Session, client::Client},
 };
 
 /// The registries of subscribers.
@@ -120,10 +122,64 @@ impl Observer for Hub {
     fn event(&self, class: EventClass, event: &str, db: usize, key: &[u8]) {
         if self.channels.has_listeners() || self.broadcasts.is_on() {
             let enabled = *self.live.notify_events.read();
-            events::publish(enabled, class, event, db, key, |channel, message| {
+            publish(enabled, class, event, db, key, |channel, message| {
                 self.channels.publish(channel, message);
                 self.broadcasts.publish(ChannelKind::Event, channel, message);
             });
         }
+    }
+}
+
+/// Publishes an event to the kinds of channels in `enabled`. `send` gets the channel and the message.
+fn publish(enabled: EventClass, class: EventClass, event: &str, db: usize, key: &[u8], send: impl Fn(&[u8], &[u8])) {
+    if !enabled.intersects(class) {
+        return;
+    }
+    if enabled.contains(EventClass::KEYSPACE) {
+        send(&channel_name(b"__keyspace@", db, key), event.as_bytes());
+    }
+    if enabled.contains(EventClass::KEYEVENT) {
+        send(&channel_name(b"__keyevent@", db, event.as_bytes()), key);
+    }
+}
+
+fn channel_name(prefix: &[u8], db: usize, about: &[u8]) -> Vec<u8> {
+    let mut number = itoa::Buffer::new();
+    [prefix, number.format(db).as_bytes(), b"__:", about].concat()
+}
+
+/// A message for many clients. It is encoded once per protocol version.
+struct Shared<W> {
+    write: W,
+    encoded: [Option<Bytes>; 2],
+}
+
+impl<W: Fn(&mut ReplyWriter<'_>)> Shared<W> {
+    /// A message that `write` encodes.
+    fn new(write: W) -> Self {
+        Self { write, encoded: [None, None] }
+    }
+
+    /// The message in the protocol version of `client`.
+    fn encoded_for(&mut self, client: &Client) -> Bytes {
+        let (version, at) = if client.is_resp3() { (RespVersion::V3, 1) } else { (RespVersion::V2, 0) };
+        self.encoded[at].get_or_insert_with(|| encode(version, &self.write)).clone()
+    }
+}
+
+/// Encodes a message in one protocol version.
+fn encode(version: RespVersion, write: impl Fn(&mut ReplyWriter<'_>)) -> Bytes {
+    let mut buf = Vec::new();
+    write(&mut ReplyWriter::new(&mut buf, version));
+    Bytes::from(buf)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channel_contains_the_database_and_the_key_or_event() {
+        assert_eq!(channel_name(b"__keyspace@", 9, b"k"), b"__keyspace@9__:k");
     }
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use rondache_protocol::slot::SLOTS;
 
 use self::world::{Options, World};
-use crate::simulation::seeds;
+use crate::simulation;
 
 /// Seeds that have found a bug, in the coordinator or in the model.
 const REGRESSIONS: [u64; 27] = [
@@ -211,7 +211,7 @@ fn run(seed: u64, scenario: Scenario) -> u64 {
 }
 
 fn run_all(number: u64, scenario: Scenario) {
-    seeds::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
+    simulation::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
 }
 
 #[test]

@@ -1,13 +1,16 @@
 //! The requests that clients send, and the meaning of the replies.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use rondache_linearizable::Action;
-use rondache_protocol::resp::{
-    decoder::{ReplyDecoder, ReplyLimits},
-    value::Value,
+use rondache_protocol::{
+    resp::{
+        decoder::{ReplyDecoder, ReplyLimits},
+        value::Value,
+    },
+    slot::slot_of,
 };
-
-use super::tags::tag_of;
 
 /// The keys that a history describes: a slot's single key, or a slot's pair of keys that are always changed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -253,4 +256,26 @@ pub(super) fn replies_of(mut bytes: &[u8]) -> Vec<Value> {
         replies.push(decoded.value.expect("replies are whole"));
     }
     replies
+}
+
+/// The largest number of slots in a simulation.
+const TAGGED: usize = 64;
+
+/// Returns a hash tag whose keys belong to the slot.
+pub(in crate::cluster::simulation) fn tag_of(slot: u16) -> &'static str {
+    static TAGS: OnceLock<Vec<String>> = OnceLock::new();
+    let tags = TAGS.get_or_init(|| {
+        let mut tags: Vec<Option<String>> = vec![None; TAGGED];
+        for number in 0_u32.. {
+            let tag = format!("{{{number}}}");
+            if let Some(place @ None) = tags.get_mut(usize::from(slot_of(tag.as_bytes()))) {
+                *place = Some(tag);
+                if tags.iter().all(Option::is_some) {
+                    break;
+                }
+            }
+        }
+        tags.into_iter().flatten().collect()
+    });
+    &tags[usize::from(slot)]
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use rondache_cluster::simulation::seeds::shows_steps;
+use rondache_cluster::simulation::shows_steps;
 use rondache_linearizable::{Action, Operation, Violation, check};
 use rondache_protocol::resp::value::Value;
 

@@ -1,6 +1,6 @@
 //! Carries messages and bytes between the hosts.
 
-use rondache_cluster::simulation::network::Kind;
+use rondache_cluster::simulation::Kind;
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Event, What, World};

@@ -6,10 +6,7 @@ use rondache_store::{DATABASES, util::number};
 
 use crate::{
     command::{CommandError, args::Args, ctx::Ctx},
-    session::{
-        client::{Client, ClientClass, ClientFacts},
-        describe,
-    },
+    session::client::{self, Client, ClientClass, ClientFacts},
 };
 
 /// The letters that Valkey accepts after FLAGS. Some of them never apply here.
@@ -144,7 +141,7 @@ impl<'a> Condition<'a> {
             Self::LibName(name) => is(&facts.lib_name, name),
             Self::LibVersion(version) => is(&facts.lib_ver, version),
             Self::Db(db) => facts.db == *db,
-            Self::Flags(letters) => has_all(&describe::flags(client, facts), letters),
+            Self::Flags(letters) => has_all(&client::flags(client, facts), letters),
             Self::Capabilities(letters) => has_all(facts.capabilities, letters),
             Self::AgeSeconds(min) => now_ms.saturating_sub(client.created_ms) / 1000 >= *min,
             Self::IdleSeconds(min) => now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000 >= *min,

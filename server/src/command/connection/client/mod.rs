@@ -1,17 +1,22 @@
 //! `CLIENT` and its subcommands.
 
 mod filter;
-mod kill;
-mod list;
-pub(super) mod name;
-mod pause;
-mod switches;
 mod tracking;
 
 use std::sync::atomic::Ordering;
 
-use super::super::{CommandResult, args::Args, ctx::Ctx, help, subcommand};
-use crate::node::topology_push::CAPABILITY;
+use rondache_store::util::number;
+
+use self::filter::Filter;
+use crate::{
+    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
+    node::topology_push::CAPABILITY,
+    session::{
+        ReplyMode,
+        client::{Client, LastCommand, describe},
+        mailbox::CloseReason,
+    },
+};
 
 const HELP: &[(&str, &str)] = &[
     ("CACHING (YES|NO)", "Track, or don't track, the keys of the next command (OPTIN, OPTOUT)."),
@@ -57,29 +62,234 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.ok();
             Ok(())
         }
-        "getname" => name::getname(ctx),
+        "getname" => getname(ctx),
         "getredir" => tracking::getredir(ctx),
         "id" => {
             let id = i64::try_from(ctx.session.client.id).unwrap_or(i64::MAX);
             ctx.reply.integer(id);
             Ok(())
         }
-        "info" => list::info(ctx, args),
-        "kill" => kill::kill(ctx, args),
-        "list" => list::list(ctx, args),
-        "no-evict" => switches::no_evict(ctx, args),
-        "no-touch" => switches::no_touch(ctx, args),
-        "pause" => pause::pause(ctx, args),
-        "reply" => switches::reply(ctx, args),
-        "setinfo" => name::setinfo(ctx, args),
-        "setname" => name::setname(ctx, args),
+        "info" => info(ctx, args),
+        "kill" => kill(ctx, args),
+        "list" => list(ctx, args),
+        "no-evict" => no_evict(ctx, args),
+        "no-touch" => no_touch(ctx, args),
+        "pause" => pause(ctx, args),
+        "reply" => reply(ctx, args),
+        "setinfo" => setinfo(ctx, args),
+        "setname" => setname(ctx, args),
         "tracking" => tracking::tracking(ctx, args),
         "trackinginfo" => tracking::trackinginfo(ctx),
-        "unblock" => pause::unblock(ctx, args),
-        "unpause" => pause::unpause(ctx),
+        "unblock" => unblock(ctx, args),
+        "unpause" => unpause(ctx),
         _ => {
             help::reply(ctx, args, HELP);
             Ok(())
         }
     }
+}
+
+/// The longest name. CLIENT LIST shows each one in a line.
+const NAME_LEN_MAX: usize = 64 * 1024;
+
+/// `CLIENT SETNAME name`
+fn setname(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let name = checked_name(args.get(2))?;
+    ctx.session.client.facts.lock().name = name;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `CLIENT GETNAME`
+fn getname(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let facts = ctx.session.client.facts.lock();
+    ctx.reply.optional_bulk((!facts.name.is_empty()).then_some(facts.name.as_bytes()));
+    Ok(())
+}
+
+/// `CLIENT SETINFO LIB-NAME|LIB-VER value`
+fn setinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let option = String::from_utf8_lossy(args.get(2));
+    let is_name = args.is(2, "lib-name");
+    if !is_name && !args.is(2, "lib-ver") {
+        return Err(CommandError::err(format_args!("Unrecognized option '{option}'")));
+    }
+    let Some(value) = printable(args.get(3)) else {
+        return Err(CommandError::err(format_args!("{option} cannot contain spaces, newlines or special characters.")));
+    };
+    let mut facts = ctx.session.client.facts.lock();
+    *(if is_name { &mut facts.lib_name } else { &mut facts.lib_ver }) = value;
+    drop(facts);
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// Checks a name for CLIENT LIST.
+///
+/// # Errors
+/// It is too long, or contains spaces, line ends or control characters.
+pub(in crate::command::connection) fn checked_name(name: &[u8]) -> Result<String, CommandError> {
+    printable(name)
+        .ok_or_else(|| CommandError::err("Client names cannot contain spaces, newlines or special characters."))
+}
+
+fn printable(text: &[u8]) -> Option<String> {
+    let is_printable = text.len() <= NAME_LEN_MAX && text.iter().all(|byte| (b'!'..=b'~').contains(byte));
+    is_printable.then(|| String::from_utf8_lossy(text).into_owned())
+}
+
+/// `CLIENT PAUSE timeout-ms [WRITE|ALL]`
+fn pause(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if args.len() > 4 {
+        return Err(crate::command::unknown_subcommand(ctx.spec, args));
+    }
+    let all = args.len() == 3 || args.is(3, "all");
+    if !all && !args.is(3, "write") {
+        return Err(CommandError::err("CLIENT PAUSE mode must be WRITE or ALL"));
+    }
+    let timeout_ms =
+        number::parse_i64(args.get(2)).ok_or_else(|| CommandError::err("timeout is not an integer or out of range"))?;
+    let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::err("timeout is negative"))?;
+    let until_ms = ctx
+        .now_ms()
+        .checked_add(timeout_ms)
+        .filter(|until_ms| i64::try_from(*until_ms).is_ok())
+        .ok_or_else(|| CommandError::err("timeout is out of range"))?;
+    ctx.node.pause.begin(until_ms, all, ctx.now_ms());
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `CLIENT UNPAUSE`
+fn unpause(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    ctx.node.pause.end();
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT|ERROR]`
+fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if args.len() > 4 {
+        return Err(crate::command::unknown_subcommand(ctx.spec, args));
+    }
+    let with_error = args.len() == 4 && args.is(3, "error");
+    if args.len() == 4 && !with_error && !args.is(3, "timeout") {
+        return Err(CommandError::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+    }
+    let id = u64::try_from(args.integer(2)?).unwrap_or(0);
+    let unblocked = ctx.node.blocked.unblock(id, with_error)
+        || ctx.node.clients.get(id).is_some_and(|client| client.unblock_elsewhere(with_error));
+    ctx.reply.integer(i64::from(unblocked));
+    Ok(())
+}
+
+/// `CLIENT REPLY ON|OFF|SKIP`
+fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if args.is(2, "on") {
+        ctx.session.reply_mode = ReplyMode::On;
+        ctx.reply.ok();
+    } else if args.is(2, "off") {
+        ctx.session.reply_mode = ReplyMode::Off;
+    } else if args.is(2, "skip") {
+        if ctx.session.reply_mode != ReplyMode::Off {
+            ctx.session.reply_mode = ReplyMode::SkipNext;
+        }
+    } else {
+        return Err(CommandError::Syntax);
+    }
+    ctx.session.refresh_mode();
+    Ok(())
+}
+
+/// `CLIENT NO-EVICT ON|OFF`
+fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let on = switch(args)?;
+    ctx.session.client.facts.lock().no_evict = on;
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `CLIENT NO-TOUCH ON|OFF`
+fn no_touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let on = switch(args)?;
+    ctx.session.no_touch = on;
+    // Apply it to the rest of the batch, too.
+    ctx.ks.circumstances.touch = !on;
+    ctx.session.client.facts.lock().no_touch = on;
+    ctx.reply.ok();
+    Ok(())
+}
+
+fn switch(args: &Args<'_>) -> Result<bool, CommandError> {
+    match (args.is(2, "on"), args.is(2, "off")) {
+        (true, _) => Ok(true),
+        (_, true) => Ok(false),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// `CLIENT INFO`
+fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let client = ctx.session.client.clone();
+    let mut text = String::new();
+    append(&mut text, ctx, args, &client);
+    ctx.reply.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// `CLIENT LIST [filter value …]`
+fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let mut text = String::new();
+    let filter = Filter::parse(ctx, args, false)?;
+    for client in ctx.node.clients.all().iter().filter(|client| filter.selects(ctx, client)) {
+        append(&mut text, ctx, args, client);
+    }
+    ctx.reply.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+fn append(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client) {
+    let is_self = client.id == ctx.session.client.id;
+    if client.mailbox.is_closing() && !is_self {
+        return;
+    }
+    let running = rondache_protocol::command::lookup(ctx.spec.name.as_bytes())
+        .filter(|_| is_self)
+        .map(|index| LastCommand::of(index, args));
+    describe(text, client, ctx.now_ms(), running);
+    text.push('\n');
+}
+
+/// `CLIENT KILL addr | filter value [filter value …]`
+fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if args.len() == 3 {
+        let filter = Filter::of_addr(args.get(2));
+        if kill_matching(ctx, &filter) == 0 {
+            return Err(CommandError::err("No such client"));
+        }
+        ctx.reply.ok();
+        return Ok(());
+    }
+    let filter = Filter::parse(ctx, args, true)?;
+    let killed = kill_matching(ctx, &filter);
+    ctx.reply.count(killed);
+    Ok(())
+}
+
+fn kill_matching(ctx: &mut Ctx<'_, '_>, filter: &Filter<'_>) -> usize {
+    let own_id = ctx.session.client.id;
+    let mut killed = 0;
+    for client in ctx.node.clients.all() {
+        if client.mailbox.is_closing() || !filter.selects(ctx, &client) {
+            continue;
+        }
+        killed += 1;
+        if client.id == own_id {
+            // The connection closes after the reply.
+            ctx.session.closes = true;
+        } else {
+            client.mailbox.close(CloseReason::Killed);
+        }
+    }
+    killed
 }

@@ -14,27 +14,24 @@
 //! with it. A slot that moves needs nothing special, because its new owner is followed, too.
 
 mod broadcast;
-mod followers;
 mod table;
 mod tracker;
-mod writers;
 
 use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use dashmap::DashMap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rondache_protocol::bus::forward::Invalidation;
 use tokio::sync::Notify;
 
 pub use self::tracker::{Options, Tracker};
-pub(crate) use self::writers::Writer;
-use self::{broadcast::Broadcast, followers::Followers, table::Table, tracker::Stale, writers::Writers};
+use self::{broadcast::Broadcast, table::Table, tracker::Stale};
 use super::Live;
 use crate::{
     remote::late::Late,
@@ -324,5 +321,97 @@ impl Tracking {
     #[must_use]
     pub fn prefixes(&self) -> usize {
         self.broadcast.len()
+    }
+}
+
+/// The connections over which invalidations are sent.
+///
+/// Bound: one per other node.
+#[derive(Debug, Default)]
+struct Followers {
+    len: AtomicUsize,
+    /// Lock order: after a shard, before the connections' own locks.
+    links: RwLock<Vec<Arc<Late>>>,
+}
+
+impl Followers {
+    fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Acquire) == 0
+    }
+
+    /// Adds a connection, if it is not there yet.
+    fn add(&self, link: &Arc<Late>) {
+        let mut links = self.links.write();
+        if !links.iter().any(|known| Arc::ptr_eq(known, link)) {
+            links.push(link.clone());
+        }
+        self.len.store(links.len(), Ordering::Release);
+    }
+
+    /// Removes a connection. Returns `false` if it was not there.
+    fn remove(&self, link: &Arc<Late>) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let mut links = self.links.write();
+        let before = links.len();
+        links.retain(|known| !Arc::ptr_eq(known, link));
+        self.len.store(links.len(), Ordering::Release);
+        links.len() < before
+    }
+
+    fn send(&self, stale: Invalidation<'_>) {
+        if !self.is_empty() {
+            self.links.read().iter().for_each(|link| link.invalidate(stale));
+        }
+    }
+}
+
+// Recognises the own writes of clients that want no invalidations for them (NOLOOP), if the write happens at another
+// node than the client's.
+
+/// A client: the origin that numbers its requests, and its id at its own node.
+pub(crate) type Writer = (u64, u64);
+
+/// The clients of other nodes that write here, and the origins of this node.
+///
+/// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
+#[derive(Debug, Default)]
+struct Writers {
+    len: AtomicUsize,
+    /// By the id under which the client writes here.
+    of_others: DashMap<u64, Writer>,
+    /// The origins of this node's workers.
+    origins: RwLock<Vec<u64>>,
+}
+
+impl Writers {
+    fn add(&self, id: u64, writer: Writer) {
+        if self.of_others.insert(id, writer).is_none() {
+            self.len.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn remove(&self, id: u64) {
+        if self.len.load(Ordering::Relaxed) > 0 && self.of_others.remove(&id).is_some() {
+            self.len.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The client of another node that writes here under this id, if it wants no invalidations for its own writes.
+    fn of(&self, id: u64) -> Option<Writer> {
+        if self.len.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        self.of_others.get(&id).map(|entry| *entry.value())
+    }
+
+    fn add_origin(&self, origin: u64) {
+        self.origins.write().push(origin);
+    }
+
+    /// The id of a client of this node. 0 if it belongs to another node.
+    fn own_client(&self, (origin, client): Writer) -> u64 {
+        if self.origins.read().contains(&origin) { client } else { 0 }
     }
 }

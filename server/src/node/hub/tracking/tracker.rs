@@ -4,8 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 
-use super::super::message::encode;
-use crate::{config::settings::OutputLimit, session::client::Client};
+use crate::{config::settings::OutputLimit, node::hub::encode, session::client::Client};
 
 /// The channel for redirected invalidations of RESP2 clients.
 const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";

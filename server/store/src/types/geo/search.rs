@@ -1,7 +1,6 @@
 //! Searches by radius and by box: which scores to read, and which of their positions are inside.
 
-use super::cell::{Cell, MAX_STEP, WEB_MERCATOR};
-use super::{Angle, EARTH_RADIUS_M, Position, latitude_distance_m};
+use super::{Angle, Cell, EARTH_RADIUS_M, MAX_STEP, Position, WEB_MERCATOR, latitude_distance_m};
 use crate::types::zset::ScoreRange;
 
 /// Half the width of the Web Mercator map, in metres: the size of a cell after no halving.

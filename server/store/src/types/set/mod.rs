@@ -4,17 +4,18 @@
 //! table with an index when it outgrows the limits. It never converts back, so that a scan's cursor stays valid.
 
 mod intset;
-mod iter;
+#[cfg(test)]
+mod tests;
 
-pub use iter::SetIter;
-
-use super::bytestr::ByteStr;
-use super::indexed::IndexedTable;
-use super::item::Item;
-use super::limits::EncodingLimits;
-use super::packed::Packed;
-use super::sample::distinct_indexes;
-use intset::{IntSet, parse_canonical};
+use self::intset::{IntSet, parse_canonical};
+use super::{
+    bytestr::ByteStr,
+    indexed::IndexedTable,
+    item::Item,
+    limits::EncodingLimits,
+    packed::{self, Packed},
+    sample::distinct_indexes,
+};
 
 /// A set of byte strings.
 #[derive(Clone, Debug)]
@@ -265,5 +266,50 @@ impl PartialEq for Set {
 
 impl Eq for Set {}
 
-#[cfg(test)]
-mod tests;
+/// The members of a set in its own order.
+#[derive(Clone, Debug)]
+pub struct SetIter<'a> {
+    set: &'a Set,
+    packed: Option<packed::Iter<'a>>,
+    next: usize,
+}
+
+impl<'a> SetIter<'a> {
+    fn new(set: &'a Set) -> Self {
+        let packed = match &set.0 {
+            Repr::Packed(packed) => Some(packed.iter()),
+            _ => None,
+        };
+        Self { set, packed, next: 0 }
+    }
+}
+
+impl<'a> Iterator for SetIter<'a> {
+    type Item = Item<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Item<'a>> {
+        let item = match &mut self.packed {
+            Some(packed) => Item::Bytes(packed.next()?),
+            None => self.set.at(self.next)?,
+        };
+        self.next += 1;
+        Some(item)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let left = self.set.len().saturating_sub(self.next);
+        (left, Some(left))
+    }
+}
+
+impl ExactSizeIterator for SetIter<'_> {}
+
+impl<'a> IntoIterator for &'a Set {
+    type Item = Item<'a>;
+    type IntoIter = SetIter<'a>;
+
+    fn into_iter(self) -> SetIter<'a> {
+        self.iter()
+    }
+}

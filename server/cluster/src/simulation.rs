@@ -1,0 +1,194 @@
+//! Parts of all simulations, also those of other crates.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    net::{Ipv4Addr, SocketAddr},
+    panic,
+};
+
+use rondache_protocol::bus::identity::{Identity, NodeId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    coordinator::placement::Placer,
+    member::{Addrs, MemberInfo, WEIGHT_ONE},
+    table::SlotTable,
+};
+
+/// A member's description of itself, with addresses that follow from its id.
+#[must_use]
+pub fn info(id: u128, generation: u64) -> MemberInfo {
+    let ip = Ipv4Addr::from_bits(0x0a00_0000 + id as u32);
+    let addr = |port| SocketAddr::from((ip, port));
+    MemberInfo {
+        identity: Identity { generation, id: NodeId(id) },
+        version: 1,
+        name: format!("node-{id}"),
+        addrs: Addrs {
+            client: addr(6379),
+            redirect: addr(7379),
+            replica: addr(9379),
+            bus: addr(16379),
+            admin: addr(8379),
+            tls: None,
+        },
+        weight: WEIGHT_ONE,
+        zone: "zone-a".to_owned(),
+        is_leaving: false,
+        protocol: (1, 1),
+    }
+}
+
+/// The seeds of a scenario begin at a multiple of this number.
+const PER_SCENARIO: u64 = 1_000_000;
+
+/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise these are the `regressions` of the
+/// scenario and `RONDACHE_SIM_SEEDS` others (default: `usual`).
+fn seeds(scenario: u64, regressions: &[u64], usual: u64) -> Vec<u64> {
+    let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
+    if let Some(seed) = number("RONDACHE_SIM_SEED") {
+        return if seed / PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
+    }
+    let first = scenario * PER_SCENARIO;
+    let count = number("RONDACHE_SIM_SEEDS").unwrap_or(usual);
+    let known = regressions.iter().copied().filter(|seed| seed / PER_SCENARIO == scenario);
+    known.chain(first..first + count).collect()
+}
+
+/// Runs all seeds of a scenario, also after a failure. `run` returns a digest of the trace. `RONDACHE_SIM_DIGESTS`
+/// prints them: a change that keeps the behaviour keeps the digests.
+pub fn run_all(scenario: u64, regressions: &[u64], usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) {
+    let shows_digests = env::var_os("RONDACHE_SIM_DIGESTS").is_some();
+    let fails = |seed: &u64| match panic::catch_unwind(|| run(*seed)) {
+        Ok(digest) => {
+            if shows_digests {
+                eprintln!("seed {seed} has the trace {digest:016x}");
+            }
+            false
+        }
+        Err(_) => true,
+    };
+    let failed: Vec<u64> = seeds(scenario, regressions, usual).into_iter().filter(fails).collect();
+    assert!(failed.is_empty(), "seeds that failed: {failed:?}");
+}
+
+/// Whether to print the steps of a run.
+pub fn shows_steps() -> bool {
+    env::var_os("RONDACHE_SIM_TRACE").is_some()
+}
+
+/// Places each slot on the nodes with the lowest hashes of slot and node. So few slots move when a node joins or
+/// leaves.
+pub struct Favourites;
+
+impl Placer for Favourites {
+    fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>> {
+        let nodes: Vec<Identity> =
+            members.iter().filter(|member| !member.is_leaving).map(|member| member.identity).collect();
+        let liking = |slot: u16, node: &Identity| xxh3_64(format!("{slot} {node:?}").as_bytes());
+        let favourites = |slot| {
+            let mut nodes = nodes.clone();
+            nodes.sort_by_key(|node| liking(slot, node));
+            nodes.truncate(replicas + 1);
+            nodes
+        };
+        (0..table.slots()).map(favourites).collect()
+    }
+}
+
+/// The kinds of messages between two hosts. Messages of one kind stay in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// Messages between coordinators.
+    Control,
+    /// Effects for replicas, and remote requests.
+    Stream,
+}
+
+/// The state of all links.
+#[derive(Debug, Default)]
+pub struct Network {
+    /// Directions (from, to) that deliver nothing.
+    pub cut: BTreeSet<(usize, usize)>,
+    /// Additional delays in ms, by direction.
+    pub slow_ms: BTreeMap<(usize, usize), u64>,
+    /// The percentage of lost control messages and datagrams.
+    pub loss: u8,
+    /// The percentage of datagrams that arrive late or twice.
+    pub disorder: u8,
+    last_ms: BTreeMap<(Kind, usize, usize), u64>,
+}
+
+/// The largest additional delay of a late datagram.
+const LATE_MS_MAX: u64 = 300;
+
+impl Network {
+    /// Returns when a message that is sent now will arrive. `None`: it is lost.
+    pub fn arrival_ms(
+        &mut self,
+        random: &mut fastrand::Rng,
+        kind: Kind,
+        (from, to): (usize, usize),
+        now_ms: u64,
+    ) -> Option<u64> {
+        let is_lost = kind == Kind::Control && random.u8(..100) < self.loss;
+        if self.cut.contains(&(from, to)) || is_lost {
+            return None;
+        }
+        let at_ms = now_ms + self.delay_ms(random, (from, to));
+        let last_ms = self.last_ms.entry((kind, from, to)).or_default();
+        *last_ms = at_ms.max(*last_ms);
+        Some(*last_ms)
+    }
+
+    /// Returns when a datagram that is sent now will arrive: never, once or twice, and in any order with others.
+    pub fn datagram_ms(&self, random: &mut fastrand::Rng, (from, to): (usize, usize), now_ms: u64) -> Vec<u64> {
+        let is_lost = random.u8(..100) < self.loss;
+        if self.cut.contains(&(from, to)) || is_lost {
+            return Vec::new();
+        }
+        let mut arrivals = vec![now_ms + self.delay_ms(random, (from, to))];
+        if random.u8(..100) < self.disorder {
+            let late_ms = arrivals[0] + random.u64(1..LATE_MS_MAX);
+            if random.bool() { arrivals[0] = late_ms } else { arrivals.push(late_ms) }
+        }
+        arrivals
+    }
+
+    /// The delay of a message that is sent now.
+    pub fn delay_ms(&self, random: &mut fastrand::Rng, (from, to): (usize, usize)) -> u64 {
+        random.u64(1..6) + self.slow_ms.get(&(from, to)).copied().unwrap_or(0)
+    }
+
+    /// Whether nothing arrives from one host at the other.
+    pub fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.cut.contains(&(from, to))
+    }
+
+    /// Whether two hosts reach each other.
+    pub fn is_joined(&self, left: usize, right: usize) -> bool {
+        !self.is_cut(left, right) && !self.is_cut(right, left)
+    }
+
+    /// Cuts the hosts of one side off from all others, in both directions or only in one.
+    pub fn cut_off(&mut self, side: &BTreeSet<usize>, hosts: usize, is_one_way: bool) {
+        for from in 0..hosts {
+            for to in 0..hosts {
+                if side.contains(&from) && !side.contains(&to) {
+                    self.cut.insert((from, to));
+                    if !is_one_way {
+                        self.cut.insert((to, from));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Joins all links again.
+    pub fn heal(&mut self) {
+        self.cut.clear();
+        self.slow_ms.clear();
+        (self.loss, self.disorder) = (0, 0);
+    }
+}

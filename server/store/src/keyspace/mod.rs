@@ -1,0 +1,577 @@
+//! Access to keys for command handlers.
+//!
+//! A [`Keyspace`] holds the locks of the shards that the running command uses, and offers lookups, typed access and
+//! changes. It hides expired keys, counts accesses for eviction, and reports changes to watching, blocked and tracking
+//! clients. So a handler cannot forget any of that.
+//!
+//! Lock order: shards by ascending index, then leaf locks (an eviction domain, the hub's registries, a mailbox). A
+//! command locks exactly the shards of the keys that the command table finds in its arguments, before its handler runs.
+//! Commands that use other keys lock all shards (SORT with patterns, transactions that contain a SCAN), or one shard at
+//! a time (SCAN, KEYS, FLUSHALL, DBSIZE). No shard is locked across an await.
+
+mod changing;
+mod effects;
+mod locks;
+pub mod shielded;
+mod string;
+
+use std::{borrow::Cow, cell::Cell, ops::Range, sync::Arc};
+
+use rondache_protocol::{
+    bus::{identity::WriteId, replicate::SlotPosition},
+    slot::Database,
+};
+
+use self::shielded::ReadingClient;
+use crate::{
+    SHARDS, Store,
+    entry::{EMBEDDED_LEN_MAX, EntryBox, EntryRef, Marks, Payload, Value},
+    key::Key,
+    object::{Kind, Object, Typed, WrongType},
+    observer::{EventClass, Interest, Observer},
+    replicate::{
+        append::Wakes,
+        outgoing::Outgoing,
+        pending::PendingEffects,
+        recent::{Retention, Retried},
+    },
+    shard::{Db, Shard, ShardGuard},
+    shield::rules::Rules,
+    string::{LongString, SharedString, StringRef},
+    table::Place,
+    waiters,
+};
+
+/// The TTL of a key after its value was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// The key does not expire.
+    Clear,
+    /// The key keeps the deadline it has.
+    Keep,
+    /// The key expires at this Unix time in ms.
+    At(u64),
+}
+
+impl Ttl {
+    /// The new deadline, if there is one.
+    pub(crate) const fn deadline_ms(self) -> Option<u64> {
+        match self {
+            Self::At(deadline_ms) => Some(deadline_ms),
+            Self::Clear | Self::Keep => None,
+        }
+    }
+}
+
+/// Which node decides that a key has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpiryRole {
+    /// This node: it deletes an expired key when a command accesses it.
+    Owner,
+    /// The slot's owner: this node only hides an expired key, and deletes it when the owner's effect arrives.
+    Copy,
+}
+
+/// The record that an access leaves for eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessPolicy {
+    /// The 24-bit clock contains the second of the last access.
+    Clock,
+    /// The 24-bit clock contains minutes and a logarithmic counter, as in Redis's LFU.
+    Lfu {
+        /// The higher this factor, the more accesses are needed to increment the counter.
+        log_factor: u32,
+        /// After this many minutes without an access, the counter is decremented.
+        decay_minutes: u32,
+    },
+}
+
+/// The context of the running command.
+#[derive(Clone, Copy, Debug)]
+pub struct Circumstances {
+    /// The database that the client selected.
+    pub db: usize,
+    /// The time of the command (Unix time in ms).
+    pub now_ms: u64,
+    /// The client's id, for NOLOOP of client-side caching. 0 for none.
+    pub client_id: u64,
+    /// Whether reads count as accesses (CLIENT NO-TOUCH disables it).
+    pub touch: bool,
+}
+
+/// Counters of a keyspace. Its worker collects them after each batch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyspaceCounts {
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Changes to keys.
+    pub changes: u64,
+    /// Expired keys that were removed.
+    pub expired: u64,
+    /// Expired fields of hashes that were removed.
+    pub expired_fields: u64,
+    /// Keys evicted for memory.
+    pub evicted: u64,
+    /// Relative TTLs that were shortened by jitter.
+    pub ttls_jittered: u64,
+}
+
+/// The replication position of a slot after a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The slot.
+    pub slot: u16,
+    /// The slot's position.
+    pub at: SlotPosition,
+}
+
+enum Held<'s> {
+    None,
+    One(usize, ShardGuard<'s>),
+    /// Sorted by shard.
+    Many(Vec<(usize, ShardGuard<'s>)>),
+}
+
+/// The shards that a command has locked, and access to their keys.
+pub struct Keyspace<'s> {
+    store: &'s Store,
+    pub(super) observer: &'s dyn Observer,
+    pub(super) interest: &'s Interest,
+    held: Held<'s>,
+    /// A reusable buffer for the next [`Held::Many`].
+    spare: Vec<(usize, ShardGuard<'s>)>,
+    /// The context of the running command.
+    pub circumstances: Circumstances,
+    /// The record that an access leaves.
+    pub access_policy: AccessPolicy,
+    /// Whether accesses are counted in the slots' two frequency bits (S3-FIFO).
+    pub counts_frequency: bool,
+    /// Which node decides that keys have expired.
+    pub expiry_role: ExpiryRole,
+    /// A random word for probabilistic counters. The caller updates it.
+    pub random: Cell<u64>,
+    /// The counts since they were last taken.
+    pub counts: KeyspaceCounts,
+    hits: Cell<u64>,
+    misses: Cell<u64>,
+    /// Whether a read has found an expired key, which a read cannot delete.
+    met_expired: Cell<bool>,
+    /// Changed keys that blocked clients wait for.
+    pub(super) ready: Vec<(usize, Box<[u8]>)>,
+    /// The effects of the running command.
+    pending: PendingEffects,
+    /// Replication senders to wake at the end of the batch.
+    pub(super) wakes: Wakes,
+    /// The id of the running remote write. Its reply is remembered under this id, for retries.
+    pub forwarded: Option<WriteId>,
+    /// How long remote writes are remembered.
+    pub retention: Retention,
+    /// Whether a transaction is running. Its effects must stay together.
+    is_transaction: bool,
+    /// The slots that were written to since this was last taken, with their positions.
+    written: Vec<Written>,
+    /// Values that are expensive to free. They are freed after the locks are released.
+    garbage: Vec<EntryBox>,
+    /// The rules of the shield, if there are any.
+    rules: Option<&'s Rules>,
+    /// A key that lives longer than this is neither due nor in doubt. 0: there are no rules.
+    near_end_ms: u64,
+    /// The client that runs the command, for the shield.
+    pub reader: ReadingClient,
+    /// Set by a read at a replica that only the owner can answer.
+    pub needs_owner: bool,
+    /// See [`Keyspace::take_invalidating`].
+    is_invalidating: bool,
+    /// The rule with a limit on loads under which a lease has ended last.
+    offering: Option<&'s crate::shield::rules::Rule>,
+    /// Whether commands stop waiting for their shards when a script holds shards for too long. If it is set, call
+    /// [`Keyspace::take_given_up`] after each attempt to lock shards.
+    pub gives_up: bool,
+    /// Whether a command has given up since the last call of [`Keyspace::take_given_up`].
+    pub has_given_up: bool,
+}
+
+impl<'s> Keyspace<'s> {
+    /// Access to `store`, without a locked shard.
+    #[must_use]
+    pub fn new(store: &'s Store, observer: &'s dyn Observer, circumstances: Circumstances) -> Self {
+        Self {
+            store,
+            observer,
+            interest: observer.interest(),
+            held: Held::None,
+            spare: Vec::new(),
+            circumstances,
+            access_policy: AccessPolicy::Clock,
+            counts_frequency: store.evictor.is_on(),
+            expiry_role: ExpiryRole::Owner,
+            random: Cell::new(0),
+            counts: KeyspaceCounts::default(),
+            hits: Cell::new(0),
+            misses: Cell::new(0),
+            met_expired: Cell::new(false),
+            ready: Vec::new(),
+            pending: PendingEffects::default(),
+            wakes: Wakes::default(),
+            forwarded: None,
+            retention: Retention::default(),
+            is_transaction: false,
+            written: Vec::new(),
+            garbage: Vec::new(),
+            rules: None,
+            near_end_ms: 0,
+            reader: ReadingClient::default(),
+            needs_owner: false,
+            is_invalidating: false,
+            offering: None,
+            gives_up: false,
+            has_given_up: false,
+        }
+    }
+
+    /// The underlying store.
+    #[must_use]
+    pub fn store(&self) -> &'s Store {
+        self.store
+    }
+
+    /// Computes hash and slot of a key in the selected database.
+    #[inline]
+    #[must_use]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        self.store.key(self.circumstances.db, bytes)
+    }
+
+    /// The selected database.
+    #[inline]
+    #[must_use]
+    pub fn database(&self) -> Database {
+        self.store.database(self.circumstances.db)
+    }
+
+    /// The shards that may hold keys of a database.
+    pub(crate) fn shards_of(&self, db: usize) -> Range<usize> {
+        let only = self.store.database(db).whole_slot().map(|slot| usize::from(slot) % SHARDS);
+        only.map_or(0..SHARDS, |shard| shard..shard + 1)
+    }
+
+    /// The time of the running command (Unix time in ms).
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.circumstances.now_ms
+    }
+
+    #[inline]
+    fn insert(&mut self, key: &Key<'_>, entry: EntryBox) {
+        self.insert_at(key, entry);
+    }
+
+    fn insert_at(&mut self, key: &Key<'_>, entry: EntryBox) -> Place {
+        let db = self.db_mut(key);
+        db.count_deadline(None, entry.as_ref().deadline_ms());
+        *db.slot_count_mut(key.slot) += 1;
+        let is_volatile = entry.as_ref().deadline_ms().is_some();
+        let evictor = &self.store.evictor;
+        let meta = if evictor.is_on() { evictor.admit(key.shard(), key.hash, is_volatile) } else { 0 };
+        let place = self.db_mut(key).table.insert(key.hash, entry, meta);
+        self.event(key, EventClass::NEW, "new");
+        place
+    }
+
+    fn take_at(&mut self, key: &Key<'_>, place: Place) -> EntryBox {
+        let entry = self.unlink_at(key, place);
+        self.db_mut(key).table.shrink_if_sparse();
+        entry
+    }
+
+    fn unlink_at(&mut self, key: &Key<'_>, place: Place) -> EntryBox {
+        let db = self.db_mut(key);
+        let entry = db.table.remove(key.hash, place);
+        db.count_deadline(entry.as_ref().deadline_ms(), None);
+        db.forget_field_deadlines(key.bytes);
+        *db.slot_count_mut(key.slot) -= 1;
+        if self.store.evictor.is_on() {
+            self.store.evictor.forget(key.shard(), 1);
+        }
+        entry
+    }
+
+    /// Evicts the entry at a position of a locked shard. Replicas and clients are notified as for a deletion. Returns
+    /// the key's hash.
+    pub(crate) fn evict_at(&mut self, shard: usize, db: usize, place: Place) -> u64 {
+        let bytes: Box<[u8]> = match self.shard(shard).db(db) {
+            Some(content) => content.table.entry(place).key().into(),
+            None => return 0,
+        };
+        let key = self.store.key(db, &bytes);
+        let selected = std::mem::replace(&mut self.circumstances.db, db);
+        let entry = self.take_at(&key, place);
+        self.discard(entry);
+        self.counts.evicted += 1;
+        self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
+        self.changed_by_nobody(&key, EventClass::EVICTED, "evicted");
+        self.circumstances.db = selected;
+        key.hash
+    }
+
+    /// Deletes an expired key. Does not shrink the table: the sweep does that once, at its end.
+    pub(super) fn expire_at(&mut self, key: &Key<'_>, place: Place) {
+        let entry = self.unlink_at(key, place);
+        self.discard(entry);
+        self.counts.expired += 1;
+        if self.expiry_role == ExpiryRole::Owner {
+            self.queue_effect(key, &[b"DEL", key.bytes]);
+        }
+        self.changed_by_nobody(key, EventClass::EXPIRED, "expired");
+    }
+
+    fn discard(&mut self, entry: EntryBox) {
+        if matches!(entry.as_ref().value(), Value::String(StringRef::Whole(_) | StringRef::Split(..))) {
+            drop(entry);
+        } else {
+            self.garbage.push(entry);
+        }
+    }
+
+    #[inline]
+    fn note_access(&self, entry: EntryRef<'_>) {
+        let access = match self.access_policy {
+            AccessPolicy::Clock => self.fresh_access(),
+            AccessPolicy::Lfu { log_factor, decay_minutes } => {
+                let random = self.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+                self.random.set(random);
+                super::lfu::accessed(entry.access(), self.minute(), log_factor, decay_minutes, random)
+            }
+        };
+        entry.set_access(access);
+    }
+
+    /// The access clock of an entry that is new or was just accessed.
+    fn fresh_access(&self) -> u32 {
+        match self.access_policy {
+            AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
+            AccessPolicy::Lfu { .. } => super::lfu::fresh(self.minute()),
+        }
+    }
+
+    fn minute(&self) -> u32 {
+        (self.circumstances.now_ms / 60_000) as u32
+    }
+}
+
+/// A value that was removed from the store.
+#[derive(Clone, Debug)]
+pub enum Taken {
+    /// A string.
+    String(SharedString),
+    /// A collection.
+    Object(Object),
+}
+
+impl<'s> Keyspace<'s> {
+    /// The entry of `key`, unless it has expired. Counts as an access, and as a hit or a miss.
+    #[inline]
+    pub fn read(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
+        self.read_with(key, self.circumstances.touch)
+    }
+
+    /// As [`Keyspace::read`], but counts as an access only if `touch` is set. EXISTS and TTL do not set it, TOUCH
+    /// always does.
+    #[inline]
+    pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+        let found = self.look(key, touch);
+        let count = if found.is_some() { &self.hits } else { &self.misses };
+        count.set(count.get() + 1);
+        if found.is_none() && self.interest.events().contains(EventClass::KEY_MISS) {
+            self.observer.event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
+        }
+        found
+    }
+
+    /// As [`Keyspace::read`], but counts neither as an access nor as a hit or a miss (OBJECT, TTL, SCAN …).
+    #[inline]
+    pub fn peek(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
+        self.look(key, false)
+    }
+
+    #[inline]
+    pub(crate) fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+        let table = &self.db(key)?.table;
+        let place = table.find(key.hash, key.bytes)?;
+        let entry = table.entry(place);
+        if self.is_due(entry) {
+            self.met_expired.set(true);
+            return None;
+        }
+        if touch {
+            self.note_access(entry);
+            if self.counts_frequency {
+                table.bucket(place.bucket).touch(place.lane);
+            }
+        }
+        Some(entry)
+    }
+
+    #[inline]
+    pub(crate) fn is_due(&self, entry: EntryRef<'_>) -> bool {
+        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
+    }
+
+    /// A string.
+    ///
+    /// # Errors
+    /// The key holds a collection.
+    #[inline]
+    pub fn read_string(&self, key: &Key<'_>) -> Result<Option<StringRef<'_>>, WrongType> {
+        match self.read(key) {
+            None => Ok(None),
+            Some(entry) => entry.value().as_string().map(Some).ok_or(WrongType),
+        }
+    }
+
+    /// A string's bytes in one contiguous slice. A long string is copied.
+    ///
+    /// # Errors
+    /// The key holds a collection.
+    pub fn read_bytes(&self, key: &Key<'_>) -> Result<Option<Cow<'_, [u8]>>, WrongType> {
+        Ok(self.read_string(key)?.map(StringRef::joined))
+    }
+
+    /// A collection.
+    ///
+    /// # Errors
+    /// The key holds another type.
+    #[inline]
+    pub fn read_object<T: Typed>(&self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
+        match self.read(key).map(EntryRef::value) {
+            None => Ok(None),
+            Some(Value::Object(object)) => T::from_object(object).map(Some).ok_or(WrongType),
+            Some(_) => Err(WrongType),
+        }
+    }
+
+    /// The key's type. Does not count as an access.
+    #[must_use]
+    pub fn kind(&self, key: &Key<'_>) -> Option<Kind> {
+        self.peek(key).map(|entry| entry.value().kind())
+    }
+
+    /// Whether the key exists. Does not count as an access.
+    #[must_use]
+    pub fn exists(&self, key: &Key<'_>) -> bool {
+        self.peek(key).is_some()
+    }
+
+    /// Whether the key is in the table, even if it has expired.
+    #[must_use]
+    pub fn holds_entry(&self, key: &Key<'_>) -> bool {
+        self.db(key).is_some_and(|db| db.table.find(key.hash, key.bytes).is_some())
+    }
+
+    /// When the key expires (Unix time in ms). `None`: there is no such key. `Some(None)`: it never expires.
+    #[must_use]
+    pub fn deadline_ms(&self, key: &Key<'_>) -> Option<Option<u64>> {
+        self.peek(key).map(EntryRef::deadline_ms)
+    }
+}
+
+impl<'s> Keyspace<'s> {
+    /// Reports that `key` was changed. Transactions that watch it will abort. Clients that are blocked on it are served
+    /// after the command. Clients that have cached it get an invalidation. The event is published. Every handler that
+    /// changes a key must call this once per event.
+    #[inline]
+    pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        self.touched(key);
+        self.event(key, class, event);
+    }
+
+    /// As [`Keyspace::changed`], for a change during a client's command that the command did not cause, such as an
+    /// expiry. Even a client that wants no invalidations for its own writes gets this one.
+    pub(crate) fn changed_by_nobody(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        let met_by = std::mem::take(&mut self.circumstances.client_id);
+        self.changed(key, class, event);
+        self.circumstances.client_id = met_by;
+    }
+
+    /// As [`Keyspace::changed`], without an event.
+    #[inline]
+    pub fn touched(&mut self, key: &Key<'_>) {
+        self.counts.changes += 1;
+        let db = self.circumstances.db;
+        let shard = self.shard_mut(key.shard());
+        let observed = shard.watchers.is_some() || shard.waiters.is_some();
+        if observed {
+            if let Some(watchers) = &mut shard.watchers
+                && let Some(flags) = watchers.remove(&waiters::KeyOf(db, key.bytes))
+            {
+                flags.iter().for_each(waiters::WatchFlag::raise);
+            }
+            if shard.waiters.as_ref().is_some_and(|waiters| waiters.has_line(db, key.bytes)) {
+                self.ready.push((db, key.bytes.into()));
+            }
+        }
+        if self.interest.tracking() {
+            self.observer.invalidated(self.circumstances.client_id, db, key.bytes);
+        }
+    }
+
+    /// Publishes a keyspace event.
+    #[inline]
+    pub fn event(&self, key: &Key<'_>, class: EventClass, event: &str) {
+        if self.interest.events().intersects(class) {
+            self.observer.event(class, event, self.circumstances.db, key.bytes);
+        }
+    }
+
+    /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
+    pub fn expire_met(&mut self, keys: &[Key<'_>]) -> bool {
+        if !self.met_expired.replace(false) || self.expiry_role == ExpiryRole::Copy {
+            return false;
+        }
+        for key in keys {
+            if self.decides_on(key) {
+                self.locate(key);
+            }
+        }
+        true
+    }
+
+    /// Whether a read has found an expired key since the last [`Keyspace::expire_met`].
+    #[must_use]
+    pub fn has_met_expired(&self) -> bool {
+        self.met_expired.get()
+    }
+
+    /// If clients wait to take something from `key`, marks them to be served after the command, as if the key had
+    /// changed. Returns whether there are any.
+    pub fn mark_ready_if_awaited(&mut self, key: &Key<'_>) -> bool {
+        let db = self.circumstances.db;
+        let waiters = self.shard(key.shard()).waiters.as_ref();
+        let is_awaited = waiters.is_some_and(|waiters| waiters.has_takers(db, key.bytes));
+        if is_awaited {
+            self.ready.push((db, key.bytes.into()));
+        }
+        is_awaited
+    }
+
+    /// Takes the keys that changed while clients were blocked on them.
+    pub fn take_ready(&mut self) -> Vec<(usize, Box<[u8]>)> {
+        std::mem::take(&mut self.ready)
+    }
+
+    /// Whether [`Keyspace::take_ready`] has something.
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the counts since the last call.
+    pub fn take_counts(&mut self) -> KeyspaceCounts {
+        let mut counts = std::mem::take(&mut self.counts);
+        counts.hits += self.hits.take();
+        counts.misses += self.misses.take();
+        counts
+    }
+}

@@ -1,0 +1,533 @@
+//! One replication stream, from an owner of slots to a node that replicates some of them.
+//!
+//! A worker that executes a write appends the effect under the shard's lock, so the stream has the order of execution
+//! for each slot. The sender takes whole frames. A frame stays here until the replica has acknowledged it, so that
+//! after a lost connection the stream continues where the replica stopped.
+//!
+//! While a frame is on its way, new records are collected until the replica has acknowledged it or 128 KiB are full. So
+//! an idle stream sends at once, and a busy one sends few large frames, as with Nagle's algorithm (RFC 896). One
+//! million SETs over 50 connections with 16 commands in flight take about 4,000 writes to the socket.
+//!
+//! Bound: [`UNACKED_BYTES_MAX`]. Beyond it all waiting records are discarded. Every replica that the stream feeds is
+//! lost then, and is made again.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker},
+};
+
+use parking_lot::Mutex;
+use rondache_protocol::bus::{
+    identity::Identity,
+    replicate::{FRAME_HEAD_LEN, PART_LEN_MAX, put_heartbeat, put_part},
+};
+
+/// A frame is closed when it has this many bytes.
+const FRAME_LEN_MAX: usize = 128 * 1024;
+
+/// The largest number of unacknowledged bytes per stream. One more record may always be added, so that any value can be
+/// replicated.
+pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The number of frame buffers that are kept for reuse.
+const SPARE_MAX: usize = 8;
+
+/// A closed frame.
+#[derive(Debug)]
+pub struct Frame {
+    /// Its position in the stream, from 1.
+    pub position: u64,
+    /// The position and the records.
+    pub bytes: Vec<u8>,
+    /// The owner's time when the first record was appended (Unix time in ms).
+    began_ms: u64,
+    /// The stream's number of records including this frame.
+    records: u64,
+}
+
+/// The position of an appended record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Appended {
+    /// The record's frame. When it is acknowledged, the record was applied.
+    pub(crate) position: u64,
+    /// Whether the sender is asleep. The caller must call [`Outgoing::wake`] after the batch.
+    pub(crate) owes_wake: bool,
+}
+
+/// The stream has overflowed since the replica was started, so the replica is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overflowed;
+
+/// How much a replica lags behind its owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StreamLag {
+    /// The number of unacknowledged records.
+    pub records: u64,
+    /// Their bytes.
+    pub bytes: usize,
+    /// The age of the oldest, in ms.
+    pub ms: u64,
+}
+
+/// A stream; see the [module](self).
+#[derive(Debug)]
+pub struct Outgoing {
+    /// The node with the replicas.
+    pub to: Identity,
+    /// The stream's number among those to this node.
+    pub stream: u16,
+    /// The id of this run of the stream. A replica that knows another id must start again.
+    pub session: u64,
+    acked: AtomicU64,
+    is_replica_full: AtomicBool,
+    /// Lock order: after a shard. No other lock is taken while it is held.
+    buffer: Mutex<Buffer>,
+}
+
+#[derive(Debug)]
+struct Buffer {
+    /// The frame that is being filled: room for its header, then records. Empty if there is none.
+    open: Vec<u8>,
+    open_began_ms: u64,
+    /// Closed frames without an acknowledgement, in ascending order and without gaps.
+    frames: VecDeque<Arc<Frame>>,
+    /// The position of the open frame.
+    next: u64,
+    /// The last position that was given to the connection.
+    sent: u64,
+    unacked_bytes: usize,
+    unacked_bytes_max: usize,
+    /// The number of overflows.
+    generation: u64,
+    records: u64,
+    records_acked: u64,
+    /// For each slot: the last frame with a record that the replica refused. At most one entry per slot.
+    refused: BTreeMap<u16, u64>,
+    /// Events that are reported when their position is acknowledged. At most two per slot.
+    marks: VecDeque<(u64, StreamEvent)>,
+    events: Vec<StreamEvent>,
+    /// Tasks that wait for acknowledgements. Limited by the number of connections.
+    waiting: Vec<(u64, Waker)>,
+    sender: Option<Waker>,
+    is_asleep: bool,
+    is_closed: bool,
+    has_overflowed: bool,
+    spare: Vec<Vec<u8>>,
+}
+
+impl Outgoing {
+    /// An empty stream.
+    #[must_use]
+    pub fn new(to: Identity, stream: u16) -> Arc<Self> {
+        Self::with_limit(to, stream, UNACKED_BYTES_MAX)
+    }
+
+    /// An empty stream with another limit of unacknowledged bytes.
+    #[must_use]
+    pub fn with_limit(to: Identity, stream: u16, unacked_bytes_max: usize) -> Arc<Self> {
+        let buffer = Buffer {
+            open: Vec::new(),
+            open_began_ms: 0,
+            frames: VecDeque::new(),
+            next: 1,
+            sent: 0,
+            unacked_bytes: 0,
+            unacked_bytes_max,
+            generation: 0,
+            records: 0,
+            records_acked: 0,
+            refused: BTreeMap::new(),
+            marks: VecDeque::new(),
+            events: Vec::new(),
+            waiting: Vec::new(),
+            sender: None,
+            is_asleep: false,
+            is_closed: false,
+            has_overflowed: false,
+            spare: Vec::new(),
+        };
+        Arc::new(Self {
+            to,
+            stream,
+            session: fastrand::u64(..),
+            acked: AtomicU64::new(0),
+            is_replica_full: AtomicBool::new(false),
+            buffer: Mutex::new(buffer),
+        })
+    }
+
+    /// The number of overflows so far. A replica that is started now is lost when this changes.
+    pub(crate) fn generation(&self) -> u64 {
+        self.buffer.lock().generation
+    }
+
+    /// Appends a record. `generation` is the value when the replica was started.
+    pub(crate) fn append(
+        &self,
+        generation: u64,
+        now_ms: u64,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<Appended, Overflowed> {
+        let mut buffer = self.buffer.lock();
+        if buffer.generation != generation {
+            return Err(Overflowed);
+        }
+        if buffer.unacked_bytes + buffer.open.len() > buffer.unacked_bytes_max {
+            buffer.overflow();
+            return Err(Overflowed);
+        }
+        let position = buffer.append(now_ms, write);
+        Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_due() })
+    }
+
+    /// Reports an event when everything up to `position` was applied, or at once if it was already.
+    pub(crate) fn mark(&self, position: u64, event: StreamEvent) {
+        let mut buffer = self.buffer.lock();
+        if position <= self.acked() {
+            buffer.events.push(event);
+        } else {
+            let at = buffer.marks.partition_point(|(of, _)| *of <= position);
+            buffer.marks.insert(at, (position, event));
+        }
+    }
+
+    /// Cancels the `CaughtUp` event of a slot.
+    pub(crate) fn unmark_caught_up(&self, slot: u16) {
+        let mut buffer = self.buffer.lock();
+        buffer.marks.retain(|(_, event)| !event.is_caught_up_of(slot));
+        buffer.events.retain(|event| !event.is_caught_up_of(slot));
+    }
+
+    /// Cancels all events of a slot whose replica no longer exists.
+    pub(crate) fn unmark(&self, slot: u16) {
+        let mut buffer = self.buffer.lock();
+        buffer.marks.retain(|(_, event)| event.slot() != slot);
+        buffer.events.retain(|event| event.slot() != slot);
+    }
+
+    pub(crate) fn tell(&self, event: StreamEvent) {
+        self.buffer.lock().events.push(event);
+        self.wake();
+    }
+
+    /// Discards all waiting records. The replicas that the stream feeds are lost.
+    pub fn break_off(&self) {
+        self.buffer.lock().overflow();
+        self.wake();
+    }
+
+    /// Ends the stream, because its peer will not return.
+    pub fn close(&self) {
+        self.buffer.lock().is_closed = true;
+        self.break_off();
+    }
+
+    /// Whether the stream has ended.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.buffer.lock().is_closed
+    }
+
+    /// Whether the stream has overflowed since the last call.
+    #[must_use]
+    pub fn take_overflow(&self) -> bool {
+        std::mem::take(&mut self.buffer.lock().has_overflowed)
+    }
+
+    /// Sets whether the replica has no memory for further writes.
+    pub fn set_replica_full(&self, is_full: bool) {
+        self.is_replica_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Whether the replica has no memory for further writes.
+    #[must_use]
+    pub fn is_replica_full(&self) -> bool {
+        self.is_replica_full.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the sender if it is asleep.
+    pub fn wake(&self) {
+        let waker = {
+            let mut buffer = self.buffer.lock();
+            buffer.is_asleep = false;
+            buffer.sender.take()
+        };
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Sends a heartbeat. Does nothing if records are waiting for their acknowledgement anyway.
+    pub fn beat(&self, now_ms: u64) {
+        {
+            let mut buffer = self.buffer.lock();
+            if buffer.is_closed || !buffer.frames.is_empty() || buffer.open.len() > FRAME_HEAD_LEN {
+                return;
+            }
+            buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
+        }
+        self.wake();
+    }
+
+    /// Ready if there is something to send or to report, or if the stream has ended.
+    pub fn poll_work(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut buffer = self.buffer.lock();
+        if buffer.is_due() || !buffer.events.is_empty() || buffer.is_closed {
+            buffer.is_asleep = false;
+            return Poll::Ready(());
+        }
+        buffer.sender = Some(cx.waker().clone());
+        buffer.is_asleep = true;
+        Poll::Pending
+    }
+
+    /// Takes frames to send, the oldest first: at least one if there is any, and up to about `bytes_max` bytes.
+    pub fn take_frames(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize) {
+        let mut buffer = self.buffer.lock();
+        let mut bytes = 0;
+        while bytes < bytes_max {
+            let Some(front) = buffer.frames.front().map(|frame| frame.position) else {
+                if !buffer.close() {
+                    return;
+                }
+                continue;
+            };
+            let at = (buffer.sent + 1).saturating_sub(front) as usize;
+            let Some(frame) = buffer.frames.get(at).cloned() else {
+                if !buffer.close() {
+                    return;
+                }
+                continue;
+            };
+            bytes += frame.bytes.len();
+            buffer.sent = frame.position;
+            frames.push(frame);
+        }
+    }
+
+    /// Takes the events to report.
+    #[must_use]
+    pub fn take_events(&self) -> Vec<StreamEvent> {
+        std::mem::take(&mut self.buffer.lock().events)
+    }
+
+    /// Continues after a new connection. `applied` is the position that the replica reports. Later frames are sent
+    /// again. If the position is lower than an earlier one, the replica has lost data, and all of its slots are lost.
+    pub fn resume(&self, applied: u64) {
+        if applied < self.acked() {
+            self.break_off();
+        }
+        self.acknowledge(applied);
+        let mut buffer = self.buffer.lock();
+        buffer.sent = buffer.frames.front().map_or(buffer.next - 1, |frame| frame.position - 1);
+    }
+
+    /// The replica has applied everything up to `position`.
+    pub fn acknowledge(&self, position: u64) {
+        let mut ready = Vec::new();
+        {
+            let mut buffer = self.buffer.lock();
+            // Frames that were never sent cannot have been applied.
+            let position = position.min(buffer.sent);
+            while buffer.frames.front().is_some_and(|frame| frame.position <= position) {
+                buffer.drop_front();
+            }
+            self.acked.fetch_max(position, Ordering::AcqRel);
+            while let Some((_, event)) = buffer.marks.pop_front_if(|(of, _)| *of <= position) {
+                buffer.events.push(event);
+            }
+            let mut at = 0;
+            while at < buffer.waiting.len() {
+                if buffer.waiting[at].0 <= position {
+                    ready.push(buffer.waiting.swap_remove(at).1);
+                } else {
+                    at += 1;
+                }
+            }
+            if buffer.is_asleep && buffer.is_due() {
+                buffer.is_asleep = false;
+                ready.extend(buffer.sender.take());
+            }
+        }
+        ready.into_iter().for_each(Waker::wake);
+    }
+
+    /// The replica refused a record of a slot in the frame at `position`, and deleted its data of the slot.
+    pub fn note_refused(&self, slot: u16, position: u64) {
+        let mut buffer = self.buffer.lock();
+        let last = buffer.refused.entry(slot).or_default();
+        *last = position.max(*last);
+    }
+
+    /// Whether the replica has the records of a slot up to `position`.
+    #[must_use]
+    pub fn is_applied(&self, slot: u16, position: u64) -> bool {
+        let is_refused = || self.buffer.lock().refused.get(&slot).is_some_and(|refused| *refused >= position);
+        self.acked() >= position && !is_refused()
+    }
+
+    /// The last position that the replica has applied or refused.
+    #[must_use]
+    pub fn acked(&self) -> u64 {
+        self.acked.load(Ordering::Acquire)
+    }
+
+    /// Ready when everything up to `position` was applied.
+    pub fn poll_acked(&self, position: u64, cx: &Context<'_>) -> Poll<()> {
+        let mut buffer = self.buffer.lock();
+        if position <= self.acked() {
+            return Poll::Ready(());
+        }
+        if !buffer.waiting.iter().any(|(of, waker)| *of == position && waker.will_wake(cx.waker())) {
+            buffer.waiting.push((position, cx.waker().clone()));
+        }
+        Poll::Pending
+    }
+
+    /// How much the replica lags behind.
+    #[must_use]
+    pub fn lag(&self, now_ms: u64) -> StreamLag {
+        let buffer = self.buffer.lock();
+        let began_ms = match buffer.frames.front() {
+            Some(frame) => Some(frame.began_ms),
+            None => (!buffer.open.is_empty()).then_some(buffer.open_began_ms),
+        };
+        StreamLag {
+            records: buffer.records - buffer.records_acked,
+            bytes: buffer.unacked_bytes + buffer.open.len(),
+            ms: began_ms.map_or(0, |began_ms| now_ms.saturating_sub(began_ms)),
+        }
+    }
+}
+
+impl Buffer {
+    fn append(&mut self, now_ms: u64, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
+        if self.open.len() >= FRAME_LEN_MAX {
+            self.close();
+        }
+        self.begin_frame(now_ms);
+        let from = self.open.len();
+        write(&mut self.open);
+        self.records += u64::from(self.open.len() > from);
+        if self.open.len() - from > PART_LEN_MAX {
+            let large = self.open.split_off(from);
+            self.append_parts(now_ms, &large);
+        }
+        self.next
+    }
+
+    /// Appends a record that is too large for one frame, in parts of one frame each.
+    fn append_parts(&mut self, now_ms: u64, record: &[u8]) {
+        let mut rest = record;
+        while !rest.is_empty() {
+            let (piece, behind) = rest.split_at(rest.len().min(PART_LEN_MAX));
+            rest = behind;
+            if self.open.len() > FRAME_HEAD_LEN {
+                self.close();
+                self.begin_frame(now_ms);
+            }
+            put_part(&mut self.open, piece, rest.is_empty());
+        }
+    }
+
+    fn begin_frame(&mut self, now_ms: u64) {
+        if self.open.is_empty() {
+            self.open_began_ms = now_ms;
+            self.open.extend_from_slice(&self.next.to_le_bytes());
+        }
+    }
+
+    /// Closes the open frame. Returns `false` if it is empty.
+    fn close(&mut self) -> bool {
+        if self.open.len() <= FRAME_HEAD_LEN {
+            return false;
+        }
+        let fresh = self.spare.pop().unwrap_or_default();
+        let bytes = std::mem::replace(&mut self.open, fresh);
+        self.unacked_bytes += bytes.len();
+        let (position, began_ms, records) = (self.next, self.open_began_ms, self.records);
+        self.frames.push_back(Arc::new(Frame { position, bytes, began_ms, records }));
+        self.next += 1;
+        true
+    }
+
+    /// Whether there is something to send now: full frames, or a partial one if nothing else is on its way.
+    fn is_due(&self) -> bool {
+        let has_unsent_frame = self.frames.back().is_some_and(|last| last.position > self.sent);
+        let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
+        has_unsent_frame || (self.open.len() > FRAME_HEAD_LEN && !is_under_way)
+    }
+
+    fn drop_front(&mut self) {
+        let Some(frame) = self.frames.pop_front() else { return };
+        self.unacked_bytes -= frame.bytes.len();
+        self.records_acked = frame.records;
+        // The sender may still use the buffer.
+        if let Some(frame) = Arc::into_inner(frame)
+            && self.spare.len() < SPARE_MAX
+            && frame.bytes.capacity() <= 2 * FRAME_LEN_MAX
+        {
+            let mut bytes = frame.bytes;
+            bytes.clear();
+            self.spare.push(bytes);
+        }
+    }
+
+    fn overflow(&mut self) {
+        self.generation += 1;
+        self.has_overflowed = true;
+        self.open = Vec::new();
+        self.frames.clear();
+        self.unacked_bytes = 0;
+        self.marks.clear();
+        self.records_acked = self.records;
+        // Skip the open frame's position, so that the replica notices a gap.
+        self.sent = self.next;
+        self.next += 1;
+    }
+}
+
+/// An event for the owner of the slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamEvent {
+    /// The replica has all data of the slot.
+    Synced {
+        /// The slot.
+        slot: u16,
+        /// The epoch in which the replica was started.
+        epoch: u64,
+    },
+    /// The replica has applied all effects of a parked slot.
+    CaughtUp {
+        /// The slot.
+        slot: u16,
+        /// The owner's epoch.
+        epoch: u64,
+    },
+    /// The replica is lost.
+    Lost {
+        /// The slot.
+        slot: u16,
+        /// The owner's epoch.
+        epoch: u64,
+    },
+}
+
+impl StreamEvent {
+    const fn is_caught_up_of(&self, of: u16) -> bool {
+        matches!(self, Self::CaughtUp { slot, .. } if *slot == of)
+    }
+
+    const fn slot(&self) -> u16 {
+        match self {
+            Self::Synced { slot, .. } | Self::CaughtUp { slot, .. } | Self::Lost { slot, .. } => *slot,
+        }
+    }
+}
