@@ -78,6 +78,8 @@ pub(crate) struct Coordination {
     view: Arc<View>,
     ticks: u64,
     fences: Vec<Fence>,
+    /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
+    has_entered: bool,
     weight: u32,
 }
 
@@ -107,6 +109,7 @@ impl Coordination {
             view: Arc::default(),
             ticks: 0,
             fences: Vec::new(),
+            has_entered: false,
         };
         // Copied, because the watch must not stay locked while slots change.
         let joined = *this.net.joined.borrow();
@@ -124,6 +127,7 @@ impl Coordination {
 
     /// The node has joined or started a cluster.
     fn enter(&mut self, joined: Joined) {
+        self.has_entered = true;
         let whole = joined.facts.whole_databases;
         if self.node.settings.load().cluster.whole_databases != whole {
             tracing::warn!(
@@ -151,8 +155,7 @@ impl Coordination {
     /// Runs until the node shuts down.
     pub(super) async fn run(mut self, mut ends: Ends) {
         let shutdown = self.node.shutdown.clone();
-        let joined = self.net.joined.borrow().is_some();
-        if !joined {
+        if !self.has_entered {
             let mut joined = self.net.joined.clone();
             let node = self.node.clone();
             let joined = tokio::select! {
@@ -433,7 +436,7 @@ const FENCE_DEADLINE: Duration = Duration::from_millis(1_000);
 
 /// Sends a heartbeat while the cluster's thread runs. After a gap, requests wait until another member has confirmed
 /// that this node is still a member, and all members have reported the slots that they took over meanwhile.
-pub(super) async fn run(node: Arc<Node>, net: ClusterNet, fences: mpsc::Sender<Fence>) {
+pub(super) async fn keep_guard(node: Arc<Node>, net: ClusterNet, fences: mpsc::Sender<Fence>) {
     let guard = &node.cluster.guard;
     let mut beats = interval(Duration::from_millis(BEAT_INTERVAL_MS));
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -138,7 +138,7 @@ pub(crate) fn start(
         started.runtime.spawn(saved::keep(started.net.clone(), member_info(node), name, path, before));
     }
     let (fences, fences_asked) = tokio::sync::mpsc::channel(1);
-    started.runtime.spawn(coordination::run(node.clone(), started.net.clone(), fences));
+    started.runtime.spawn(coordination::keep_guard(node.clone(), started.net.clone(), fences));
     let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone());
     let ends = coordination::Ends { control: started.control, events: outlets.events, fences: fences_asked };
     let runtime = node.memory.runtime()?;
