@@ -238,11 +238,7 @@ impl<'e> Entry<'e> {
             is_unit: manner.is_unit,
             is_retry: first.may_have_run,
             reads_copy: false,
-            reader: ReadingClient {
-                id: self.session.client.id,
-                may_wait: manner.may_wait,
-                waited_ms: if manner.may_wait { age_ms } else { 0 },
-            },
+            reader: ReadingClient { id: self.session.client.id, may_wait: manner.may_wait },
             age_ms,
             full_at: usize::MAX,
         };
@@ -428,7 +424,6 @@ fn for_reader(
     let is_alone = executor.ks.reader.may_wait && new_request.at == 0 && remote.is_empty() && spec.single_key;
     let may_wait = is_alone && executor.settings.shield.protecting(planned.args.get(1)).is_some();
     remote.yields_to_input = may_wait;
-    remote.waited_ms = executor.ks.reader.waited_ms;
     NewRequest { manner: Manner { reader: session.client.id, may_wait, ..new_request.manner }, ..new_request }
 }
 

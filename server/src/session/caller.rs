@@ -126,7 +126,7 @@ impl Served {
             is_retry: manner.is_retry,
             age_ms: manner.age_ms,
             reads_copy: manner.reads_copy,
-            reader: ReadingClient { id, may_wait: manner.may_wait, waited_ms: manner.age_ms },
+            reader: ReadingClient { id, may_wait: manner.may_wait },
             full_at,
         }
     }

@@ -349,8 +349,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Says who reads, for the shield. A client that has sent more requests does not wait.
     pub(super) fn note_reader(&mut self, session: &mut Session, is_last: bool) {
-        let waited_ms = std::mem::take(&mut session.waited_ms);
-        self.ks.reader = ReadingClient { id: session.client.id, may_wait: is_last, waited_ms };
+        self.ks.reader = ReadingClient { id: session.client.id, may_wait: is_last };
     }
 
     /// Records that a request belongs to another node. Later requests for its slots must wait, too.

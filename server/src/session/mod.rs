@@ -82,8 +82,6 @@ pub struct Session {
     pub(crate) acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub(crate) is_held_elsewhere: bool,
-    /// How long the next command has waited already for another client's load, until its key moved to another node (ms).
-    pub(crate) waited_ms: u32,
     /// Whether the connection closes after the present reply (QUIT, protocol errors).
     pub closes: bool,
     /// The subscriptions. `None` if there are none.
@@ -150,7 +148,6 @@ impl Session {
             written: None,
             acknowledged: 0,
             is_held_elsewhere: false,
-            waited_ms: 0,
             closes: false,
             subscriptions: None,
             tracking: None,

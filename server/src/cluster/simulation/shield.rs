@@ -15,7 +15,7 @@ use super::{
 const SCENARIO: u64 = 20;
 /// Seeds that have found a bug.
 const REGRESSIONS: [u64; 0] = [];
-/// The time for which a change of owner may delay any request.
+/// The time for which a change of owner may delay any request. A read may also wait once at each owner.
 const HANDOFF_MS: u64 = 250;
 const CRASH_MS: u64 = 1_000;
 const CUT_MS: u64 = 3_500;
@@ -40,7 +40,7 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
 /// Writers work until shortly after a fault. Readers continue until the cache must have converged, and a little longer.
 fn change_owners(world: &mut World) {
     let (host, compared) = (world.some_host(), world.look_aside.compared);
-    world.look_aside.read_ms_max = WAIT_MS + HANDOFF_MS;
+    world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_MS;
     world.look_aside.is_writing = true;
     // The cache cannot know of a DEL that is lost together with its entry node.
     world.avoided.insert(host);
@@ -49,11 +49,11 @@ fn change_owners(world: &mut World) {
         0 => world.leave(host),
         1 => assert!(world.join()),
         2 => {
-            world.look_aside.read_ms_max = WAIT_MS + CRASH_MS;
+            world.look_aside.read_ms_max = 2 * WAIT_MS + CRASH_MS;
             assert!(world.crash(host));
         }
         _ => {
-            world.look_aside.read_ms_max = WAIT_MS + CUT_MS;
+            world.look_aside.read_ms_max = 2 * WAIT_MS + CUT_MS;
             world.cut_off(&BTreeSet::from([host]), false);
         }
     }

@@ -52,9 +52,6 @@ impl Connection {
                 // The command waits at the new owner for the remaining time.
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
-                if yields {
-                    self.session.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
-                }
                 self.pending.splice(0..0, blocked.request(rest_ms));
                 true
             }

@@ -96,8 +96,6 @@ pub(crate) struct RemoteBatch {
     pub(crate) selects: Option<usize>,
     /// Whether it is a read that may wait for another client's load. Anything that the client sends ends that wait.
     pub(crate) yields_to_input: bool,
-    /// How long it has waited already, before it was sent (ms).
-    pub(crate) waited_ms: u32,
     /// Whether it is a transaction whose watched keys the session still observes until it has run.
     pub(crate) keeps_watch: bool,
 }
@@ -133,7 +131,6 @@ impl Default for RemoteBatch {
             units: None,
             selects: None,
             yields_to_input: false,
-            waited_ms: 0,
             keeps_watch: false,
         }
     }
@@ -294,7 +291,7 @@ impl RemoteBatch {
         (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
         (self.parked_bytes, self.has_left_out) = (0, false);
         (self.is_extended, self.keeps_watch) = (false, false);
-        (self.yields_to_input, self.waited_ms) = (false, 0);
+        self.yields_to_input = false;
         (self.deadline, self.retry_at, self.waker) = (None, None, None);
         (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
         (self.units, self.selects) = (None, None);

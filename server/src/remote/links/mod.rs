@@ -553,7 +553,7 @@ impl Links {
         item.manner.is_retry = item.may_have_run;
         if item.may_have_run || item.manner.may_wait {
             let age_ms = now.saturating_duration_since(remote.began).as_millis();
-            item.manner.age_ms = u32::try_from(age_ms).unwrap_or(u32::MAX).saturating_add(remote.waited_ms);
+            item.manner.age_ms = u32::try_from(age_ms).unwrap_or(u32::MAX);
         }
         item.state = State::Sent { peer, frame: frame.number };
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();

@@ -33,8 +33,6 @@ pub struct ReadingClient {
     pub id: u64,
     /// Whether it can wait: it has sent nothing more, so that a wait holds up no other request.
     pub may_wait: bool,
-    /// How long it has waited already, at a former owner of the key (ms).
-    pub waited_ms: u32,
 }
 
 /// How to store a value of a protected key.
@@ -159,7 +157,7 @@ impl<'s> Keyspace<'s> {
         let reader = Reader {
             // 32 bits are enough to tell the clients of one key apart.
             id: (self.reader.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
-            wait_ms: wait_ms.saturating_sub(self.reader.waited_ms),
+            wait_ms,
             has_token: fetch.is_some(),
         };
         // Leases are always counted with the rule's own length.

@@ -150,7 +150,6 @@ impl Client {
                     application.take_replies(&call, &answer.reply, now);
                     State::Idle { until_ms: now.ms + PAUSE_MS }
                 } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
-                    connection.session.waited_ms = (now.ms - since_ms) as u32;
                     State::Held(call)
                 } else {
                     State::Blocked(call, blocked, since_ms)
