@@ -37,6 +37,10 @@ pub enum Merge {
     Positions,
     /// The arrays are concatenated (KEYS).
     Concat,
+    /// The elements of all arrays, each once (PUBSUB CHANNELS).
+    Union,
+    /// All parts list the same names, each with a number. The numbers are added up (PUBSUB NUMSUB).
+    Counts,
     /// The first reply that is not null (RANDOMKEY).
     First,
     /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots.

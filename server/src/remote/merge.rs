@@ -1,5 +1,7 @@
 //! Commands that are split over several slots or nodes, and how the replies of the parts are combined.
 
+use std::collections::BTreeSet;
+
 use rondache_protocol::{
     command::Merge,
     resp::{
@@ -105,6 +107,20 @@ impl Gather {
                 reply.array(arrays.iter().map(|(count, _)| usize::try_from(*count).unwrap_or(0)).sum());
                 arrays.iter().for_each(|(_, elements)| reply.raw(elements));
             }
+            Merge::Union => {
+                let all: BTreeSet<&[u8]> = replies.iter().flat_map(|part| elements(part)).collect();
+                reply.array(all.len());
+                all.into_iter().for_each(|element| reply.raw(element));
+            }
+            Merge::Counts => {
+                let parts: Vec<Vec<&[u8]>> = replies.iter().map(|part| elements(part).collect()).collect();
+                let pairs = parts.first().map_or(&[][..], |first| first.as_chunks::<2>().0);
+                reply.array(2 * pairs.len());
+                for (at, [name, _]) in pairs.iter().enumerate() {
+                    reply.raw(name);
+                    reply.integer(parts.iter().filter_map(|part| Some(header(part.get(2 * at + 1)?)?.0)).sum());
+                }
+            }
             Merge::Positions => {
                 let mut elements: Vec<Option<&[u8]>> = vec![None; self.places.len()];
                 let mut places = self.places.iter();
@@ -149,6 +165,12 @@ pub(crate) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
     Some((number, reply.get(end + 2..)?))
 }
 
+/// The encoded elements of an array.
+fn elements(array: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let first = header(array).and_then(|(_, rest)| split_value(rest));
+    std::iter::successors(first, |(_, rest)| split_value(rest)).map(|(element, _)| element)
+}
+
 /// The text of a bulk or verbatim string.
 fn text(reply: &[u8]) -> &str {
     let (len, body) = header(reply).unwrap_or_default();
@@ -184,7 +206,9 @@ mod tests {
     #[test]
     fn malformed_part_does_not_panic() {
         for part in [&b""[..], b"*", b"*9\r\n", b"*1\r\n$99\r\na", b":x\r\n", b"$\r\n"] {
-            for merge in [Merge::Sum, Merge::AllOk, Merge::Positions, Merge::Concat, Merge::First] {
+            for merge in
+                [Merge::Sum, Merge::AllOk, Merge::Positions, Merge::Concat, Merge::First, Merge::Union, Merge::Counts]
+            {
                 combined(merge, &[0, 7], &[part, part]);
             }
         }

@@ -69,3 +69,16 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     near.expect(&format!("{event}{end}"));
     far.expect(end);
 }
+
+#[test]
+fn subscribers_of_all_nodes_are_counted() {
+    let cluster = Cluster::start(3);
+    let _listeners = [(0, "news"), (1, "news"), (2, "jobs")].map(|(at, channel)| {
+        let mut listener = cluster.connect(at);
+        listener.text(&format!("SUBSCRIBE {channel}"));
+        listener
+    });
+    let mut client = cluster.connect(0);
+    client.call("PUBSUB NUMSUB news none jobs", "*6|$4|news|:2|$4|none|:0|$4|jobs|:1|");
+    client.call("PUBSUB CHANNELS|PUBSUB NUMSUB", "*2|$4|jobs|$4|news|*0|");
+}

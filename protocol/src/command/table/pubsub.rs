@@ -1,6 +1,8 @@
 //! Publish/subscribe.
 
-use crate::command::{ChannelArgs, CommandSpec, ConnectionEffect, Flags as F, Group, KeyAccess as A, KeySpec as K};
+use crate::command::{
+    ChannelArgs, CommandSpec, ConnectionEffect, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::PubSub, since)
@@ -62,6 +64,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 /// The subcommands of PUBSUB.
 const PUBSUB: &[CommandSpec] = &[
     command("channels", -2, "2.8.0")
+        .spread(Spread::AllNodes(Merge::Union))
         .syntax("[pattern]")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE])
         .docs("Lists the channels that have subscribers.", "O(N) for N channels"),
@@ -70,14 +73,17 @@ const PUBSUB: &[CommandSpec] = &[
         .flags(&[F::PUBSUB, F::LOADING, F::STALE])
         .docs("Counts the patterns that have subscribers.", "O(1)"),
     command("numsub", -2, "2.8.0")
+        .spread(Spread::AllNodes(Merge::Counts))
         .syntax("[channel]…")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE])
         .docs("Counts the subscribers of channels.", "O(N) for N channels requested"),
     command("shardchannels", -2, "7.0.0")
+        .spread(Spread::AllNodes(Merge::Union))
         .syntax("[pattern]")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE])
         .docs("Lists the shard channels that have subscribers.", "O(N) for N shard channels"),
     command("shardnumsub", -2, "7.0.0")
+        .spread(Spread::AllNodes(Merge::Counts))
         .syntax("[channel]…")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE])
         .docs("Counts the subscribers of shard channels.", "O(N) for N shard channels requested"),
