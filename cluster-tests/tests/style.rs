@@ -138,8 +138,8 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
 #[test]
 fn command_names_are_compared_only_in_their_families() {
     let forms = ["spec.name ==", "spec.name !=", "match spec.name", "matches!(spec.name", "args.is(0,"];
-    // `foreign.rs` looks for words of HTTP, which are no commands.
-    let exempt = ["server/src/command/", "server/src/session/foreign.rs"];
+    // `foreign.rs` looks for words of HTTP, which are no commands. A spec of the benches describes a server.
+    let exempt = ["server/src/command/", "server/src/session/foreign.rs", "benches/"];
     let is_checked = |source: &&Source| !source.is_test() && !exempt.iter().any(|path| source.path.starts_with(path));
     let compares = |line: &str| forms.iter().any(|form| line.contains(form));
     let places: Vec<String> = sources().iter().filter(is_checked).flat_map(|source| source.places(compares)).collect();

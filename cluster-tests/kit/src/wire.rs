@@ -69,7 +69,7 @@ impl<S: Read + Write> Wire<S> {
     pub fn send_all(&mut self, lines: &[&str]) {
         let encode = |line: &&str| match line.contains('"') {
             true => format!("{line}\r\n").into_bytes(),
-            false => request(&line.split(' ').collect::<Vec<_>>()),
+            false => request(&line.trim_end_matches(' ').split(' ').collect::<Vec<_>>()),
         };
         self.send_bytes(&lines.iter().map(encode).collect::<Vec<_>>().concat());
     }

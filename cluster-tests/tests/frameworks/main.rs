@@ -37,7 +37,7 @@ const APPLICATIONS: &[Application] = &[
     Application::new("python/django_app.py"),
     Application::new("python/flask_app.py"),
     Application::new("python/aiocache_app.py"),
-    Application::new("python/celery_app.py").queue("celery"),
+    Application::new("python/celery_app.py").queue("celery").whole(),
     Application::new("python/rq_app.py").queue("rq:queue:default").whole(),
     Application::new("python/arq_app.py").queue("arq:queue"),
     Application::new("python/huey_app.py").queue("huey.redis.jobs"),

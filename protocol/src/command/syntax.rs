@@ -175,7 +175,9 @@ mod tests {
                 let mut parser = Parser(spec.syntax);
                 let words = names + parser.sequence().iter().map(words_min).sum::<usize>();
                 assert_eq!(parser.0, "", "{} {}", command.name, spec.name);
-                assert!(!spec.has_keys() || spec.accepts(words), "{} {}", command.name, spec.name);
+                // A search needs a centre unless it has a polygon, which the syntax cannot say.
+                let centre = if spec.syntax.contains("BYPOLYGON") { 2 } else { 0 };
+                assert!(!spec.has_keys() || spec.accepts(words + centre), "{} {}", command.name, spec.name);
             }
         }
     }

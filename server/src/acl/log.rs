@@ -205,7 +205,7 @@ mod tests {
         let shown: Vec<_> = entries.iter().map(|entry| (entry.id, entry.event.object.as_str(), entry.count)).collect();
         assert_eq!(shown, [(2, "a", 1), (0, "a", 2), (1, "b", 1)]);
         assert_eq!((entries[1].created_ms, entries[1].client.as_str()), (0, "client at 60000"));
-        assert_eq!(log.counts().map(|(_, count)| count).collect::<Vec<_>>(), [0, 0, 4, 0, 0]);
+        assert_eq!(log.counts().map(|(_, count)| count).collect::<Vec<_>>(), [0, 0, 4, 0, 0, 0]);
     }
 
     #[test]

@@ -3,6 +3,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import threading
 import time
 
 URL = os.environ["REDIS_URL"]
@@ -16,13 +17,22 @@ def slowly_double(number):
     return 2 * number
 
 
+def fail_if_it_ends(process, is_done):
+    process.wait()
+    if not is_done.is_set():
+        os._exit(1)
+
+
 @contextlib.contextmanager
 def worker(*arguments):
     """Runs a module as a worker process."""
     with subprocess.Popen([sys.executable, "-m", *arguments], stdin=subprocess.DEVNULL, stdout=sys.stderr) as process:
+        is_done = threading.Event()
+        threading.Thread(target=fail_if_it_ends, args=(process, is_done), daemon=True).start()
         try:
             yield process
         finally:
+            is_done.set()
             process.terminate()
 
 

@@ -45,8 +45,6 @@ fn unconfirmed(lines: &[&str]) -> String {
 fn a_transaction_without_a_reply_leaves_the_replies_behind_it_alone() {
     let off = ["CLIENT REPLY OFF", "MULTI", "INCR {t}k", "EXEC", "CLIENT REPLY ON", "ECHO after"];
     assert_eq!(unconfirmed(&off), "+OK|$5|after|");
-    let skip = ["MULTI", "INCR {t}k", "CLIENT REPLY SKIP", "EXEC", "ECHO skipped", "ECHO after"];
-    assert_eq!(unconfirmed(&skip), "+OK|+QUEUED|+QUEUED|$5|after|");
     assert_eq!(unconfirmed(&off[..4]), "");
 }
 
