@@ -8,6 +8,8 @@
 //! Keys of slots that another node owns are not removed here but by that node's effects. When this node becomes the
 //! owner, the bounds are reset and computed again.
 
+use std::sync::Arc;
+
 use super::{
     SHARDS,
     key::Key,
@@ -166,12 +168,15 @@ impl Sweeper {
         if noted.min_ms > now_ms {
             return;
         }
-        let due =
-            noted.by_key.iter().filter(|(key, deadline_ms)| **deadline_ms <= now_ms && owned.has_key(database, key));
-        let due: Vec<Box<[u8]>> = due.map(|(key, _)| key.clone()).take(CHUNK_HASHES).collect();
+        if database.whole_slot().is_some() && !owned.has_key(database, b"") {
+            noted.min_ms = u64::MAX;
+            return;
+        }
+        let later = (now_ms + 1, Arc::default());
+        let due = noted.by_time.range(..&later).map(|(_, key)| key).filter(|key| owned.has_key(database, key));
+        let due: Vec<Arc<[u8]>> = due.take(CHUNK_HASHES).cloned().collect();
         if due.len() < CHUNK_HASHES {
-            noted.min_ms =
-                noted.by_key.values().copied().filter(|deadline_ms| *deadline_ms > now_ms).min().unwrap_or(u64::MAX);
+            noted.min_ms = noted.by_time.range(later..).next().map_or(u64::MAX, |(deadline_ms, _)| *deadline_ms);
         }
         for bytes in due {
             swept.visited += 1;

@@ -1,5 +1,10 @@
 //! A shard: the slots that share one lock.
 
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
 use parking_lot::{Mutex, MutexGuard};
 use rondache_protocol::slot::{Database, WholeDatabases};
 
@@ -50,7 +55,9 @@ pub(crate) struct Sweep {
 #[derive(Debug)]
 pub(crate) struct FieldDeadlines {
     /// For each hash a lower bound of its fields' deadlines (Unix time in ms).
-    pub(crate) by_key: KeyedMap<Box<[u8]>, u64>,
+    pub(crate) by_key: BTreeMap<Arc<[u8]>, u64>,
+    /// The same, ordered by time. A whole database can have too many hashes to search them, or to rehash a table.
+    pub(crate) by_time: BTreeSet<(u64, Arc<[u8]>)>,
     /// A lower bound of all values in `by_key`.
     pub(crate) min_ms: u64,
 }
@@ -111,21 +118,29 @@ impl Db {
 
     /// Records that a field of the hash at `key` expires at `deadline_ms`.
     pub(crate) fn note_field_deadline(&mut self, key: &[u8], deadline_ms: u64) {
-        let noted = self
-            .field_deadlines
-            .get_or_insert_with(|| Box::new(FieldDeadlines { by_key: KeyedMap::default(), min_ms: u64::MAX }));
+        let noted = self.field_deadlines.get_or_insert_with(|| {
+            Box::new(FieldDeadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new(), min_ms: u64::MAX })
+        });
         noted.min_ms = noted.min_ms.min(deadline_ms);
-        match noted.by_key.get_mut(key) {
-            Some(earliest_ms) => *earliest_ms = deadline_ms.min(*earliest_ms),
-            None => drop(noted.by_key.insert(key.into(), deadline_ms)),
-        }
+        let key = match noted.by_key.get_key_value(key) {
+            Some((_, earliest_ms)) if *earliest_ms <= deadline_ms => return,
+            Some((key, earliest_ms)) => {
+                noted.by_time.remove(&(*earliest_ms, key.clone()));
+                key.clone()
+            }
+            None => Arc::from(key),
+        };
+        noted.by_time.insert((deadline_ms, key.clone()));
+        noted.by_key.insert(key, deadline_ms);
     }
 
     /// Removes the field deadlines of a key that was deleted or replaced.
     #[inline]
     pub(crate) fn forget_field_deadlines(&mut self, key: &[u8]) {
-        if let Some(noted) = &mut self.field_deadlines {
-            noted.by_key.remove(key);
+        if let Some(noted) = &mut self.field_deadlines
+            && let Some((key, deadline_ms)) = noted.by_key.remove_entry(key)
+        {
+            noted.by_time.remove(&(deadline_ms, key));
             if noted.by_key.is_empty() {
                 self.field_deadlines = None;
             }
