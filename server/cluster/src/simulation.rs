@@ -44,13 +44,13 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
 const PER_SCENARIO: u64 = 1_000_000;
 
 /// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise these are the `regressions` of the
-/// scenario and `RONDACHE_SIM_SEEDS` others (default: `usual`).
+/// scenario and `RONDACHE_SIM_SEEDS` others (default: `usual`), from its `RONDACHE_SIM_FIRST`th on.
 fn seeds(scenario: u64, regressions: &[u64], usual: u64) -> Vec<u64> {
     let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
     if let Some(seed) = number("RONDACHE_SIM_SEED") {
         return if seed / PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
     }
-    let first = scenario * PER_SCENARIO;
+    let first = scenario * PER_SCENARIO + number("RONDACHE_SIM_FIRST").unwrap_or(0);
     let count = number("RONDACHE_SIM_SEEDS").unwrap_or(usual);
     let known = regressions.iter().copied().filter(|seed| seed / PER_SCENARIO == scenario);
     known.chain(first..first + count).collect()

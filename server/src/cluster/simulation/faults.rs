@@ -32,6 +32,12 @@ pub(super) enum Scenario {
     Dwindling,
     /// Two nodes cannot reach each other, but all others reach both. No client sees an error.
     Parted,
+    /// As `Rough`, while replicas are short of memory and their owners evict.
+    Pressure,
+    /// All nodes are killed, and are started again in any order, some of them behind a cut. They become one cluster.
+    Blackout,
+    /// A node is restarted while it is cut off, and starts its cluster again. That costs the others no write.
+    FalseStart,
 }
 
 /// How long a cluster may take to recover.
@@ -40,7 +46,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 impl Scenario {
     pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
-        let write_acks = if self == Self::Rough { random.usize(..2) } else { 1 };
+        let write_acks = if matches!(self, Self::Rough | Self::Pressure) { random.usize(..2) } else { 1 };
         let skew_ms_max = if random.bool() { random.i64(0..2_000) } else { 0 };
         let replicas = 1 + usize::from(random.u8(..4) == 0);
         let options = Options { write_acks, skew_ms_max, replicas, ..Options::default() };
@@ -50,6 +56,8 @@ impl Scenario {
                 let asks = if random.bool() { Asks::Several } else { Asks::One };
                 Options { write_acks, asks, policy: PartitionPolicy::Majority, ..options }
             }
+            Self::Pressure => Options { lacks_memory: true, ..options },
+            Self::Blackout | Self::FalseStart => Options { saves_cluster: true, ..options },
             Self::Several => Options { asks: Asks::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
@@ -66,7 +74,9 @@ impl Scenario {
         for _ in 0..faults {
             match self {
                 Self::Calm | Self::Several | Self::Replicas => calm(world),
-                Self::Rough => rough(world),
+                Self::Rough | Self::Pressure => rough(world),
+                Self::Blackout => blackout(world),
+                Self::FalseStart => false_start(world),
                 Self::Isolation => isolation(world),
                 Self::Majority => cut_in_two(world),
                 Self::Faltering => faltering(world),
@@ -79,7 +89,10 @@ impl Scenario {
         world.settle(SETTLE_MS);
         world.let_clients(false);
         world.check_replicas();
-        if self != Self::Rough && !world.is_lossy {
+        if self == Self::Pressure {
+            let nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
+            assert!(nodes.map(|node| node.node.stats.sum(|stats| stats.evicted.get())).sum::<u64>() > 0);
+        } else if self != Self::Rough && !world.is_lossy {
             world.check_histories();
         }
         assert!(world.history.answered > 100, "too little was asked to show anything: {}", world.history.answered);
@@ -233,6 +246,38 @@ fn parted(world: &mut World) {
     world.run(ms);
     world.heal();
     world.settle(SETTLE_MS);
+}
+
+fn blackout(world: &mut World) {
+    world.is_lossy = true;
+    let mut hosts = world.staying();
+    hosts.iter().for_each(|&host| world.kill(host));
+    if world.random.u8(..3) == 0 {
+        let side = some_side(world);
+        world.cut_off(&side, false);
+    }
+    world.random.shuffle(&mut hosts);
+    for host in hosts {
+        world.restart(host);
+        let ms = if world.random.bool() { world.random.u64(..4_000) } else { 10 };
+        world.run(ms);
+    }
+    world.heal();
+    world.settle(SETTLE_MS);
+}
+
+fn false_start(world: &mut World) {
+    let host = world.some_host();
+    world.avoided.insert(host);
+    world.run(500);
+    world.cut_off(&BTreeSet::from([host]), false);
+    world.kill(host);
+    world.restart(host);
+    let ms = world.random.u64(500..10_000);
+    world.run(ms);
+    world.heal();
+    world.settle(SETTLE_MS);
+    world.avoided.clear();
 }
 
 fn some_side(world: &mut World) -> BTreeSet<usize> {

@@ -102,6 +102,21 @@ fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
 }
 
 #[test]
+fn replicas_equal_their_owners_after_evictions_and_any_faults() {
+    run_all(9, Scenario::Pressure);
+}
+
+#[test]
+fn nodes_become_one_cluster_after_a_restart_of_all() {
+    run_all(10, Scenario::Blackout);
+}
+
+#[test]
+fn node_that_starts_its_cluster_again_yields_to_the_living_one() {
+    run_all(11, Scenario::FalseStart);
+}
+
+#[test]
 fn one_seed_gives_one_trace() {
     assert_eq!(run(1_000_007, Scenario::Rough), run(1_000_007, Scenario::Rough));
     assert_ne!(run(1_000_007, Scenario::Rough), run(1_000_008, Scenario::Rough));

@@ -84,7 +84,7 @@ impl fmt::Display for Seed {
 
 /// The result of one seed's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// This node.
     Itself,
     /// A node that also looks for a cluster.
@@ -103,19 +103,19 @@ pub(super) enum Found {
 /// seeds, and none of them knows a cluster for some rounds. A former member of a cluster starts that one again, also if
 /// it is not a seed.
 #[derive(Debug, Default)]
-pub(super) struct Founding {
+pub(crate) struct Founding {
     rounds: u32,
     was_member: bool,
 }
 
 impl Founding {
     /// `was_member`: the node was in a cluster before.
-    pub(super) fn new(was_member: bool) -> Self {
+    pub(crate) fn new(was_member: bool) -> Self {
         Self { rounds: 0, was_member }
     }
 
     /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
-    pub(super) fn may_found(&mut self, me: Identity, found: &[Found]) -> bool {
+    pub(crate) fn may_found(&mut self, me: Identity, found: &[Found]) -> bool {
         if self.was_member {
             return self.may_begin_again(me, found);
         }

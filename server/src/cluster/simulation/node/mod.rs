@@ -26,6 +26,7 @@ use rondache_cluster::{
 };
 use rondache_protocol::bus::{hello::VERSIONS, identity::Identity, replicate::SlotPosition};
 use rondache_store::{
+    evict::Scope,
     replicate::Role,
     shield::rules::{self, Rules},
 };
@@ -38,6 +39,7 @@ use crate::{
         replication::{Outlets, Replication, mover::Mover, plane::Plane},
         routing::{PeerIndex, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
         runtime::coordination,
+        thread::seeds::Founding,
     },
     config::{cluster::ClusterSettings, settings::Settings},
     net::worker::Worker,
@@ -58,6 +60,7 @@ const STREAMS_MS: u64 = 100;
 const BEAT_MS: u64 = 1_000;
 /// … and in `thread/driver.rs`.
 const DEPARTURE_MS: u64 = 500;
+const LOOK_AGAIN_MS: u64 = 30_000;
 /// The pause between two attempts to join, and to reach a member whose address refuses connections.
 const JOIN_PAUSE_MS: u64 = 300;
 
@@ -97,6 +100,9 @@ pub(super) struct SimNode {
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
+    /// Set if its host has saved a cluster.
+    pub(super) founding: Option<Founding>,
+    lacks_memory: bool,
     guarding: Guarding,
     reads_chosen_by: ChosenBy,
     plane: Plane,
@@ -136,6 +142,7 @@ impl SimNode {
         let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
         let policy = coordination::policy_of(&settings);
         let node = Node::new(settings);
+        node.store.set_evicting(options.lacks_memory, Scope::All);
         let identity = node.cluster.identity;
         let (replication, outlets) = Replication::new(node.clone(), STREAMS);
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
@@ -170,6 +177,8 @@ impl SimNode {
             is_joined: false,
             is_leaving: false,
             ends_ms: None,
+            founding: None,
+            lacks_memory: options.lacks_memory,
             guarding: Guarding::default(),
             reads_chosen_by: ChosenBy::default(),
             plane: Plane::new(replication.clone()),
@@ -188,6 +197,13 @@ impl SimNode {
         self.drive(now, |coordinator, io| coordinator.found(io));
     }
 
+    /// Starts its former cluster again, whose other members count as dead.
+    pub(super) fn found_again(&mut self, now: Now, saved: Vec<MemberInfo>) {
+        self.mark_joined();
+        self.drive(now, |coordinator, io| coordinator.found_again(io));
+        self.enter(now, saved.into_iter().map(|info| Entry { info, renewal: 0, dead_for_ms: Some(0) }).collect());
+    }
+
     /// Starts as a node that looks for its cluster.
     pub(super) fn seek(&mut self, now: Now) {
         self.node.cluster.routing.set_clustered(true);
@@ -197,12 +213,18 @@ impl SimNode {
 
     /// The node has joined a cluster with these members.
     pub(super) fn enter(&mut self, now: Now, members: Vec<Entry>) {
-        if std::mem::replace(&mut self.is_joined, true) {
+        if !self.is_joined {
+            self.mark_joined();
+        } else if self.founding.is_none() {
             return;
         }
-        assert!(self.node.store.reseed(HASH_SEED, Default::default()), "nothing was served before");
         self.membership.on_welcome(now.ms, members);
         self.after_gossip(now);
+    }
+
+    fn mark_joined(&mut self) {
+        self.is_joined = true;
+        assert!(self.node.store.reseed(HASH_SEED, Default::default()), "nothing was served before");
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<Entry> {
@@ -300,6 +322,9 @@ impl SimNode {
                 self.outbox.push(Parcel::Join(Box::new(self.membership.me().clone())));
             }
             return;
+        }
+        if self.founding.is_some() && age_ms.is_multiple_of(LOOK_AGAIN_MS) {
+            self.outbox.push(Parcel::Join(Box::new(self.membership.me().clone())));
         }
         self.tick_guard(now, random);
         if age_ms.is_multiple_of(COORDINATOR_TICK_MS) {

@@ -8,7 +8,7 @@ use std::{
 
 use rondache_protocol::bus::{
     identity::Identity,
-    replicate::{Ack, put_ack},
+    replicate::{Ack, SHARE_ALL, put_ack},
 };
 use rondache_store::replicate::outgoing::Outgoing;
 
@@ -83,6 +83,10 @@ impl SimNode {
         if let Some(applier) = self.streams.applying.get_mut(&wire) {
             let mut acks = Vec::new();
             applier.apply(bytes, &mut acks).expect("members make sense");
+            // All simulated nodes share one allocator, so chance takes the place of a measurement.
+            if self.lacks_memory && fastrand::u8(..16) == 0 {
+                put_ack(&mut acks, &Ack::Shed { share: fastrand::u32(..SHARE_ALL / 2), is_full: fastrand::bool() });
+            }
             put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
             return Some(acks);
         }

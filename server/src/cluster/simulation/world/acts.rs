@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rondache_cluster::member::MemberInfo;
+
 use super::{Host, World};
-use crate::cluster::simulation::node::SimNode;
+use crate::cluster::{simulation::node::SimNode, thread::seeds::Founding};
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
@@ -14,7 +16,7 @@ impl World {
         let skew_ms_max = self.options.skew_ms_max;
         let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
         let skews_ms = vec![(self.now_ms, skew_ms)];
-        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms });
+        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, saved: Vec::new() });
         self.begin(self.hosts.len() - 1);
     }
 
@@ -28,6 +30,7 @@ impl World {
         } else {
             node.seek(now)
         }
+        node.founding = (!self.hosts[host].saved.is_empty()).then(|| Founding::new(true));
         self.places.insert(node.identity, host);
         self.hosts[host].node = Some(node);
         self.hosts[host].inbox.clear();
@@ -38,6 +41,10 @@ impl World {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
+        if self.options.saves_cluster && node.is_joined {
+            let members = node.view.members.values().map(|member| MemberInfo::clone(&member.info));
+            self.hosts[host].saved = members.filter(|info| info.identity != node.identity).collect();
+        }
         self.end_wires_of(&node.identity);
         let now = self.now();
         for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
@@ -106,12 +113,16 @@ impl World {
         nodes.map(|node| node.view.counted()).max().unwrap_or(0)
     }
 
+    pub(in crate::cluster::simulation) fn restart(&mut self, host: usize) {
+        self.note(&("restart", host));
+        self.begin(host);
+    }
+
     /// Starts a node on each host that has none.
     pub(in crate::cluster::simulation) fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
             if self.hosts[host].node.is_none() {
-                self.note(&("restart", host));
-                self.begin(host);
+                self.restart(host);
             }
         }
     }

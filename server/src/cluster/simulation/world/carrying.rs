@@ -1,12 +1,15 @@
 //! Carries messages and bytes between the hosts.
 
-use rondache_cluster::simulation::Kind;
+use rondache_cluster::{member::MemberInfo, simulation::Kind};
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Event, What, World};
-use crate::cluster::simulation::{
-    node::{Parcel, SimNode, bus_addr, host_at},
-    wires::{End, Signal, Use},
+use crate::cluster::{
+    simulation::{
+        node::{Parcel, SimNode, bus_addr, host_at},
+        wires::{End, Signal, Use},
+    },
+    thread::seeds::Found,
 };
 
 /// The time limit for a handshake.
@@ -54,6 +57,7 @@ impl World {
                 Parcel::AskAlive(to, round) => {
                     self.send(host, self.places[&to], Some(to), What::AskAlive(node.identity, round));
                 }
+                Parcel::Join(info) if node.founding.is_some() => self.ask_saved_members(host, node, &info),
                 Parcel::Join(info) => {
                     let to = self.random.usize(..self.hosts.len());
                     if to != host {
@@ -69,6 +73,24 @@ impl World {
                     }
                 }
             }
+        }
+    }
+
+    /// One round of a node that looks for its former cluster, as in `thread/joining.rs`.
+    fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+        let (saved, mut found) = (self.hosts[host].saved.clone(), Vec::new());
+        for to in saved.iter().map(|info| host_at(&info.addrs.bus)) {
+            match &self.hosts[to].node {
+                _ if !self.network.is_joined(host, to) => found.push(Found::Silence),
+                None => found.push(Found::Nobody),
+                Some(other) if !other.is_joined => found.push(Found::Seeker(other.identity)),
+                Some(_) => self.send(host, to, None, What::Join(Box::new(me.clone()))),
+            }
+        }
+        let is_alone = !node.is_joined && found.len() == saved.len();
+        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.may_found(me.identity, &found)) {
+            self.note(&("starts the cluster again", host));
+            node.found_again(self.now(), saved);
         }
     }
 

@@ -62,6 +62,10 @@ pub(super) struct Options {
     pub(super) read_from: ReadFrom,
     /// Whether a rule protects all keys, and the clients are those of [`LookAside`].
     pub(super) is_shielded: bool,
+    /// Whether a node's members are saved, so that the next node of its host can start the cluster again.
+    pub(super) saves_cluster: bool,
+    /// Whether replicas are short of memory from time to time, and ask their owners to evict.
+    pub(super) lacks_memory: bool,
 }
 
 impl Default for Options {
@@ -76,6 +80,8 @@ impl Default for Options {
             asks: Asks::One,
             read_from: ReadFrom::Owner,
             is_shielded: false,
+            saves_cluster: false,
+            lacks_memory: false,
         }
     }
 }
@@ -88,6 +94,8 @@ pub(super) struct Host {
     inbox: Vec<What>,
     /// How much its Unix clock is ahead, and since when. In ascending order of time.
     skews_ms: Vec<(u64, i64)>,
+    /// The other members that its last node has saved.
+    saved: Vec<MemberInfo>,
 }
 
 /// An event for a node.
