@@ -2,6 +2,7 @@
 
 mod clocks;
 mod handoff;
+mod large;
 mod links;
 mod random;
 mod refusals;
@@ -46,6 +47,9 @@ use crate::{
 
 /// The time at which the tests begin.
 const NOW_MS: u64 = 1_700_000_000_000;
+
+/// A database that is whole by default.
+const WHOLE_DB: usize = 8;
 
 struct TestNode {
     node: Arc<Node>,

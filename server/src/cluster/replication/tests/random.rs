@@ -12,7 +12,7 @@ fn key(rng: &mut fastrand::Rng) -> String {
 }
 
 /// A random command on keys of one slot. Many fail because the key has another type.
-fn command(rng: &mut fastrand::Rng, now_ms: u64) -> String {
+fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
     let (a, b, n) = (key(rng), key(rng), rng.u64(..50));
     let at_ms = now_ms + 1 + rng.u64(..3000);
     match rng.u8(..48) {
@@ -25,6 +25,8 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64) -> String {
         11 | 12 => format!("RENAME {a} {b}"),
         13 => format!("RENAMENX {a} {b}"),
         14 => format!("COPY {a} {b} REPLACE"),
+        // Other databases are in other slots.
+        15 | 16 | 46 if db == WHOLE_DB => format!("UNLINK {a}"),
         15 => format!("COPY {a} {b} DB 1"),
         16 => format!("MOVE {a} 1"),
         17..20 => format!("RPUSH {a} {n} {n}x"),
@@ -63,7 +65,7 @@ fn run_some(node: &mut TestNode, rng: &mut fastrand::Rng, now_ms: &mut u64) {
     }
     for _ in 0..rng.u8(1..8) {
         *now_ms += u64::from(!is_transaction) * rng.u64(..20);
-        let line = command(rng, *now_ms);
+        let line = command(rng, *now_ms, node.session.db);
         node.run_at(*now_ms, &line);
     }
     if is_transaction {
@@ -77,11 +79,18 @@ fn fill(node: &mut TestNode) {
     }
 }
 
+/// Nodes of which the first owns the returned slot. With an odd seed it is the slot of a whole database.
+fn begin(nodes: usize, seed: u64) -> (World, u16) {
+    let (mut world, db) = (World::new(nodes, seed), if seed.is_multiple_of(2) { 0 } else { WHOLE_DB });
+    world.0.iter_mut().for_each(|node| node.session.db = db);
+    let slot = world.0[0].node.store.database(db).slot_of(b"{t}");
+    world.begin(slot);
+    (world, slot)
+}
+
 fn copy_under_load(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let slot = slot_of(b"{t}");
-    let mut world = World::new(2, seed);
-    world.begin(slot);
+    let (mut world, slot) = begin(2, seed);
     fill(&mut world.0[0]);
     let mut now_ms = NOW_MS;
     for _ in 0..50 {
@@ -125,9 +134,7 @@ fn a_replica_that_is_made_under_load_holds_what_its_owner_holds() {
 
 fn hand_back_and_forth(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let slot = slot_of(b"{t}");
-    let mut world = World::new(3, seed);
-    world.begin(slot);
+    let (mut world, slot) = begin(3, seed);
     let mut now_ms = NOW_MS;
     for _ in 0..30 {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
