@@ -104,10 +104,15 @@ fn trimmed(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>> {
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let mut out: Vec<Vec<u8>> = (0..kept)
         .map(|index| {
-            let arg = if redact::hides(spec, args, index) { redact::REPLACEMENT } else { args.get(index) };
-            let mut bytes = arg[..arg.len().min(ARG_LEN_MAX)].to_vec();
-            if arg.len() > ARG_LEN_MAX {
-                bytes.extend_from_slice(format!("... ({} more bytes)", arg.len() - ARG_LEN_MAX).as_bytes());
+            let whole = |arg: &[u8]| (arg[..arg.len().min(ARG_LEN_MAX)].to_vec(), arg.len());
+            let (mut bytes, len) = match args.storable(index) {
+                _ if redact::hides(spec, args, index) => whole(redact::REPLACEMENT),
+                // Joining its pieces would copy megabytes.
+                Some(long) => (long.pieces().flatten().take(ARG_LEN_MAX).copied().collect(), long.len()),
+                None => whole(args.get(index)),
+            };
+            if len > ARG_LEN_MAX {
+                bytes.extend_from_slice(format!("... ({} more bytes)", len - ARG_LEN_MAX).as_bytes());
             }
             bytes
         })
