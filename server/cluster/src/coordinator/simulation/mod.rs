@@ -21,9 +21,9 @@ use self::world::{Options, World};
 use crate::simulation;
 
 /// Seeds that have found a bug, in the coordinator or in the model.
-const REGRESSIONS: [u64; 27] = [
+const REGRESSIONS: [u64; 28] = [
     42, 89, 127, 152, 160, 181, 263, 267, 304, 353, 355, 375, 380, 874, 1_193, 3_000_029, 3_000_030, 3_000_040,
-    1_000_017, 1_000_080, 1_000_186, 1_000_725, 1_000_847, 1_000_908, 1_001_912, 2_000_019, 2_000_058,
+    1_000_017, 1_000_075, 1_000_080, 1_000_186, 1_000_725, 1_000_847, 1_000_908, 1_001_912, 2_000_019, 2_000_058,
 ];
 /// Seeds per scenario, unless the environment asks for more.
 const SEEDS: u64 = 12;

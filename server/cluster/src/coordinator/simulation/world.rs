@@ -445,14 +445,21 @@ impl World {
         self.note(&("crash", host));
         let (up, known) = self.staying_and_known();
         if up >= 3 && (up - 1) * 2 > known {
-            self.nodes[host].is_up = false;
+            self.end(host);
         }
     }
 
     /// Kills a node, even if no quorum is left.
     pub(super) fn kill(&mut self, host: usize) {
         self.note(&("kill", host));
+        self.end(host);
+    }
+
+    /// Ends a node's process, and with it its streams.
+    fn end(&mut self, host: usize) {
         self.nodes[host].is_up = false;
+        let (ended, now_ms) = (self.nodes[host].identity, self.now_ms);
+        self.nodes.iter_mut().for_each(|node| node.plane.broke(ended, now_ms));
     }
 
     /// The number of running nodes.

@@ -53,7 +53,14 @@ impl World {
             self.checks.idle_since_ms.clear();
             return;
         }
-        if let Some(error) = self.history.errors.get(self.checks.errors) {
+        // A frozen node that has lost a slot cannot know what became of the writes that it was executing.
+        let was_frozen = |error: &SeenError| {
+            error.reply.contains("UNKNOWN") && error.called_ms < self.hosts[error.host].frozen_until_ms
+        };
+        let mut errors = self.history.errors[self.checks.errors..].iter();
+        let unexcused = errors.find(|error| !was_frozen(error));
+        self.checks.errors = self.history.errors.len();
+        if let Some(error) = unexcused {
             let views: Vec<_> =
                 self.nodes().map(|(host, node)| (host, node.others(), node.view.has_quorum())).collect();
             let SeenError { host, called_ms, reply } = error;
