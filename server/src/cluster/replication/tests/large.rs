@@ -37,6 +37,8 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     let (mut world, mut steps, mut rng) = (World::new(2, 1), Steps::default(), fastrand::Rng::with_seed(1));
     let (node, replica) = (world.0[0].node.clone(), world.id(1));
     let slot = node.store.database(WHOLE_DB).slot_of(b"");
+    // Digests cover ranges of hashes, so the nodes need the same seed, as in a cluster.
+    assert!(world.0[1].node.store.reseed(node.store.seed(), Default::default()));
     world.begin(slot);
     world.0[0].session.db = WHOLE_DB;
     node.store.set_evicting(true, Scope::All);
@@ -68,8 +70,9 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     world.pump_all();
 
     assert_eq!(steps.time(|| world.0[0].run("FLUSHDB ASYNC")), "+OK|");
+    is_fast &= steps.report("FLUSHDB at the owner");
     steps.time(|| world.pump_all());
-    is_fast &= steps.report("FLUSHDB at the owner and the replica");
+    is_fast &= steps.report("FLUSHDB at the replica");
     assert!(world.0[1].content(slot).is_empty());
     assert_eq!(world.0[0].events(), []);
     assert!(is_fast);
