@@ -413,7 +413,7 @@ mod tests {
     }
 
     fn users(cell: &SettingsCell) -> Vec<String> {
-        let described = |user| rules::describe(user).replace(" sanitize-payload", "");
+        let described = rules::describe;
         cell.load().users.iter().map(|user| format!("{} {}", user.name(), described(user))).collect()
     }
 

@@ -52,7 +52,7 @@ pub(super) fn while_registering<R>(work: impl FnOnce() -> R) -> (R, Vec<Register
 }
 
 const NAME_RULE: &str =
-    "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
+    "names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
 fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -69,7 +69,7 @@ pub(super) fn register(lua: &Lua, args: MultiValue) -> Returned {
         _ => return Err("wrong number of arguments to server.register_function".into()),
     };
     if !is_name(&function.name) {
-        return Err(NAME_RULE.into());
+        return Err(format!("Function {NAME_RULE}").into());
     }
     REGISTERED.with_borrow_mut(|registered| {
         let registered = registered.get_or_insert_default();
@@ -218,7 +218,7 @@ fn read_first_line(text: &[u8]) -> Result<(String, usize), CommandError> {
     }
     let name = name.ok_or_else(|| CommandError::err("Library name was not given"))?;
     if !is_name(&name) {
-        return Err(CommandError::err(NAME_RULE));
+        return Err(CommandError::err(format_args!("Library {NAME_RULE}")));
     }
     if !engine.eq_ignore_ascii_case("lua") {
         return Err(CommandError::err(format_args!("Engine '{engine}' not found")));

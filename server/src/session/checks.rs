@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     acl::{audit::Event, call::Call, log::Context},
-    command::{CommandError, CommandResult, args::Args, registry::Command, scripting, server::debug},
+    command::{CommandError, CommandResult, args::Args, registry::Command, scripting, server::debug, subcommand},
 };
 
 /// Commands that CLIENT PAUSE … WRITE delays.
@@ -162,6 +162,10 @@ impl Executor<'_, '_> {
         args: &Args<'_>,
     ) -> CommandResult {
         self.check_login(session, command.spec)?;
+        if !command.spec.subcommands.is_empty() && args.len() > 1 {
+            // Libraries probe for newer subcommands. That is no matter for ACL LOG.
+            subcommand(command.spec, args)?;
+        }
         let call = Call::new(command, args, session.queueing_db());
         if !call.spec().accepts(args.len()) {
             // The permissions would look for keys that are missing.

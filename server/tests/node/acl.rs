@@ -151,10 +151,8 @@ fn subcommands_show_users_without_their_passwords() {
     assert_eq!(
         call::<Vec<String>>(&mut connection, "ACL LIST"),
         [
-            format!(
-                "user app on sanitize-payload #{hash} ~a* resetchannels -@all +config|get (%R~b resetchannels -@all +get)"
-            ),
-            "user default on nopass sanitize-payload ~* &* +@all".to_owned(),
+            format!("user app on #{hash} ~a* resetchannels -@all +config|get (%R~b resetchannels -@all +get)"),
+            "user default on nopass ~* &* +@all".to_owned(),
         ]
     );
     let mut user: HashMap<String, Value> = call(&mut connection, "ACL GETUSER app");
@@ -237,9 +235,7 @@ fn acl_file_holds_the_users() {
     );
     app.call("AUTH app x|PING", "+OK|+PONG|");
     let saved = fs::read_to_string(path).unwrap();
-    assert!(
-        saved.contains("user new on nopass sanitize-payload resetchannels -@all +echo\n") && !saved.contains("hush")
-    );
+    assert!(saved.contains("user new on nopass resetchannels -@all +echo\n") && !saved.contains("hush"));
     fs::write(path, saved.replace("user app", "user application")).unwrap();
     admin.call("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
     app.skip_to_end();
@@ -311,4 +307,11 @@ fn config_set_changes_neither_the_audit_log_nor_the_list_of_users() {
     for setting in ["audit-log stdout", "user intruder"] {
         assert!(refusal(&mut admin, &format!("CONFIG SET {setting}")).contains("immutable"), "{setting}");
     }
+}
+
+#[test]
+fn unknown_subcommand_is_no_denial() {
+    let node = NodeProcess::alone(&[]);
+    assert!(refusal(&mut connect_as(&node, "+get"), "CLIENT NEWER ON").contains("unknown subcommand"));
+    assert!(!node.wire().text("ACL LOG").contains("\"client\""));
 }

@@ -1,7 +1,7 @@
 //! The rules by which users are described: text to user, and user to text.
 //!
 //! ```text
-//! on sanitize-payload #2bb8… ~cache:* %R~user:* resetchannels &news db=0,1 -@all +@read (~* resetchannels -@all +ping)
+//! on #2bb8… ~cache:* %R~user:* resetchannels &news db=0,1 -@all +@read (~* resetchannels -@all +ping)
 //! ```
 //! State, password hashes, keys, channels, databases, commands; then further sets of permissions, in parentheses. The
 //! rules are those of [Redis and Valkey](https://valkey.io/topics/acl/). [`describe`] writes them in this order.
@@ -174,7 +174,7 @@ fn apply_to(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
         lower => match (lower.as_bytes(), rule.get(1..)) {
             ([b'~', ..], Some(pattern)) => add_keys(selector, Rights::all(), pattern)?,
             ([b'%', ..], Some(rest)) => {
-                let (rights, pattern) = rest.split_once('~').ok_or(RuleError::Syntax)?;
+                let (rights, pattern) = rest.split_once('~').unwrap_or((rest, ""));
                 add_keys(selector, read_rights(rights)?, pattern)?;
             }
             ([b'&', ..], Some(pattern)) => add_channels(selector, pattern)?,
@@ -297,8 +297,7 @@ pub fn read(name: &str, rules: &str, all_channels: bool) -> Result<User, RulesEr
 pub fn flags(user: &User) -> impl Iterator<Item = &'static str> {
     let state = if user.is_on { "on" } else { "off" };
     let nopass = user.accepts_any.then_some("nopass");
-    // As in Valkey, whose users can do without these checks.
-    [Some(state), nopass, Some("sanitize-payload")].into_iter().flatten()
+    [Some(state), nopass].into_iter().flatten()
 }
 
 /// The hashes of a user's passwords.

@@ -9,7 +9,7 @@ const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527
 /// the error.
 fn described(rules: &str) -> String {
     match read("u", rules, false) {
-        Ok(user) => describe(&user).replace(" sanitize-payload", ""),
+        Ok(user) => describe(&user),
         Err(error) => error.to_string(),
     }
 }
@@ -72,7 +72,7 @@ fn errors_are_those_of_valkey() {
         ("x", RuleError::Syntax),
         ("%~a", RuleError::Syntax),
         ("%RR~a", RuleError::Syntax),
-        ("%R", RuleError::Syntax),
+        ("%", RuleError::Syntax),
         (")", RuleError::Syntax),
         ("+nonsense", RuleError::UnknownCommand),
         ("+@nonsense", RuleError::UnknownCommand),
@@ -123,7 +123,7 @@ fn patterns_are_text_without_blanks() {
 #[test]
 fn new_users_and_selectors_have_the_channels_of_the_setting() {
     let user = read("u", "(+get)", true).unwrap();
-    assert_eq!(describe(&user), "off sanitize-payload &* -@all (&* -@all +get)");
+    assert_eq!(describe(&user), "off &* -@all (&* -@all +get)");
 }
 
 /// Rules that are valid in any order after `resetkeys resetchannels`.

@@ -291,8 +291,9 @@ impl Parser<'_, '_> {
     /// The position of the member at an argument. `None` if the key does not exist.
     fn member_position(&self, at: usize) -> Result<Option<Position>, CommandError> {
         let Some(set) = self.set else { return Ok(None) };
-        let score = set.score(self.args.get(at));
-        let score = score.ok_or(CommandError::coded("ERR could not decode requested zset member"))?;
+        let member = self.args.get(at);
+        let missing = || CommandError::err(format_args!("member {} does not exist", member.escape_ascii()));
+        let score = set.score(member).ok_or_else(missing)?;
         Ok(Some(Position::from_score(score)))
     }
 

@@ -38,7 +38,7 @@ fn options_that_contradict_each_other_are_refused() {
         ("FROMMEMBER Palermo BYRADIUS 1 km COUNT 0", "COUNT must be > 0"),
         ("FROMMEMBER Palermo BYRADIUS -1 km", "radius cannot be negative"),
         ("FROMMEMBER Palermo BYRADIUS 1 parsec", "unsupported unit"),
-        ("FROMMEMBER nobody BYRADIUS 1 km", "could not decode"),
+        ("FROMMEMBER nobody BYRADIUS 1 km", "member nobody does not exist"),
     ];
     for (options, refusal) in refusals {
         let reply = harness.run(&format!("GEOSEARCH places {options}"));

@@ -54,11 +54,13 @@ fn latest(ctx: &mut Ctx<'_, '_>) {
     ctx.reply.array(all.len());
     for (kind, event) in all {
         let last = event.samples.back().copied();
-        ctx.reply.array(4);
+        ctx.reply.array(6);
         ctx.reply.bulk(kind.as_bytes());
         ctx.reply.integer(last.map_or(0, |last| last.time_s as i64));
         ctx.reply.integer(last.map_or(0, |last| last.ms as i64));
         ctx.reply.integer(event.max_ms as i64);
+        ctx.reply.integer(event.sum_ms as i64);
+        ctx.reply.integer(event.count as i64);
     }
 }
 
