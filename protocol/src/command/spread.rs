@@ -39,6 +39,9 @@ pub enum Merge {
     Concat,
     /// The elements of all arrays, each once (PUBSUB CHANNELS).
     Union,
+    /// The parts list names, each with a number or with another such list. Counts are added up. Of durations, whose
+    /// names end in `_ms`, the longest is taken (SHIELD STATS).
+    Report,
     /// All parts list the same names, each with a number. The numbers are added up (PUBSUB NUMSUB).
     Counts,
     /// The first reply that is not null (RANDOMKEY).

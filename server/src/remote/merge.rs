@@ -1,6 +1,6 @@
 //! Commands that are split over several slots or nodes, and how the replies of the parts are combined.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_protocol::{
     command::Merge,
@@ -112,15 +112,8 @@ impl Gather {
                 reply.array(all.len());
                 all.into_iter().for_each(|element| reply.raw(element));
             }
-            Merge::Counts => {
-                let parts: Vec<Vec<&[u8]>> = replies.iter().map(|part| elements(part).collect()).collect();
-                let pairs = parts.first().map_or(&[][..], |first| first.as_chunks::<2>().0);
-                reply.array(2 * pairs.len());
-                for (at, [name, _]) in pairs.iter().enumerate() {
-                    reply.raw(name);
-                    reply.integer(parts.iter().filter_map(|part| Some(header(part.get(2 * at + 1)?)?.0)).sum());
-                }
-            }
+            Merge::Counts => add_up(replies, |_| false, reply),
+            Merge::Report => add_up(replies, |name| name.ends_with(b"_ms\r\n"), reply),
             Merge::Positions => {
                 let mut elements: Vec<Option<&[u8]>> = vec![None; self.places.len()];
                 let mut places = self.places.iter();
@@ -165,6 +158,29 @@ pub(crate) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
     Some((number, reply.get(end + 2..)?))
 }
 
+/// Writes the first part, in which each number is combined with those of the same name in the others.
+fn add_up(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
+    let first = parts.first().copied().unwrap_or_default();
+    reply.raw(&first[..first.len() - header(first).map_or(0, |(_, rest)| rest.len())]);
+    let by_name: Vec<BTreeMap<_, _>> = parts.iter().map(|part| pairs(part).collect()).collect();
+    for (name, value) in pairs(first) {
+        let values: Vec<&[u8]> = by_name.iter().filter_map(|part| part.get(name).copied()).collect();
+        let numbers = values.iter().filter_map(|value| Some(header(value)?.0));
+        reply.raw(name);
+        match value.starts_with(b":") {
+            true if is_duration(name) => reply.integer(numbers.max().unwrap_or(0)),
+            true => reply.integer(numbers.fold(0, i64::saturating_add)),
+            false => add_up(&values, is_duration, reply),
+        }
+    }
+}
+
+/// The encoded names and values of a map, or of an array that stands for one.
+fn pairs(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut elements = elements(map);
+    std::iter::from_fn(move || elements.next().zip(elements.next()))
+}
+
 /// The encoded elements of an array.
 fn elements(array: &[u8]) -> impl Iterator<Item = &[u8]> {
     let first = header(array).and_then(|(_, rest)| split_value(rest));
@@ -201,6 +217,14 @@ mod tests {
         let parts: [&[u8]; 2] = [b"*1\r\n$1\r\na\r\n", b"*0\r\n"];
         assert_eq!(combined(Merge::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
         assert_eq!(combined(Merge::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
+    }
+
+    #[test]
+    fn reports_have_the_sums_of_counts_and_the_longest_durations() {
+        let report = |hits, ms| format!("%1\r\n+page:\r\n%2\r\n+hits\r\n:{hits}\r\n+p99_ms\r\n:{ms}\r\n").into_bytes();
+        let parts: [&[u8]; 3] = [&report(1, 50), b"%0\r\n", &report(2, 70)];
+        assert_eq!(combined(Merge::Report, &[], &parts), report(3, 70).escape_ascii().to_string());
+        assert_eq!(combined(Merge::Report, &[], &[b"_\r\n", b"_\r\n"]), "_\\r\\n");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The shield, which only Rondache has.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
+use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread};
 
 const fn command(name: &'static str, arity: i16, group: Group) -> CommandSpec {
     CommandSpec::new(name, arity, group, "8.0.0")
@@ -45,5 +45,6 @@ const SHIELD: &[CommandSpec] = &[
         .docs("Protects the keys that begin with a prefix.", "O(N) for N rules"),
     subcommand("stats", -2)
         .syntax("[prefix]")
-        .docs("Returns what the rules have done on this node.", "O(N) for N rules"),
+        .spread(Spread::AllNodes(Merge::Report))
+        .docs("Returns what the rules have done in the cluster.", "O(N) for N rules"),
 ];

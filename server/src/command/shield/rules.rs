@@ -35,7 +35,7 @@ pub(super) fn shield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 ("GET <key>", "Show the rule that applies to a key."),
                 ("LIST", "Show all rules."),
                 ("DEL <prefix>", "Remove a rule."),
-                ("STATS [<prefix>]", "Show what the rules have done on this node."),
+                ("STATS [<prefix>]", "Show what the rules have done in the cluster."),
             ],
         ),
     }
