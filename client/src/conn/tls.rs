@@ -8,7 +8,7 @@ use tokio_rustls::{
     client::TlsStream,
     rustls::{
         ClientConfig, Error, RootCertStore,
-        crypto::{CryptoProvider, ring},
+        crypto::ring,
         pki_types::{CertificateDer, ServerName, pem::PemObject},
     },
 };
@@ -29,10 +29,7 @@ pub(crate) fn trusting(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
         return Err(ConfigError::Tls("the authorities hold no certificate (-----BEGIN CERTIFICATE-----)"));
     }
     // Set explicitly, because the default depends on the other crates in the process.
-    // The default order begins with P-384, which takes several times as long.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() }));
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.map_err(|_| ConfigError::Tls("no protocol version is supported"))?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())

@@ -102,9 +102,7 @@ fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
     if newer.is_empty() || older.is_empty() {
         return Err(TlsError::NoCipher(if newer.is_empty() { "tls-ciphersuites" } else { "tls-ciphers" }));
     }
-    // The default order begins with P-384, which takes several times as long.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    Ok(CryptoProvider { cipher_suites: [newer, older].concat(), kx_groups, ..ring::default_provider() })
+    Ok(CryptoProvider { cipher_suites: [newer, older].concat(), ..ring::default_provider() })
 }
 
 /// Session tickets that contain their deadline. Those of rustls alone are valid for hours.
