@@ -12,7 +12,10 @@ use rondache_store::{
 };
 
 use super::call::{Call, Denial};
-use crate::command::registry;
+use crate::command::{
+    args::Args,
+    registry::{self, Command},
+};
 
 bitflags! {
     /// The rights of a user to keys.
@@ -116,6 +119,16 @@ impl Selector {
         Ok(())
     }
 
+    /// A short way for the usual call, with one key. `false`: [`Selector::check`] must decide.
+    #[inline(always)]
+    pub(super) fn allows_plainly(&self, command: &Command, args: &Args<'_>) -> bool {
+        let spec = command.spec;
+        let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
+        matches!((&self.databases, spec.channels), (Databases::All, ChannelArgs::None))
+            && self.commands.contains(command.index)
+            && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
+    }
+
     /// Whether a command is allowed although it is not in the set: commands for logging in always are, and some may be
     /// with this first argument.
     #[cold]
@@ -153,7 +166,7 @@ impl Selector {
         denied.map_or(Ok(()), |index| Err(Denial::Key(index)))
     }
 
-    #[inline]
+    #[inline(always)]
     fn allows_key(&self, key: &[u8], access: KeyAccess) -> bool {
         let needed = Rights::needed_for(access);
         self.keys.iter().any(|allowed| allowed.rights.contains(needed) && allowed.pattern.matches(key))

@@ -10,6 +10,7 @@ use super::{
     call::{Call, Denial},
     selector::Selector,
 };
+use crate::command::{args::Args, registry::Command};
 
 /// The user of connections that have not logged in. It always exists.
 pub const DEFAULT_USER: &str = "default";
@@ -103,6 +104,12 @@ impl User {
             Err(denial) if !self.selectors.is_empty() => self.check_selectors(call, denial),
             checked => checked,
         }
+    }
+
+    /// A short way for the usual call, with one key. `false`: [`User::check`] must decide.
+    #[inline(always)]
+    pub(crate) fn allows_plainly(&self, command: &Command, args: &Args<'_>) -> bool {
+        self.root.allows_plainly(command, args)
     }
 
     fn check_selectors(&self, call: &Call<'_>, mut greatest: Denial) -> Result<(), Denial> {
@@ -200,7 +207,13 @@ mod tests {
         let args = args.as_args();
         let (_, command) = registry::by_name(args.get(0)).unwrap();
         let call = Call::new(command, &args, 0);
+        assert!(!user.allows_plainly(command, &args) || user.check(&call).is_ok(), "{line}");
         user.check(&call).map_err(|denial| denial.object(&call))
+    }
+
+    #[test]
+    fn short_way_never_skips_a_subcommand() {
+        assert!(rondache_protocol::command::all().all(|spec| !spec.single_key || spec.subcommands.is_empty()));
     }
 
     fn assert_all(user: &User, allowed: &[&str], denied: &[(&str, &str)]) {

@@ -123,7 +123,8 @@ impl<'e, 's> Executor<'e, 's> {
         if !spec.accepts(args.len()) {
             return self.fail(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
-        if (session.is_restricted || spec.flags.contains(Flags::AUDITED))
+        let is_allowed = || session.user.as_ref().is_some_and(|user| user.allows_plainly(command, args));
+        if (session.is_restricted && !(session.is_authenticated && is_allowed()) || spec.flags.contains(Flags::AUDITED))
             && let Err(error) = self.check_access(session, command, args)
         {
             return self.fail(session, Some(index), error, out);
