@@ -1,3 +1,4 @@
+//! Rules are rejected, or give a user that is the same after it was described and read again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,3 +1,4 @@
+//! A handshake between nodes fails if one of its messages is changed or invented.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,3 +1,4 @@
+//! A node survives any bytes at its TLS port, and none of them counts as a request.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};
@@ -7,6 +8,7 @@ use rondache_fuzz::changed;
 use rondache_server::net::tls::decrypt_pieces;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig,
+    crypto::{CryptoProvider, ring},
     pki_types::PrivateKeyDer,
     version::{TLS12, TLS13},
 };
@@ -20,7 +22,9 @@ static CONFIG: LazyLock<Arc<ServerConfig>> = LazyLock::new(|| {
 /// The first message of a real client, for each version.
 static HELLOS: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     [&TLS12, &TLS13].map(|version| {
-        let builder = ClientConfig::builder_with_protocol_versions(&[version]);
+        // With P-384, the key exchange would take most of the time.
+        let provider = CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..ring::default_provider() };
+        let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[version]).unwrap();
         let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         let mut hello = Vec::new();
         let mut client = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();

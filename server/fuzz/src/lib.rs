@@ -2,11 +2,24 @@
 
 use std::{cell::RefCell, sync::Arc};
 
-use rondache_cluster::{member::{Addrs, MemberInfo, WEIGHT_ONE}, plane::{DataPlane, Follow}};
-use rondache_protocol::{bus::identity::{Identity, NodeId}, slot::SLOTS};
-use rondache_server::{cluster::{replication::{Outlets, Replication, plane::Plane}, routing::Peer}, config::settings::Settings, node::Node, remote::socket::Wire};
+use rondache_cluster::{
+    member::{Addrs, MemberInfo, WEIGHT_ONE},
+    plane::{DataPlane, Follow},
+};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    slot::SLOTS,
+};
+use rondache_server::{
+    cluster::{
+        replication::{Outlets, Replication, plane::Plane},
+        routing::Peer,
+    },
+    config::settings::Settings,
+    node::Node,
+    remote::socket::Wire,
+};
 use tokio::runtime::{Builder, Runtime};
-
 
 /// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps
 /// the memory bounded.

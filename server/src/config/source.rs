@@ -165,8 +165,13 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     }
     let name = name.to_ascii_lowercase();
     let distance_max = (length / 3).clamp(1, 4);
+    // Every unknown command comes here. An edit adds one letter and removes one at most, which is much faster to check.
+    let letters_of = |word: &str| word.chars().fold(0_u64, |set, letter| set | 1 << (u32::from(letter) % 64));
+    let letters = letters_of(&name);
     candidates
         .into_iter()
+        .filter(|candidate| candidate.len().abs_diff(length) <= distance_max)
+        .filter(|candidate| (letters_of(candidate) ^ letters).count_ones() as usize <= 2 * distance_max)
         .map(|candidate| (strsim::damerau_levenshtein(&name, candidate), candidate))
         .filter(|(distance, candidate)| *distance <= distance_max && *distance < candidate.len())
         .min_by_key(|(distance, _)| *distance)
