@@ -21,6 +21,8 @@ HANDSHAKES = 500
 KEYS = {"P-256": "ec -pkeyopt ec_paramgen_curve:P-256", "RSA 2048": "rsa:2048"}
 CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 CLIENT.check_hostname, CLIENT.verify_mode = False, ssl.CERT_NONE
+# Valkey has only this group. A node follows the client, whose preference depends on the machine.
+CLIENT.set_ecdh_curve("prime256v1")
 
 
 def run(line, **more):
@@ -55,7 +57,8 @@ def start(stack, binary, port, folder):
     options = f"--bind 127.0.0.1 --port {port + 10} --tls-port {port} --tls-auth-clients no"
     options += " --tls-cert-file crt --tls-key-file key"
     command = ["taskset", "-c", "0", Path(binary).absolute(), *options.split(), "--save", ""]
-    process = stack.enter_context(subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT))
+    process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)
+    stack.enter_context(process)
     stack.callback(process.kill)
     for _ in range(200):
         with contextlib.suppress(ConnectionError):
