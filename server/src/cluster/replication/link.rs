@@ -41,6 +41,9 @@ const ACK_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A side that accepts or sends nothing for this long counts as gone. The stream continues on the next connection.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
+/// A replica applies records for at least this long before the other tasks of its worker get a turn.
+const TURN_MIN: Duration = Duration::from_millis(1);
+
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -131,6 +134,7 @@ pub async fn receive(
     let (mut payload, mut out) = (Vec::new(), Vec::new());
     let mut requests = ShedRequests::new(&replication.node);
     let mut deadline = Instant::now() + SILENCE_MAX;
+    let mut turn_left = TURN_MIN;
     applier.put_refusals(&mut payload);
     loop {
         put_ack(&mut payload, &Ack::Applied { position: applier.applied() });
@@ -138,12 +142,21 @@ pub async fn receive(
         payload.clear();
         timeout(SILENCE_MAX, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
         out.clear();
+        if turn_left.is_zero() {
+            // While a large slot is copied, there is always more to read. The next turn is as long as the others have
+            // taken, so that busy clients do not make the replica fall behind.
+            let yielded = Instant::now();
+            tokio::task::yield_now().await;
+            turn_left = yielded.elapsed().max(TURN_MIN);
+        }
         tokio::select! {
             biased;
             read = timeout_at(deadline, records.read(&mut connection)) => {
                 read.map_err(|_| LinkError::Silent)??;
+                let began = Instant::now();
                 records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
-                deadline = Instant::now() + SILENCE_MAX;
+                let now = Instant::now();
+                (turn_left, deadline) = (turn_left.saturating_sub(now - began), now + SILENCE_MAX);
             }
             () = requests.due() => {}
         }

@@ -1,11 +1,13 @@
-//! A whole database with ten million keys. No single step may keep its shard locked for long.
+//! Large slots. No single step may keep a shard locked, or a worker busy, for long.
 
 use std::time::Duration;
 
+use rondache_protocol::bus::frame;
 use rondache_store::evict::{Candidates, Scope};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
+use crate::cluster::replication::link;
 
 const KEYS: usize = 10_000_000;
 const STEP_MAX: Duration = Duration::from_millis(1);
@@ -76,4 +78,26 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     assert!(world.0[1].content(slot).is_empty());
     assert_eq!(world.0[0].events(), []);
     assert!(is_fast);
+}
+
+#[tokio::test]
+async fn worker_serves_others_while_it_receives_a_large_slot() {
+    let (mut world, slot) = (World::new(2, 1), slot_of(b"{t}"));
+    let (owner, replica) = (world.id(0), world.id(1));
+    world.begin(slot);
+    (0..30_000).for_each(|key| drop(world.0[0].run(&format!("SET {{t}}{key} value"))));
+    world.0[0].plane.start_replica(slot, replica);
+    world.0[0].move_all();
+    let (stream, mut frames, mut bytes) = (world.0[0].replication.outgoing(replica, slot), Vec::new(), Vec::new());
+    stream.take_frames(&mut frames, usize::MAX);
+    frames.iter().for_each(|taken| frame::encode(&mut bytes, link::KIND_RECORDS, 0, &taken.bytes, 1 << 20).unwrap());
+    // A connection that never makes its reader wait.
+    let connection = tokio::io::join(&bytes[..], Vec::new());
+    tokio::select! {
+        biased;
+        ended = link::receive(&world.0[1].replication, owner, (stream.stream, stream.session), connection) => {
+            panic!("no other task had a turn: {ended:?}");
+        }
+        () = async {} => assert!((1..30_000).contains(&world.0[1].content(slot).len())),
+    }
 }
