@@ -6,7 +6,7 @@
 //! | [`rules`] | the rules that describe a user, as text |
 //! | [`users`] | all users |
 //! | [`call`] | a call as the check sees it, and why it is denied |
-//! | [`file`] | the ACL file |
+//! | [`file`](mod@file) | the ACL file |
 //! | [`log`] | ACL LOG |
 //! | [`audit`] | the audit log |
 //! | [`failed_logins`] | the delay of clients that guess passwords |

@@ -9,7 +9,7 @@
 //! users never replace each other. A deleted user leaves an entry behind, by which other nodes learn of the deletion.
 //!
 //! Bound: one entry per name, and [`ENTRIES_MAX`] names. So a node also keeps and passes on settings that only newer
-//! versions know, without unlimited growth. Of the deleted users the latest [`DELETED_MAX`] are kept.
+//! versions know, without unlimited growth. Of the deleted users the latest `DELETED_MAX` are kept.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

@@ -199,3 +199,9 @@ impl Executor<'_, '_> {
         }
     }
 }
+
+/// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
+#[inline(never)]
+pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
+    session.is_authenticated && session.user.as_ref().is_some_and(|user| user.allows_plainly(command, args))
+}

@@ -12,7 +12,7 @@ use rondache_store::{
 use super::{
     ReplyMode, Session, blocking,
     caller::{Caller, Served, take_silence},
-    foreign,
+    checks, foreign,
     keys::{expire_keys_of, first_slot_of, named_subcommand},
     long_replies::{LongReplies, StringReplies},
     timing::{self, BatchTimer, SharedRuns, observed_bytes_min},
@@ -123,8 +123,8 @@ impl<'e, 's> Executor<'e, 's> {
         if !spec.accepts(args.len()) {
             return self.fail(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
-        let is_allowed = || session.user.as_ref().is_some_and(|user| user.allows_plainly(command, args));
-        if (session.is_restricted && !(session.is_authenticated && is_allowed()) || spec.flags.contains(Flags::AUDITED))
+        if (session.is_restricted && !checks::is_plainly_allowed(session, command, args)
+            || spec.flags.contains(Flags::AUDITED))
             && let Err(error) = self.check_access(session, command, args)
         {
             return self.fail(session, Some(index), error, out);
