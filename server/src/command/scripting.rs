@@ -77,10 +77,7 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             scripts.texts.flush();
             ctx.reply.ok();
         }
-        "kill" => {
-            scripts.busy.kill(Kind::Script)?;
-            ctx.reply.ok();
-        }
+        "kill" => kill(ctx, Kind::Script)?,
         "show" => {
             let script = parse_digest(args.get(2)).and_then(|digest| scripts.texts.find(&digest));
             let script = script.ok_or(CommandError::coded("NOSCRIPT No matching script. Please use EVAL."))?;
@@ -126,10 +123,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             let payload = libraries::dump(known.all().libraries().map(|library| &*library.text));
             ctx.reply.bulk(&payload);
         }
-        "kill" => {
-            ctx.node.scripts.busy.kill(Kind::Function)?;
-            ctx.reply.ok();
-        }
+        "kill" => kill(ctx, Kind::Function)?,
         _ => help::reply(
             ctx,
             args,
@@ -286,5 +280,16 @@ fn stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     reply.count(all.libraries().count());
     reply.bulk(b"functions_count");
     reply.count(all.functions_len());
+    Ok(())
+}
+
+/// `SCRIPT KILL`, `FUNCTION KILL`
+fn kill(ctx: &mut Ctx<'_, '_>, kind: Kind) -> CommandResult {
+    let is_entry_node = ctx.node.clients.get(ctx.session.client.id).is_some();
+    if is_entry_node {
+        ctx.node.cluster.control.request_kill(kind);
+    }
+    ctx.node.scripts.busy.kill(kind)?;
+    ctx.reply.ok();
     Ok(())
 }

@@ -2,25 +2,32 @@
 //!
 //! Such a script registers itself here from its instruction hook. From then on, commands that need one of its shards
 //! get a BUSY error instead of waiting. The script can be killed as long as it has not written anything.
+//!
+//! In a cluster, the request to kill it may wait on a link of the very worker that runs the script. So the entry node
+//! also sends it through the control plane, which has threads of its own.
 
 use std::{
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{CommandError, args::OwnedArgs},
     node::Node,
 };
 
+/// How long after a kill through the control plane its request may still arrive.
+const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
+
 /// A script or a function.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
     /// A script: SCRIPT KILL ends it.
     Script,
     /// A function: FUNCTION KILL ends it.
@@ -68,6 +75,8 @@ pub(crate) struct Busy {
     /// The length of `list`. It is read before every command, so it needs no lock.
     len: AtomicUsize,
     list: Mutex<Vec<Arc<Overdue>>>,
+    /// The last kill through the control plane, until its request arrives. Lock order: after `list`.
+    killed_ahead: Mutex<Option<(Kind, Instant)>>,
     /// Serves the other clients of the thread on which a script runs. The argument is the id of the script's client.
     /// The network layer sets this function, because it owns the sockets.
     pub(crate) stand_in: OnceLock<fn(&Node, u64)>,
@@ -112,12 +121,25 @@ impl Busy {
         self.list.lock().first().cloned()
     }
 
+    /// As [`Busy::kill`], for a message of the control plane. The request that follows it reports the success.
+    pub(crate) fn kill_ahead(&self, kind: Kind) {
+        for overdue in self.list.lock().iter() {
+            if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {
+                *self.killed_ahead.lock() = Some((kind, Instant::now()));
+            }
+        }
+    }
+
     /// Ends all scripts, or all functions, that have not written anything.
     ///
     /// # Errors
     /// None is running, or all of them have already written.
     pub(crate) fn kill(&self, kind: Kind) -> Result<(), CommandError> {
         let list = self.list.lock();
+        let ahead = self.killed_ahead.lock().take_if(|(killed, _)| *killed == kind);
+        if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < REQUEST_LAG_MAX) {
+            return Ok(());
+        }
         let Some(first) = list.first() else {
             return Err(CommandError::coded("NOTBUSY No scripts in execution right now."));
         };

@@ -11,7 +11,7 @@
 //! A script runs on its worker's thread, with the shards of its keys locked. Clients and replicas see it as one atomic
 //! unit. Its effects are replicated, not its text.
 
-mod busy;
+pub(crate) mod busy;
 mod convert;
 mod engine;
 pub(crate) mod flags;

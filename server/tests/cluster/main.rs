@@ -7,6 +7,7 @@ mod formed;
 mod many;
 mod pubsub;
 mod replicas;
+mod scripts;
 mod shield;
 mod support;
 mod tracking;

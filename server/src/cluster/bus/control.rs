@@ -20,7 +20,10 @@ use rondache_protocol::bus::{
 use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
-use crate::cluster::{runtime::reports::Report, settings::SettingsMessage};
+use crate::{
+    cluster::{runtime::reports::Report, settings::SettingsMessage},
+    script::busy::Kind,
+};
 
 /// The kind of the frames that carry a [`Control`].
 pub const CONTROL_KIND: u8 = KINDS_FROM;
@@ -42,6 +45,8 @@ pub enum Control {
     Report(Report),
     /// The datagram keys that the sender knows.
     DatagramKeys(Vec<DatagramKey>),
+    /// SCRIPT KILL or FUNCTION KILL.
+    Kill(Kind),
 }
 
 /// A question on a connection of its own. It may be the node's first connection to the cluster, or one after the others

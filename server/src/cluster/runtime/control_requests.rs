@@ -1,4 +1,4 @@
-//! Requests of operators to the control plane: to leave the cluster, and changes of the cluster's settings and users.
+//! Requests of operators to the control plane: to leave the cluster, to kill scripts, and to change settings and users.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,12 +10,15 @@ use crate::{
     acl::rules,
     cluster::settings::{Change, ENTRIES_MAX, Remembered, Replaced, SettingsMessage, SharedSettings, put_into_force},
     config::{parameters::Parameter, settings::SettingsCell},
+    script::busy::Kind,
 };
 
 /// Requests that wait for the control plane.
 #[derive(Debug)]
 pub struct ControlRequests {
     is_leaving: AtomicBool,
+    /// Kills that the other members have not received yet. Bound: one of each kind.
+    kills: Mutex<Vec<Kind>>,
     /// Guards the shared settings and the changes to send. Held while values are applied to the node's settings, so
     /// that both always agree. Lock order: this lock, then that of the settings.
     shared: Mutex<Shared>,
@@ -45,6 +48,7 @@ impl ControlRequests {
     pub(crate) fn new(settings: SharedSettings) -> Self {
         Self {
             is_leaving: AtomicBool::new(false),
+            kills: Mutex::default(),
             shared: Mutex::new(Shared { settings, unsent: Vec::new(), is_founder: false }),
             changed: Notify::new(),
             users_changed: Notify::new(),
@@ -62,6 +66,19 @@ impl ControlRequests {
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Acquire)
+    }
+
+    /// Requests that the other members kill their scripts, or their functions, that run for too long.
+    pub(crate) fn request_kill(&self, kind: Kind) {
+        let mut kills = self.kills.lock();
+        if !kills.contains(&kind) {
+            kills.push(kind);
+        }
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn take_kills(&self) -> Vec<Kind> {
+        std::mem::take(&mut self.kills.lock())
     }
 
     /// Waits for a new request. Only one task may wait.

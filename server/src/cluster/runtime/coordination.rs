@@ -282,12 +282,16 @@ impl Coordination {
                 }
             }
             Control::Report(report) => self.reports.note(from, report, &self.view),
+            Control::Kill(kind) => self.node.scripts.busy.kill_ahead(kind),
             // The membership's own.
             Control::Members(_) | Control::DatagramKeys(_) => {}
         }
     }
 
     async fn handle_control_requests(&mut self) {
+        for kind in self.node.cluster.control.take_kills() {
+            self.net.links.send_all(others(&self.view, &self.node), &Control::Kill(kind));
+        }
         if let Some(unsent) = self.node.cluster.control.take_unsent() {
             self.net.links.send_all(others(&self.view, &self.node), &Control::Settings(unsent));
         }
