@@ -347,8 +347,10 @@ pub(crate) fn join(
     if is_last && !remote.is_empty() {
         return Ended::Before(BatchEnd::Flush);
     }
-    // The owner checks only the commands of scripts. In a transaction, further commands depend on the user.
-    let runs_more = flags.contains(Flags::RUNS_COMMANDS) || matches!(place, Place::Unit(_) | Place::Units);
+    // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
+    // A transaction may contain both.
+    let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
+        || matches!(place, Place::Unit(_) | Place::Units);
     let user = if runs_more { session.user_id() } else { 0 };
     let new_request = NewRequest {
         slot: NO_SLOT,

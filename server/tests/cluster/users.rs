@@ -66,3 +66,15 @@ fn command_that_is_blocked_at_another_node_ends_when_it_is_denied() {
     assert!(client.line().starts_with("-UNBLOCKED "));
     client.call("GET k", "$-1\r\n");
 }
+
+#[test]
+fn patterns_of_sort_reach_no_forbidden_key_through_any_node() {
+    let formed = Formed::start(2, |_| {});
+    formed.connect(0).call("ACL SETUSER app on >secret ~own +@all", "+OK|");
+    formed.wait_until("all nodes know the user", |formed| knows_app(formed, 1));
+    for at in 0..2 {
+        let mut client = connect_as_app(&formed, at);
+        client.call("SELECT 8", "+OK|");
+        assert!(client.ask("SORT own GET hidden:*").starts_with("-ERR GET option of SORT denied"));
+    }
+}
