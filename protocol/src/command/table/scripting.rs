@@ -29,12 +29,20 @@ const fn reader(name: &'static str) -> CommandSpec {
 
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
-    runner("eval", "2.6.0").docs("Runs a Lua script.", "By the script"),
-    reader("eval_ro").docs("Runs a Lua script that only reads.", "By the script"),
-    runner("evalsha", "2.6.0").docs("Runs a Lua script by its SHA-1 digest.", "By the script"),
-    reader("evalsha_ro").docs("Runs a Lua script that only reads by its SHA-1 digest.", "By the script"),
-    runner("fcall", "7.0.0").docs("Calls a function.", "By the function"),
-    reader("fcall_ro").docs("Calls a function that only reads.", "By the function"),
+    runner("eval", "2.6.0").syntax("script numkeys [key]… [arg]…").docs("Runs a Lua script.", "By the script"),
+    reader("eval_ro")
+        .syntax("script numkeys [key]… [arg]…")
+        .docs("Runs a Lua script that only reads.", "By the script"),
+    runner("evalsha", "2.6.0")
+        .syntax("sha1 numkeys [key]… [arg]…")
+        .docs("Runs a Lua script by its SHA-1 digest.", "By the script"),
+    reader("evalsha_ro")
+        .syntax("sha1 numkeys [key]… [arg]…")
+        .docs("Runs a Lua script that only reads by its SHA-1 digest.", "By the script"),
+    runner("fcall", "7.0.0").syntax("function numkeys [key]… [arg]…").docs("Calls a function.", "By the function"),
+    reader("fcall_ro")
+        .syntax("function numkeys [key]… [arg]…")
+        .docs("Calls a function that only reads.", "By the function"),
     command("function", -2, "7.0.0")
         .flags(&[F::WHOLE_KEYSPACE])
         .docs("Holds the commands about functions.", "By subcommand")

@@ -13,16 +13,19 @@ const fn subcommand(name: &'static str, arity: i16) -> CommandSpec {
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("fetch", -2, Group::String)
+        .syntax("key [WAIT milliseconds] [RENEW] [LEASE milliseconds]")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RO, A::ACCESS])])
         .docs("Returns a string. If a new value is needed, one client gets a token to load it with.", "O(1)"),
     command("fill", -4, Group::String)
+        .syntax("key token value [EX seconds | PX milliseconds]")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::OW, A::UPDATE])])
         .docs("Stores a string that was loaded with a token, unless the key has changed since.", "O(1)"),
     command("release", -3, Group::String)
+        .syntax("key token [ABSENT seconds]")
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
