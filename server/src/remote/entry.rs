@@ -267,6 +267,11 @@ impl<'e> Entry<'e> {
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
             self.session.watch = session.watch.take();
+        } else if remote.begins_watch
+            && remote.items.len() == 1
+            && let Some(watch) = session.watch.take()
+        {
+            keep_watch(self.session, watch);
         }
         if let Some(BatchEnd::Blocked(blocked)) = end {
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
@@ -375,6 +380,7 @@ pub(crate) fn join(
             }
             executor.refused.insert(slot);
             if is_watch {
+                remote.begins_watch = session.watched_elsewhere == Slots::None;
                 session.watched_elsewhere.add(slot);
             }
             match raw {
@@ -652,4 +658,13 @@ pub(crate) fn owners(routing: &Routing) -> Vec<PeerIndex> {
         }
     }
     owners
+}
+
+/// Gives a client the watch of a WATCH that has waited for an owner, and has found this node. Otherwise its transaction
+/// would abort although no key has changed.
+fn keep_watch(session: &mut Session, watch: Watch) {
+    // Later commands of the batch may have ended the watch, or begun another.
+    if session.watched_elsewhere != Slots::None && session.watch.is_none() {
+        (session.watch, session.watched_elsewhere) = (Some(watch), Slots::None);
+    }
 }

@@ -1,5 +1,8 @@
 //! Transactions through any node.
 
+use rondache_protocol::slot::slot_of;
+use rondache_server::cluster::routing::Route;
+
 use super::support::Cluster;
 
 #[test]
@@ -138,4 +141,20 @@ fn commands_over_all_nodes_are_not_queued() {
     let mut client = cluster.connect(0);
     client.call("MULTI", "+OK\r\n");
     assert!(client.ask("FLUSHALL").starts_with("-ERR FLUSHALL is not allowed in a transaction"));
+}
+
+#[test]
+fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
+    let cluster = Cluster::start(2);
+    let (watched, marker) = (cluster.key_of(1, 0), cluster.key_of(0, 0));
+    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(watched.as_bytes()));
+    for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
+        cluster.set(0, slot, Route::Parked);
+        client.send(&format!("WATCH {watched}|RPUSH {marker} sent"));
+        other.text(&format!("BLPOP {marker} 0"));
+        cluster.assign(slot, 0);
+        client.expect("+OK|:1|");
+        other.text(&format!("{between} {watched}"));
+        client.call(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
+    }
 }

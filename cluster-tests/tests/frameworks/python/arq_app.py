@@ -1,11 +1,5 @@
 """arq: results, a deferred job, and unique ids."""
 import asyncio
-import os
-import sys
-
-# arq needs an older redis-py than the other frameworks, so both are installed in a folder of their own.
-os.environ["PYTHONPATH"] = os.path.join(sys.prefix, "arq")
-sys.path.insert(0, os.environ["PYTHONPATH"])
 
 from arq.connections import RedisSettings, create_pool
 from support import PATIENCE_S, URL, run_jobs, slowly_double, worker

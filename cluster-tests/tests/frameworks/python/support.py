@@ -9,6 +9,7 @@ import time
 URL = os.environ["REDIS_URL"]
 JOBS = 40
 PATIENCE_S = 90
+SHUTDOWN_S = 20
 
 
 def slowly_double(number):
@@ -34,6 +35,10 @@ def worker(*arguments):
         finally:
             is_done.set()
             process.terminate()
+            # arq's worker can hang if the signal cancels the end of a job.
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(SHUTDOWN_S)
+            process.kill()
 
 
 def run_jobs(enqueue, result_of):

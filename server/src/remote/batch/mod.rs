@@ -98,6 +98,8 @@ pub(crate) struct RemoteBatch {
     pub(crate) yields_to_input: bool,
     /// Whether it is a transaction whose watched keys the session still observes until it has run.
     pub(crate) keeps_watch: bool,
+    /// Whether it has a WATCH of a client that watched no keys at other nodes before.
+    pub(crate) begins_watch: bool,
 }
 
 impl Default for RemoteBatch {
@@ -132,6 +134,7 @@ impl Default for RemoteBatch {
             selects: None,
             yields_to_input: false,
             keeps_watch: false,
+            begins_watch: false,
         }
     }
 }
@@ -290,7 +293,7 @@ impl RemoteBatch {
         self.here.clear();
         (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
         (self.parked_bytes, self.has_left_out) = (0, false);
-        (self.is_extended, self.keeps_watch) = (false, false);
+        (self.is_extended, self.keeps_watch, self.begins_watch) = (false, false, false);
         self.yields_to_input = false;
         (self.deadline, self.retry_at, self.waker) = (None, None, None);
         (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
