@@ -39,7 +39,7 @@ pub(super) struct Plan {
     pub(super) writers: u32,
 }
 
-/// What the application has done since the sample before.
+/// The application's counters since the previous sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
     /// The time since the application was ready.

@@ -1,4 +1,4 @@
-// What the applications share: the server's URL, and the course of a test with jobs.
+// Shared by the applications: the server's URL, and the course of a test with jobs.
 const assert = require('node:assert/strict');
 const {once} = require('node:events');
 const {setTimeout} = require('node:timers/promises');

@@ -1,4 +1,4 @@
-"""What the applications share: the server's URL, worker processes, and the course of a test with jobs."""
+"""Shared by the applications: the server's URL, worker processes, and the course of a test with jobs."""
 import contextlib
 import os
 import subprocess

@@ -311,7 +311,7 @@ impl<'s> Keyspace<'s> {
         self.discard(entry);
         self.counts.evicted += 1;
         self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
-        self.changed_by_nobody(&key, EventClass::EVICTED, "evicted");
+        self.changed_without_client(&key, EventClass::EVICTED, "evicted");
         self.circumstances.db = selected;
         key.hash
     }
@@ -324,7 +324,7 @@ impl<'s> Keyspace<'s> {
         if self.expiry_role == ExpiryRole::Owner {
             self.queue_effect(key, &[b"DEL", key.bytes]);
         }
-        self.changed_by_nobody(key, EventClass::EXPIRED, "expired");
+        self.changed_without_client(key, EventClass::EXPIRED, "expired");
     }
 
     fn discard(&mut self, entry: EntryBox) {
@@ -489,7 +489,7 @@ impl<'s> Keyspace<'s> {
 
     /// As [`Keyspace::changed`], for a change during a client's command that the command did not cause, such as an
     /// expiry. Even a client that wants no invalidations for its own writes gets this one.
-    pub(crate) fn changed_by_nobody(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+    pub(crate) fn changed_without_client(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         let met_by = std::mem::take(&mut self.circumstances.client_id);
         self.changed(key, class, event);
         self.circumstances.client_id = met_by;
