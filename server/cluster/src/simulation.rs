@@ -5,6 +5,7 @@ use std::{
     env,
     net::{Ipv4Addr, SocketAddr},
     panic,
+    sync::LazyLock,
 };
 
 use rondache_protocol::bus::identity::{Identity, NodeId};
@@ -75,7 +76,8 @@ pub fn run_all(scenario: u64, regressions: &[u64], usual: u64, run: impl Fn(u64)
 
 /// Whether to print the steps of a run.
 pub fn shows_steps() -> bool {
-    env::var_os("RONDACHE_SIM_TRACE").is_some()
+    static SHOWS: LazyLock<bool> = LazyLock::new(|| env::var_os("RONDACHE_SIM_TRACE").is_some());
+    *SHOWS
 }
 
 /// Places each slot on the nodes with the lowest hashes of slot and node. So few slots move when a node joins or

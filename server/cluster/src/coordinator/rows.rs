@@ -119,7 +119,10 @@ impl Coordinator {
             Follow::Spare
         };
         let is_new = before.is_none_or(|before| before.owner != row.owner || before.epoch != row.epoch);
-        if is_new || had_replica != (follow == Follow::Replica) {
+        // Rows that this node has missed may have dropped its replica. Then the present one is new, and not listed yet.
+        let may_be_new_replica =
+            follow == Follow::Replica && before.is_some_and(|before| row.version.saturating_sub(before.version) > 1);
+        if is_new || may_be_new_replica || had_replica != (follow == Follow::Replica) {
             self.change(io, slot, Change::Follow(follow));
         } else if self.states.is(slot, Open::HandedOff) {
             self.change(io, slot, Change::Lead(Lead::Serving));
@@ -277,7 +280,7 @@ impl Coordinator {
 
     /// Drops this node's spare of a slot once it is not needed.
     fn check_spare(&mut self, io: &mut Io<'_>, slot: u16) {
-        let spare = Some(slot).filter(|slot| matches!(io.plane.held(*slot), Some(Held::Spare(_))));
+        let spare = Some(slot).filter(|slot| !self.owns(*slot) && matches!(io.plane.held(*slot), Some(Held::Spare(_))));
         let useless = spare.and_then(|slot| self.table.row(slot)).filter(|row| !self.needs_spare(io.now_ms, row));
         let Some(row) = useless else {
             self.spares.useless_since_ms.remove(&slot);

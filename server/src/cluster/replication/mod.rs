@@ -37,12 +37,9 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rondache_cluster::plane::PlaneEvent;
-use rondache_protocol::{
-    bus::{
-        identity::Identity,
-        replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
-    },
-    slot::SLOTS,
+use rondache_protocol::bus::{
+    identity::Identity,
+    replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
 };
 use rondache_store::{
     SHARDS,
@@ -239,10 +236,10 @@ impl Replication {
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
     /// Like the methods below, it may wait for a shard's lock.
-    pub fn forget_lost_replicas(&self) {
+    pub fn forget_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
         if losses.has_overflowed || !losses.peers.is_empty() {
-            self.forget_lost(|identity| losses.peers.contains(identity));
+            self.forget_lost(slots, |identity| losses.peers.contains(identity));
         }
     }
 
@@ -271,9 +268,9 @@ impl Replication {
         }
     }
 
-    fn forget_lost(&self, is_gone: impl Fn(&Identity) -> bool) {
+    fn forget_lost(&self, slots: u16, is_gone: impl Fn(&Identity) -> bool) {
         let mut lost = Vec::new();
-        for slot in 0..SLOTS {
+        for slot in 0..slots {
             self.node.store.control(slot, |control| control.forget_lost(&is_gone, &mut lost));
             for (epoch, to) in lost.drain(..) {
                 self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });

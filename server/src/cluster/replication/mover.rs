@@ -103,7 +103,7 @@ impl Mover {
             return;
         }
         (self.care_due_ms, self.cares) = (boot_ms + CARE_MS, self.cares + 1);
-        self.replication.forget_lost_replicas();
+        self.replication.forget_lost_replicas(slots);
         if self.cares.is_multiple_of(ABANDONED_EVERY) {
             self.replication.drop_abandoned();
         }

@@ -36,10 +36,10 @@ use rondache_cluster::simulation;
 use self::{faults::Scenario, world::World};
 
 /// Seeds that have found a bug.
-const REGRESSIONS: [u64; 30] = [
+const REGRESSIONS: &[u64] = &[
     25, 39, 41, 420, 543, 578, 946, 1196, 1225, 1_000_030, 1_000_034, 1_000_544, 1_000_561, 1_000_692, 1_000_695,
     1_001_243, 2_000_006, 2_000_040, 2_000_331, 2_000_347, 2_000_414, 2_000_419, 2_000_450, 2_000_844, 3_000_060,
-    3_000_067, 3_000_084, 4_001_222, 4_001_692, 5_000_021,
+    3_000_067, 3_000_084, 4_001_222, 4_001_692, 5_000_021, 9_000_139,
 ];
 /// Seeds per scenario, unless the environment asks for more.
 const SEEDS: u64 = 4;
@@ -54,7 +54,7 @@ fn run(seed: u64, scenario: Scenario) -> u64 {
 }
 
 fn run_all(number: u64, scenario: Scenario) {
-    simulation::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
+    simulation::run_all(number, REGRESSIONS, SEEDS, |seed| run(seed, scenario));
 }
 
 #[test]

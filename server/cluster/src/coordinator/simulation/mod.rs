@@ -21,7 +21,7 @@ use self::world::{Options, World};
 use crate::simulation;
 
 /// Seeds that have found a bug, in the coordinator or in the model.
-const REGRESSIONS: [u64; 28] = [
+const REGRESSIONS: &[u64] = &[
     42, 89, 127, 152, 160, 181, 263, 267, 304, 353, 355, 375, 380, 874, 1_193, 3_000_029, 3_000_030, 3_000_040,
     1_000_017, 1_000_075, 1_000_080, 1_000_186, 1_000_725, 1_000_847, 1_000_908, 1_001_912, 2_000_019, 2_000_058,
 ];
@@ -211,7 +211,7 @@ fn run(seed: u64, scenario: Scenario) -> u64 {
 }
 
 fn run_all(number: u64, scenario: Scenario) {
-    simulation::run_all(number, &REGRESSIONS, SEEDS, |seed| run(seed, scenario));
+    simulation::run_all(number, REGRESSIONS, SEEDS, |seed| run(seed, scenario));
 }
 
 #[test]

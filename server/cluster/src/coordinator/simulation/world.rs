@@ -245,7 +245,11 @@ impl World {
             self.nodes[host].backlog.push(event);
             return;
         }
-        self.note(&event);
+        if shows_steps() {
+            eprintln!("{} {event:?}", self.now_ms);
+        }
+        // To format every message would take a third of a run's time.
+        self.trace.update([self.now_ms, self.sent, host as u64].map(u64::to_le_bytes).as_flattened());
         match event.what {
             What::Message(message) => {
                 self.input(host, |coordinator, io| coordinator.message(io, event.from, message));
@@ -263,11 +267,11 @@ impl World {
         let node = &mut self.nodes[host];
         act(&mut node.coordinator, &mut Io { now_ms: self.now_ms, plane: &mut node.plane, out: &mut out });
         self.drain_owned(host);
-        let (from, live) = (self.nodes[host].identity, self.nodes[host].beliefs.live());
+        let from = self.nodes[host].identity;
         for outgoing in out {
             let receivers = match outgoing.to {
                 To::One(to) => vec![to],
-                To::All => live.iter().copied().filter(|to| *to != from).collect(),
+                To::All => self.nodes[host].beliefs.live().into_iter().filter(|to| *to != from).collect(),
             };
             for to in receivers {
                 let what = What::Message(outgoing.message.clone());

@@ -120,7 +120,7 @@ impl TestNode {
 
     fn events(&mut self) -> Vec<PlaneEvent> {
         self.replication.tick();
-        self.replication.forget_lost_replicas();
+        self.replication.forget_lost_replicas(rondache_protocol::slot::SLOTS);
         std::iter::from_fn(|| self.outlets.events.try_recv().ok()).collect()
     }
 
