@@ -14,7 +14,9 @@ use rondache_server::{
         ConfigError,
         settings::{LogFormat, Settings},
     },
-    node::{Node, logging, start::RunningNode},
+    node::Node,
+    report::logging,
+    runtime::start::RunningNode,
 };
 use rustix::thread::disable_transparent_huge_pages;
 use tokio::{

@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use rondache_client::{Client, ClientBuilder};
 use rondache_server::{
     config::settings::Settings,
-    node::{Node, local::LocalNode, start::RunningNode},
+    node::Node,
+    runtime::{local::LocalNode, start::RunningNode},
 };
 
 /// A node in this process. Dropping it stops the node.

@@ -13,9 +13,10 @@ use rondache_client::{
     near::{NearCache, NearConfig},
 };
 use rondache_server::{
+    clients::mailbox::CloseReason,
     config::{settings::Settings, tls::TlsSettings},
-    node::{Node, start::RunningNode},
-    session::mailbox::CloseReason,
+    node::Node,
+    runtime::start::RunningNode,
 };
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};

@@ -10,15 +10,7 @@ use rondache_protocol::{
     bus::identity::{Identity, NodeId},
     slot::SLOTS,
 };
-use rondache_server::{
-    cluster::{
-        replication::{Outlets, Replication, plane::Plane},
-        routing::Peer,
-    },
-    config::settings::Settings,
-    node::Node,
-    remote::socket::Wire,
-};
+use rondache_server::{replication::{Outlets, Replication, plane::Plane}, cluster::routing::Peer, config::settings::Settings, node::Node, remote::owner::Wire};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps

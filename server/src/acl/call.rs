@@ -2,14 +2,11 @@
 
 use std::borrow::Cow;
 
-use rondache_protocol::command::{CommandSpec, DatabaseArgs};
+use rondache_protocol::command::{self, CommandSpec, DatabaseArgs};
 
-use crate::{
-    command::{
-        args::Args,
-        registry::{self, Command},
-    },
-    session::client::LastCommand,
+use crate::request::{
+    args::Args,
+    table::{self, LastCommand},
 };
 
 /// Of longer keys and channels only the beginning is shown, in bytes.
@@ -18,7 +15,8 @@ const OBJECT_LEN_MAX: usize = 1024;
 /// A call of a command.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
-    command: &'static Command,
+    /// The command's index in the table.
+    index: u16,
     /// The entry of the subcommand, or of the command if it has none.
     pub(super) spec: &'static CommandSpec,
     /// The index of its counter.
@@ -32,14 +30,14 @@ impl<'a> Call<'a> {
     /// A call by a client that has selected `db`.
     #[inline]
     #[must_use]
-    pub fn new(command: &'static Command, args: &'a Args<'a>, db: usize) -> Self {
-        let (spec, slot) = (command.spec, command.index);
-        let mut call = Self { command, spec, slot, args, db };
+    pub fn new(index: u16, args: &'a Args<'a>, db: usize) -> Self {
+        let (spec, slot) = (command::spec(index), index);
+        let mut call = Self { index, spec, slot, args, db };
         if !spec.subcommands.is_empty()
             && let Some((place, subcommand)) = spec.subcommand(args.get(1))
         {
             call.spec = subcommand;
-            call.slot = registry::subcommand_slots(command.index).start + place as u16;
+            call.slot = table::subcommand_counters(index).start + place as u16;
         }
         call
     }
@@ -53,8 +51,8 @@ impl<'a> Call<'a> {
     /// The name, such as `get` or `config|set`.
     #[must_use]
     pub fn name(&self) -> Cow<'static, str> {
-        let name = self.command.spec.name;
-        match std::ptr::eq(self.command.spec, self.spec) {
+        let name = command::spec(self.index).name;
+        match std::ptr::eq(command::spec(self.index), self.spec) {
             true => Cow::Borrowed(name),
             false => Cow::Owned(format!("{name}|{}", self.spec.name)),
         }
@@ -63,7 +61,7 @@ impl<'a> Call<'a> {
     /// The command as CLIENT LIST shows it.
     #[must_use]
     pub fn shown(&self) -> LastCommand {
-        LastCommand::of(self.command.index, self.args)
+        LastCommand::of(self.index, self.args)
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bitflags::bitflags;
 use rondache_protocol::command::{
-    self, AclCategories, ChannelArgs, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key,
+    self, AclCategories, ChannelArgs, CommandSpec, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key,
 };
 use rondache_store::{
     DATABASES,
@@ -12,10 +12,7 @@ use rondache_store::{
 };
 
 use super::call::{Call, Denial};
-use crate::command::{
-    args::Args,
-    registry::{self, Command},
-};
+use crate::request::{args::Args, table};
 
 bitflags! {
     /// The rights of a user to keys.
@@ -121,11 +118,10 @@ impl Selector {
 
     /// A short way for the usual call, with one key. `false`: [`Selector::check`] must decide.
     #[inline(always)]
-    pub(super) fn allows_plainly(&self, command: &Command, args: &Args<'_>) -> bool {
-        let spec = command.spec;
+    pub(super) fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
         matches!((&self.databases, spec.channels), (Databases::All, ChannelArgs::None))
-            && self.commands.contains(command.index)
+            && self.commands.contains(index)
             && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
     }
 
@@ -304,7 +300,7 @@ impl Pattern {
 const WORDS: usize = 16;
 
 /// A set of commands and subcommands. Each has one bit, at the index of its counter: see
-/// [`registry::subcommand_slot`].
+/// [`table::subcommand_counter`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CommandSet([u64; WORDS]);
 
@@ -344,10 +340,10 @@ impl Named {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
         let index = command::lookup(command.as_bytes())?;
         match subcommand {
-            None => Some(Self { slot: index, subcommands: registry::subcommand_slots(index), is_subcommand: false }),
+            None => Some(Self { slot: index, subcommands: table::subcommand_counters(index), is_subcommand: false }),
             Some(subcommand) => {
                 let (place, _) = command::spec(index).subcommand(subcommand.as_bytes())?;
-                let slot = registry::subcommand_slots(index).start + place as u16;
+                let slot = table::subcommand_counters(index).start + place as u16;
                 Some(Self { slot, subcommands: 0..0, is_subcommand: true })
             }
         }
@@ -368,7 +364,7 @@ pub(crate) fn category(name: &str) -> Option<AclCategories> {
 pub(super) fn slots_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);
-        let subcommands = registry::subcommand_slots(index).zip(spec.subcommands);
+        let subcommands = table::subcommand_counters(index).zip(spec.subcommands);
         let chosen = subcommands.filter(move |(_, sub)| own || sub.acl.contains(category)).map(|(slot, _)| slot);
         own.then_some(index).into_iter().chain(chosen)
     })
@@ -379,6 +375,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::request::table;
 
     proptest! {
         #[test]
@@ -390,12 +387,12 @@ mod tests {
 
     #[test]
     fn every_command_and_subcommand_has_a_bit() {
-        assert!(registry::slots() * 2 <= WORDS * 64, "{}", registry::slots());
+        assert!(table::counters() * 2 <= WORDS * 64, "{}", table::counters());
     }
 
     #[test]
     fn names_lead_to_the_counters_of_their_commands() {
-        let names: Vec<(usize, String)> = registry::slot_names().collect();
+        let names: Vec<(usize, String)> = table::counter_names().collect();
         for (slot, name) in names {
             let found = Named::find(&name.to_uppercase()).unwrap_or_else(|| panic!("{name}"));
             assert_eq!(usize::from(found.slot), slot, "{name}");

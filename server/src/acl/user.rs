@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use constant_time_eq::constant_time_eq_32;
+use rondache_protocol::command::CommandSpec;
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +11,7 @@ use super::{
     call::{Call, Denial},
     selector::Selector,
 };
-use crate::command::{args::Args, registry::Command};
+use crate::request::args::Args;
 
 /// The user of connections that have not logged in. It always exists.
 pub const DEFAULT_USER: &str = "default";
@@ -108,8 +109,8 @@ impl User {
 
     /// A short way for the usual call, with one key. `false`: [`User::check`] must decide.
     #[inline(always)]
-    pub(crate) fn allows_plainly(&self, command: &Command, args: &Args<'_>) -> bool {
-        self.root.allows_plainly(command, args)
+    pub(crate) fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+        self.root.allows_plainly(index, spec, args)
     }
 
     fn check_selectors(&self, call: &Call<'_>, mut greatest: Denial) -> Result<(), Denial> {
@@ -189,10 +190,7 @@ impl fmt::Debug for PasswordHash {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        acl::rules::change,
-        command::{args::OwnedArgs, registry},
-    };
+    use crate::{acl::rules::change, command::registry, request::args::OwnedArgs};
 
     fn user(rules: &str) -> User {
         let mut user = User::new("u", false);
@@ -205,9 +203,12 @@ mod tests {
     fn check(user: &User, line: &str) -> Result<(), String> {
         let args = OwnedArgs::from_parts(line.split(' '));
         let args = args.as_args();
-        let (_, command) = registry::by_name(args.get(0)).unwrap();
-        let call = Call::new(command, &args, 0);
-        assert!(!user.allows_plainly(command, &args) || user.check(&call).is_ok(), "{line}");
+        let index = rondache_protocol::command::lookup(args.get(0)).unwrap();
+        let call = Call::new(index, &args, 0);
+        assert!(
+            !user.allows_plainly(index, rondache_protocol::command::spec(index), &args) || user.check(&call).is_ok(),
+            "{line}"
+        );
         user.check(&call).map_err(|denial| denial.object(&call))
     }
 
@@ -328,7 +329,7 @@ mod tests {
     fn every_key_can_be_read_only_with_a_pattern_for_that() {
         let args = OwnedArgs::from_parts(["sort", "list", "by", "w*"]);
         let args = args.as_args();
-        let call = Call::new(registry::by_name(b"sort").unwrap().1, &args, 0);
+        let call = Call::new(rondache_protocol::command::index_of("sort"), &args, 0);
         for (rules, may) in [("+sort ~list ~w*", false), ("+sort ~list %W~*", false), ("+sort ~list %R~*", true)] {
             assert_eq!(user(rules).may_read_all_keys(&call), may, "{rules}");
         }

@@ -4,10 +4,8 @@ use std::{fmt::Write as _, net::SocketAddr};
 
 use crate::{
     config::settings::{LogFormat, Settings},
-    node::{
-        Node,
-        start::{RunningNode, StartError},
-    },
+    node::Node,
+    runtime::start::{RunningNode, StartError},
 };
 
 /// The default number of nodes.

@@ -3,22 +3,17 @@
 //! | module | holds |
 //! |---|---|
 //! | [`bus`] | connections between nodes |
-//! | [`replication`] | replicas of slots, and handoffs |
 //! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
-//! | [`runtime`] | connects these parts on a running node |
 //! | [`saved`] | the files by which a restarted node finds its cluster and its users |
 //! | [`settings`] | settings that all nodes share |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
 
 pub mod bus;
-pub mod replication;
+pub mod control_requests;
 pub mod routing;
-pub mod runtime;
 pub mod saved;
 pub mod settings;
-#[cfg(test)]
-mod simulation;
 pub mod status;
 pub mod thread;
 
@@ -28,17 +23,13 @@ use rondache_cluster::member::{Addrs, ClientAddrs};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
-    replication::{ReplicationStats, awaited::AwaitedReplicas},
-    routing::{Routing, grace::Grace, guard::Guard, read_routes::ReadRoutes},
-    runtime::control_requests::ControlRequests,
+    bus::forwarding::Forwarding,
+    control_requests::ControlRequests,
+    routing::{Routing, awaited::AwaitedReplicas, grace::Grace, guard::Guard, read_routes::ReadRoutes},
     settings::SharedSettings,
-    status::{ClusterStatus, StatusCell},
-    thread::net::GossipStats,
+    status::{ClusterStatus, GossipStats, ReplicationStats, StatusCell},
 };
-use crate::{
-    config::{cluster::or_loopback, settings::Settings},
-    remote::Forwarding,
-};
+use crate::config::{cluster::or_loopback, settings::Settings};
 
 /// The cluster state that all threads of a node share. A single node is a cluster of one.
 #[derive(Debug)]

@@ -94,12 +94,12 @@ pub struct Replaced {
 /// The users of the cluster that a node was in before its start.
 #[derive(Clone)]
 pub(crate) struct Remembered {
-    pub(super) cluster: ClusterId,
-    pub(super) users: Vec<Change>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) users: Vec<Change>,
     /// Users that have changed in the node's configuration since, with their rules. `None`: it was removed.
-    pub(super) edits: BTreeMap<String, Option<String>>,
+    pub(crate) edits: BTreeMap<String, Option<String>>,
     /// When the node started (Unix time in ms).
-    pub(super) now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 /// The cluster's settings as a node knows them.
@@ -317,7 +317,7 @@ pub fn put_into_force(cell: &SettingsCell, changes: &[Change]) -> Vec<Replaced> 
 }
 
 /// Applies the changes of users to the settings of a node that does not run yet.
-pub(super) fn put_users(settings: &mut Settings, changes: &[Change]) {
+pub(crate) fn put_users(settings: &mut Settings, changes: &[Change]) {
     for change in changes {
         if let Some(user) = change.name.strip_prefix(USER) {
             put_user(settings, user, &change.value);

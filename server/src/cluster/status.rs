@@ -4,7 +4,7 @@
 //! The control plane publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
 //! single node, [`ClusterStatus::alone`] is used.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use hashbrown::HashMap;
 use parking_lot::RwLock;
@@ -443,4 +443,57 @@ pub(crate) mod tests {
         assert_eq!((now.ranges[1].first, now.ranges[1].owner), (1, Some(0)));
         assert_eq!(now.members[1].slots_owned, 5463);
     }
+}
+
+/// Counters of the cluster thread.
+#[derive(Debug, Default)]
+pub struct GossipStats {
+    /// Datagrams received and accepted.
+    pub datagrams_received: AtomicU64,
+    /// Datagrams sent.
+    pub datagrams_sent: AtomicU64,
+    /// Bytes of datagrams sent.
+    pub bytes_sent: AtomicU64,
+    /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
+    pub datagrams_refused: AtomicU64,
+    /// Datagrams dropped because their content was invalid although they could be decrypted.
+    pub datagrams_senseless: AtomicU64,
+    /// Control messages dropped because the coordinator was behind.
+    pub control_dropped: AtomicU64,
+    /// How often the others declared this node dead while it was running.
+    pub refuted_deaths: AtomicU64,
+}
+
+/// The state of a member, as it reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Keys that it owns.
+    pub keys: u64,
+    /// Memory that it uses.
+    pub memory_bytes: u64,
+    /// Its `maxmemory`; 0: no limit.
+    pub memory_bytes_max: u64,
+    /// The largest lag of the replicas that it feeds, in ms.
+    pub lag_ms: u64,
+    /// Its clock (Unix time in ms).
+    pub now_ms: u64,
+}
+
+/// Counters, for metrics.
+#[derive(Debug, Default)]
+pub struct ReplicationStats {
+    /// Replicas that were started.
+    pub copies_begun: AtomicU64,
+    /// Replicas that were completed.
+    pub copies_synced: AtomicU64,
+    /// Replicas that were lost, for any reason.
+    pub copies_lost: AtomicU64,
+    /// Bytes of slot data that were sent to make replicas.
+    pub copied_bytes: AtomicU64,
+    /// Records of other nodes that this node refused.
+    pub refused: AtomicU64,
+    /// Replicas that were found to differ from their owner.
+    pub diverged: AtomicU64,
+    /// Effects applied here.
+    pub applied: AtomicU64,
 }

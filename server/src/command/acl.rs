@@ -1,22 +1,24 @@
 //! ACL: users and their permissions. <https://valkey.io/commands/?group=server>.
 
-use rondache_protocol::command::{self, AclCategories, CommandSpec};
+use rondache_protocol::command::{self, AclCategories, CommandSpec, lookup};
 
 use super::{
-    CommandError, CommandResult,
-    args::{Args, OwnedArgs},
-    ctx::Ctx,
-    help,
-    registry::{self, HandlerList},
-    subcommand,
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
 };
-use crate::acl::{
-    call::Call,
-    category, file,
-    log::Entry,
-    rules::{self, Facts},
-    user::DEFAULT_USER,
-    users::{UsersError, valid_name},
+use crate::{
+    acl::{
+        call::Call,
+        category, file,
+        log::Entry,
+        rules::{self, Facts},
+        user::DEFAULT_USER,
+        users::{UsersError, valid_name},
+    },
+    request::{
+        args::{Args, OwnedArgs},
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// The family's handlers.
@@ -252,9 +254,7 @@ fn dryrun(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let user = settings.users.get(&name).ok_or_else(|| CommandError::err(format_args!("User '{name}' not found")))?;
     let words = OwnedArgs::from_parts(args.from(3));
     let words = words.as_args();
-    let Some((_, command)) =
-        registry::by_name(words.get(0)).filter(|(_, command)| names_subcommand(command.spec, &words))
-    else {
+    let Some(command) = lookup(words.get(0)).filter(|index| names_subcommand(command::spec(*index), &words)) else {
         let name = String::from_utf8_lossy(words.get(0));
         return Err(CommandError::err(format_args!("Command '{name}' not found")));
     };

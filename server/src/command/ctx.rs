@@ -1,16 +1,24 @@
 //! The context of a command handler.
 
-use rondache_protocol::{command::CommandSpec, resp::writer::ReplyWriter};
+use rondache_protocol::{
+    command::{CommandSpec, Flags, keys_of},
+    resp::writer::{ReplyWriter, RespVersion},
+};
 use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait};
 
-use super::{
-    args::{Args, OwnedArgs},
-    connection::WRONG_PASSWORD,
-};
+use super::{long_replies::StringReplies, timing};
 use crate::{
+    clients::session::Session,
     config::settings::Settings,
-    node::{Node, stats::WorkerStats},
-    session::{Session, long_replies::StringReplies},
+    node::Node,
+    report::stats::WorkerStats,
+    request::{
+        args::{Args, OwnedArgs},
+        error::CommandResult,
+        keys::{HashedKeys, first_slot_of, named_subcommand},
+        table,
+        timeout::TimeoutReply,
+    },
 };
 
 /// Everything that a handler needs: the keyspace, the client, the reply.
@@ -39,32 +47,6 @@ pub struct Ctx<'c, 's> {
     pub(crate) blocked: Option<BlockSpec>,
     /// Whether the command may block, and whether it is a first or a repeated attempt.
     pub(crate) waiting: Waiting,
-}
-
-/// Hash and slot of a key among a command's arguments.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct HashedKey {
-    pub(crate) index: usize,
-    pub(crate) hash: u64,
-    pub(crate) slot: u16,
-}
-
-/// The command's keys that were hashed in advance.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HashedKeys<'k> {
-    pub(crate) first: Option<HashedKey>,
-    /// All keys in order, for a command with several consecutive keys. Otherwise empty.
-    pub(crate) all: &'k [HashedKey],
-}
-
-impl HashedKeys<'_> {
-    #[inline]
-    fn at(&self, index: usize) -> Option<&HashedKey> {
-        match &self.first {
-            Some(first) if first.index == index => Some(first),
-            _ => self.all.binary_search_by_key(&index, |key| key.index).ok().map(|at| &self.all[at]),
-        }
-    }
 }
 
 /// The situation in which a blocking command runs.
@@ -104,36 +86,6 @@ pub struct BlockSpec {
     pub resolved: Option<OwnedArgs>,
     /// Set if it waits for a value that another client is loading. Anything that the client sends ends such a wait.
     pub load: Option<Wait>,
-}
-
-/// The reply of a blocking command whose time is over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeoutReply {
-    /// RESP2 `*-1`, RESP3 `_`.
-    NullArray,
-    /// RESP2 `$-1`, RESP3 `_`.
-    Null,
-    /// FETCH: no value, no token, and no time.
-    NotFetched,
-    /// The error of a login, which was withheld.
-    WrongPassword,
-}
-
-impl TimeoutReply {
-    /// Writes the reply.
-    pub fn write(self, reply: &mut ReplyWriter<'_>) {
-        match self {
-            TimeoutReply::NullArray => reply.null_array(),
-            TimeoutReply::Null => reply.null(),
-            TimeoutReply::NotFetched => {
-                reply.array(3);
-                reply.null();
-                reply.null();
-                reply.integer(0);
-            }
-            TimeoutReply::WrongPassword => reply.error(WRONG_PASSWORD.to_string()),
-        }
-    }
 }
 
 impl Ctx<'_, '_> {
@@ -214,4 +166,111 @@ impl Ctx<'_, '_> {
     pub fn must_queue_for(&mut self, key: &Key<'_>) -> bool {
         self.waiting == Waiting::Arriving && self.ks.mark_ready_if_awaited(key)
     }
+}
+
+/// Executes one command.
+pub type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
+
+/// A command with its handler.
+#[derive(Clone, Copy)]
+pub struct Command {
+    /// Its index in the command table.
+    pub index: u16,
+    /// Its table entry.
+    pub spec: &'static CommandSpec,
+    /// Its handler.
+    pub handler: Handler,
+}
+
+/// Handlers with their commands' names in the command table.
+pub type HandlerList = &'static [(&'static str, Handler)];
+
+impl Ctx<'_, '_> {
+    /// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired,
+    /// remembers the keys that a tracking client has read, and records the effects for the replicas.
+    #[inline]
+    pub(crate) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
+        if self.ks.has_met_expired() {
+            expire_keys_of(self.ks, self.spec, args);
+        }
+        if !self.session.is_plain {
+            remember_keys(self.node, self.session, self.spec, args);
+        }
+        if self.ks.records_effects() {
+            let db = self.ks.database();
+            let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
+            self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
+        }
+    }
+}
+
+/// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
+/// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
+#[cold]
+pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+    let Some(tracking) = &session.tracking else { return };
+    let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
+    if !reads || !tracking.remembers() {
+        return;
+    }
+    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    node.hub.tracking.remember(session.client.id, found.iter().map(|key| args.get(key.index)));
+}
+
+impl Ctx<'_, '_> {
+    /// Runs a command, and appends its reply to `out`. The shards of its keys must be locked. It never blocks.
+    pub(crate) fn run_nested(
+        &mut self,
+        command: &Command,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        version: RespVersion,
+        out: &mut Vec<u8>,
+    ) -> CommandResult {
+        let (spec, reply_from) = (command.spec, out.len());
+        self.ks.circumstances.db = self.session.db;
+        let changes_before = self.ks.counts.changes;
+        if self.node.hub.has_monitors() {
+            self.node.show_nested(self.session, spec, args);
+        }
+        let mut nested = Ctx {
+            reply: ReplyWriter::new(out, version),
+            strings: StringReplies(None),
+            ks: self.ks,
+            session: self.session,
+            node: self.node,
+            settings: self.settings,
+            rng: self.rng,
+            stats: self.stats,
+            spec,
+            hashed,
+            blocked: None,
+            waiting: Waiting::Scripted,
+        };
+        let counted_as = table::counter_of(command.index, spec, args);
+        let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
+        let result = (command.handler)(&mut nested, args);
+        if let Some(began) = began {
+            let ns = began.elapsed().as_nanos() as u64;
+            self.stats.add_time(counted_as, ns, 1, self.settings.latency_tracking);
+            timing::tell(self.node, self.settings, nested.session, spec, args, ns);
+        }
+        self.stats.count_call(counted_as);
+        let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
+        nested.conclude(args, changed, reply_from);
+        if let Err(error) = &result {
+            out.truncate(reply_from);
+            self.stats.count_failure(counted_as, error);
+        }
+        result
+    }
+}
+
+/// Deletes those of a command's keys that it found expired.
+#[cold]
+pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, args: &Args<'_>) {
+    let spec = named_subcommand(spec, args);
+    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
+    ks.expire_met(&keys);
 }

@@ -2,7 +2,8 @@
 
 use rondache_store::util::number;
 
-use super::{CommandError, args::Args};
+use crate::request::{args::Args, error::CommandError};
+
 /// The unit and meaning of an expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpireForm {

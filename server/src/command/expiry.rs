@@ -3,11 +3,12 @@
 use rondache_store::observer::EventClass;
 
 use super::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
+    ctx::{Ctx, HandlerList},
     expire_args::{ExpireForm, Expiry},
-    registry::HandlerList,
+};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
 };
 
 /// The family's handlers.

@@ -1,6 +1,7 @@
 //! The HELP subcommands.
 
-use super::{args::Args, ctx::Ctx};
+use super::ctx::Ctx;
+use crate::request::args::Args;
 
 /// Replies with a description of each subcommand. `subcommands` contains pairs of syntax and purpose.
 pub(crate) fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, subcommands: &[(&str, &str)]) {

@@ -9,7 +9,14 @@ use rondache_store::{
     types::hyperloglog::{self, HllEncoding, HllError, REGISTERS},
 };
 
-use super::{CommandError, CommandResult, args::Args, ctx::Ctx, registry::HandlerList, string::peek_string};
+use super::{
+    ctx::{Ctx, HandlerList},
+    string::peek_string,
+};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList =
@@ -209,6 +216,7 @@ fn error_max(count: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+
     #[test]
     fn the_self_test_passes_with_any_sparse_limit() {
         for sparse_bytes_max in [0, 100, 3000] {

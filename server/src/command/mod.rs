@@ -27,15 +27,12 @@
 //! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
 
 pub mod acl;
-pub mod args;
 pub mod bitmap;
-pub mod block_args;
 pub mod byte_range;
 pub mod cluster;
 pub mod connection;
 pub mod ctx;
 pub mod deadline;
-pub mod error;
 pub mod expire_args;
 pub mod expiry;
 pub mod generic;
@@ -44,8 +41,8 @@ pub mod hash;
 pub(crate) mod help;
 pub mod hyperloglog;
 pub mod list;
+pub(crate) mod long_replies;
 pub mod pubsub;
-pub(crate) mod redact;
 pub mod registry;
 pub mod scan_args;
 pub mod scripting;
@@ -54,38 +51,14 @@ pub mod set;
 pub mod shield;
 pub mod stream;
 pub mod string;
+pub(crate) mod timing;
 pub mod transaction;
 pub mod zset;
 
-pub use self::error::CommandError;
-use self::registry::HandlerList;
-use crate::config::source;
-
-/// The result of a handler.
-pub type CommandResult = Result<(), CommandError>;
-
-/// The handlers of every family.
-pub(crate) const FAMILIES: &[HandlerList] = &[
-    acl::HANDLERS,
-    bitmap::HANDLERS,
-    cluster::HANDLERS,
-    connection::HANDLERS,
-    expiry::HANDLERS,
-    generic::HANDLERS,
-    geo::HANDLERS,
-    hash::HANDLERS,
-    hyperloglog::HANDLERS,
-    list::HANDLERS,
-    pubsub::HANDLERS,
-    scripting::HANDLERS,
-    server::HANDLERS,
-    set::HANDLERS,
-    shield::HANDLERS,
-    stream::HANDLERS,
-    string::HANDLERS,
-    transaction::HANDLERS,
-    zset::HANDLERS,
-];
+use crate::{
+    config::source,
+    request::{args, error::CommandError},
+};
 
 /// The error for an unknown command. It contains the start of the request, as in Redis, and a similar name if there is
 /// one.

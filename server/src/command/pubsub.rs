@@ -2,10 +2,16 @@
 
 use rondache_protocol::{bus::forward::ChannelKind, resp::writer::ReplyWriter};
 
-use super::{CommandResult, args::Args, ctx::Ctx, help, registry::HandlerList, subcommand};
+use super::{
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
+};
 use crate::{
-    node::hub::channels::{Kind, Subscriptions},
-    session::ReplyMode,
+    clients::{
+        hub::channels::{Kind, Subscriptions},
+        session::ReplyMode,
+    },
+    request::{args::Args, error::CommandResult},
 };
 
 /// The family's handlers.

@@ -2,29 +2,17 @@
 
 use std::sync::LazyLock;
 
-use rondache_protocol::command::{self, CommandSpec};
+use rondache_protocol::command::{self};
 
-use super::{CommandResult, args::Args, ctx::Ctx};
-
-/// Executes one command.
-pub type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
-
-/// A command with its handler.
-#[derive(Clone, Copy)]
-pub struct Command {
-    /// Its index in the command table.
-    pub index: u16,
-    /// Its table entry.
-    pub spec: &'static CommandSpec,
-    /// Its handler.
-    pub handler: Handler,
-}
-
-/// Handlers with their commands' names in the command table.
-pub type HandlerList = &'static [(&'static str, Handler)];
+use super::{
+    acl, bitmap, cluster, connection,
+    ctx::{Command, HandlerList},
+    expiry, generic, geo, hash, hyperloglog, list, pubsub, scripting, server, set, shield, stream, string, transaction,
+    zset,
+};
 
 static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
-    let handlers: Vec<_> = super::FAMILIES.iter().flat_map(|list| list.iter()).collect();
+    let handlers: Vec<_> = FAMILIES.iter().flat_map(|list| list.iter()).collect();
     command::all()
         .zip(0..)
         .map(|(spec, index)| {
@@ -48,58 +36,28 @@ pub fn by_name(name: &[u8]) -> Option<(u16, &'static Command)> {
     Some((index, by_index(index)?))
 }
 
-/// The number of commands: the size of arrays that are indexed by command.
-#[must_use]
-pub fn count() -> usize {
-    COMMANDS.len()
-}
-
-/// The index of the first counter of each command's subcommands. The last entry is the end.
-static SUBCOMMAND_SLOTS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
-    let mut next = count() as u16;
-    let firsts = command::all().map(|spec| {
-        let first = next;
-        next += spec.subcommands.len() as u16;
-        first
-    });
-    let mut slots: Vec<_> = firsts.collect();
-    slots.push(next);
-    slots.into()
-});
-
-/// The number of counters: one per command and one per subcommand.
-#[must_use]
-pub fn slots() -> usize {
-    SUBCOMMAND_SLOTS.last().copied().map_or(0, usize::from)
-}
-
-/// The indexes of the counters of a command's subcommands, in their order in the command table.
-#[must_use]
-pub fn subcommand_slots(index: u16) -> std::ops::Range<u16> {
-    let at = usize::from(index);
-    match SUBCOMMAND_SLOTS.get(at..at + 2) {
-        Some([first, next]) => *first..*next,
-        _ => 0..0,
-    }
-}
-
-/// The index of a subcommand's counter, or of the command's counter if there is no such subcommand.
-#[must_use]
-pub fn subcommand_slot(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
-    match (spec.subcommand(name), SUBCOMMAND_SLOTS.get(usize::from(index))) {
-        (Some((place, _)), Some(first)) => first + place as u16,
-        _ => index,
-    }
-}
-
-/// The index of every counter, with the full name of its command, such as `config|get`. A command with subcommands has
-/// its own counter, too, for calls without a valid subcommand.
-pub fn slot_names() -> impl Iterator<Item = (usize, String)> {
-    let commands = command::all().enumerate().map(|(index, spec)| (index, spec.name.to_owned()));
-    let subcommands = command::all()
-        .flat_map(|spec| spec.subcommands.iter().map(|subcommand| format!("{}|{}", spec.name, subcommand.name)));
-    commands.chain(subcommands.enumerate().map(|(place, name)| (count() + place, name)))
-}
+/// The handlers of every family.
+pub(crate) const FAMILIES: &[HandlerList] = &[
+    acl::HANDLERS,
+    bitmap::HANDLERS,
+    cluster::HANDLERS,
+    connection::HANDLERS,
+    expiry::HANDLERS,
+    generic::HANDLERS,
+    geo::HANDLERS,
+    hash::HANDLERS,
+    hyperloglog::HANDLERS,
+    list::HANDLERS,
+    pubsub::HANDLERS,
+    scripting::HANDLERS,
+    server::HANDLERS,
+    set::HANDLERS,
+    shield::HANDLERS,
+    stream::HANDLERS,
+    string::HANDLERS,
+    transaction::HANDLERS,
+    zset::HANDLERS,
+];
 
 #[cfg(test)]
 mod tests {
@@ -114,7 +72,7 @@ mod tests {
 
     #[test]
     fn every_handler_has_a_table_entry() {
-        for (name, _) in super::super::FAMILIES.iter().flat_map(|list| list.iter()) {
+        for (name, _) in FAMILIES.iter().flat_map(|list| list.iter()) {
             assert!(command::lookup(name.as_bytes()).is_some(), "{name} is not in the command table");
         }
     }

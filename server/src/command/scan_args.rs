@@ -3,7 +3,8 @@
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::util::{glob, number};
 
-use super::{args::Args, error::CommandError};
+use crate::request::{args::Args, error::CommandError};
+
 /// The number of elements that a call without `COUNT` visits.
 const COUNT_DEFAULT: usize = 10;
 
@@ -108,7 +109,7 @@ mod tests {
     use rondache_protocol::resp::writer::RespVersion;
 
     use super::*;
-    use crate::command::args::OwnedArgs;
+    use crate::request::args::OwnedArgs;
 
     fn parse(words: &[&str], scanned: Scanned) -> Result<(Option<Vec<u8>>, usize, bool), CommandError> {
         let owned = OwnedArgs::from_parts(words);

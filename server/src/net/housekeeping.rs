@@ -11,12 +11,13 @@ use std::{
 };
 
 use crate::{
-    config::settings::Settings,
-    node::{Node, clock},
-    session::{
+    clients::{
         client::{self, Client},
         mailbox::CloseReason,
     },
+    config::settings::Settings,
+    node::Node,
+    system::clock,
 };
 
 /// How often tracking data is cleaned up, and the memory of clients is checked.

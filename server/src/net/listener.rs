@@ -13,11 +13,11 @@ use std::{
     time::Duration,
 };
 
-use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
+use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::{tls::stream::TlsStream, transport::Transport, worker::Workers};
-use crate::{node::Node, session::caller::PortKind};
+use super::{tls::TlsStream, transport::Transport, worker::Workers};
+use crate::{clients::caller::PortKind, node::Node};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
 const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
@@ -30,23 +30,6 @@ const LOADING: &str = "-LOADING Rondache is joining its cluster and does not kno
 
 /// How long to pause if the process has no free file descriptor.
 const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
-
-/// Binds a listening socket, in which up to `backlog` connections may wait.
-///
-/// # Errors
-/// The address is in use, or does not belong to this machine.
-pub fn bind(addr: SocketAddr, backlog: i32) -> io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    if addr.is_ipv6() {
-        // IPv4 needs its own address in the settings.
-        socket.set_only_v6(true)?;
-    }
-    socket.set_nonblocking(true)?;
-    socket.bind(&addr.into())?;
-    socket.listen(backlog)?;
-    Ok(socket.into())
-}
 
 /// Binds a Unix socket. `mode`: the permissions of its file, or 0 for those that the umask leaves.
 ///

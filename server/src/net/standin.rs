@@ -16,20 +16,14 @@ use rondache_protocol::{
     },
 };
 
-use super::{
-    transport::Transport,
-    worker::{Worker, note_overdue},
-};
+use super::{transport::Transport, worker::note_overdue};
 use crate::{
-    command::{args::Args, registry},
+    clients::{client::Client, session::Session},
+    command::registry,
     node::Node,
-    session::{
-        Session,
-        batch::{Input, run_batch},
-        caller::BatchMode,
-        client::Client,
-        keys::named_subcommand,
-    },
+    remote::worker::Worker,
+    request::{args::Args, keys::named_subcommand},
+    session::batch::{BatchMode, Input},
 };
 
 /// The number of bytes that are read of a client's requests at a time.
@@ -115,7 +109,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     WORKER.with_borrow_mut(|worker| {
         let worker = worker.get_or_insert_with(|| Worker::without_sockets(node));
         let input = Input { parser: &mut parser, buf: request, from: &mut 0 };
-        run_batch(node, worker, &mut session, input, out, BatchMode::Alone);
+        worker.runner.run(node, &mut session, input, out, BatchMode::Alone);
     });
     Answer::Given
 }

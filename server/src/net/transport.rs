@@ -20,7 +20,7 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-use super::tls::stream::TlsStream;
+use super::tls::TlsStream;
 
 /// A client's connection.
 #[derive(Debug)]

@@ -1,15 +1,15 @@
 //! Replies that are being sent to a client.
 
-use rondache_store::string::SharedString;
 use std::{
     collections::VecDeque,
     io::{self, IoSlice},
 };
 
+use rondache_store::string::SharedString;
 use smallvec::SmallVec;
 
 use super::transport::Transport;
-use crate::session::long_replies::LongReplies;
+use crate::command::long_replies::LongReplies;
 
 /// Buffers up to this size are kept for the next replies.
 const KEPT_BYTES_MAX: usize = 1024;

@@ -11,25 +11,21 @@ use std::{
     time::Duration,
 };
 
-use crossbeam_utils::CachePadded;
-use rondache_protocol::bus::forward::Status;
-use rondache_store::keyspace::Written;
-use tokio::{
-    sync::{Semaphore, mpsc},
-    task::JoinSet,
-};
+use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{connection::Connection, listener::Accepted, standin};
 use crate::{
-    cluster::{bus::stream::DetachedStream, replication::withheld::Withheld},
-    config::settings::SettingsView,
-    node::{Node, clock, progress, secret::secret_u64, stats::WorkerStats},
-    remote::{broadcast, links::Links, owner::PeerConnection, place::SlotSet, scripts},
-    session::{batch::Batch, long_replies::LongReplies, mailbox::CloseReason, timing::SharedRuns},
+    clients::mailbox::CloseReason,
+    cluster::bus::stream::DetachedStream,
+    node::{Node, progress},
+    remote::{
+        broadcast,
+        owner::PeerConnection,
+        scripts,
+        worker::{WORKER, Worker},
+    },
+    system::clock,
 };
-
-/// The size of one read. Requests are parsed directly from this buffer, which stays in the processor's cache.
-pub const READ_BUF_LEN: usize = 64 * 1024;
 
 /// The largest number of accepted sockets that wait for one worker. The listener pauses when all workers have this
 /// many.
@@ -42,64 +38,7 @@ const BUSY_AFTER_MS: u64 = 10;
 /// How long a worker counts as busy after its script's last call of [`note_overdue`].
 const OVERDUE_MS: u64 = 200;
 
-/// Buffers and state that the connections of one worker share.
-pub(crate) struct Worker {
-    pub(crate) read_buf: Box<[u8]>,
-    pub(crate) out: Vec<u8>,
-    /// The long strings that `out` refers to. `None` if the replies are not sent by a client's connection.
-    pub(crate) long: Option<LongReplies>,
-    pub(crate) batch: Batch,
-    pub(crate) rng: fastrand::Rng,
-    pub(crate) settings: SettingsView,
-    pub(crate) shared_runs: SharedRuns,
-    pub(crate) stats: Arc<CachePadded<WorkerStats>>,
-    /// Connections to other nodes.
-    pub(crate) links: Links,
-    /// Slots for which a request of the running batch waits for another node. Later requests for them must wait, too.
-    pub(crate) refused: SlotSet,
-    /// Writes of the running batch that replicas must acknowledge before the replies are sent.
-    pub(crate) withheld: Vec<Withheld>,
-    /// The positions of slots after the writes of another node's batch.
-    pub(crate) written: Vec<Written>,
-    /// A buffer for the ends of the replies to another node's requests.
-    pub(crate) ends: Vec<(Status, usize)>,
-    /// Has one permit, which TLS handshakes take in turns: see
-    /// [`TlsStream::handshake`](super::tls::stream::TlsStream::handshake).
-    pub(crate) handshakes: Arc<Semaphore>,
-}
-
-impl Worker {
-    fn with_sockets(node: &Node) -> Self {
-        Self {
-            read_buf: vec![0; READ_BUF_LEN].into_boxed_slice(),
-            long: Some(LongReplies::default()),
-            ..Self::without_sockets(node)
-        }
-    }
-
-    /// A worker without sockets.
-    pub(crate) fn without_sockets(node: &Node) -> Self {
-        Self {
-            read_buf: Box::default(),
-            out: Vec::with_capacity(READ_BUF_LEN),
-            long: None,
-            batch: Batch::default(),
-            rng: fastrand::Rng::with_seed(secret_u64()),
-            settings: node.settings.view(),
-            shared_runs: SharedRuns::new(),
-            stats: node.stats.register(),
-            links: Links::new(fastrand::u64(..)),
-            refused: SlotSet::default(),
-            withheld: Vec::new(),
-            written: Vec::new(),
-            ends: Vec::new(),
-            handshakes: Arc::new(Semaphore::new(1)),
-        }
-    }
-}
-
 thread_local! {
-    static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
     /// Until when a script keeps this thread's worker busy: see [`Queue::overdue_until_ms`].
     static OVERDUE_UNTIL_MS: RefCell<Arc<AtomicU64>> = RefCell::default();
 }
@@ -107,12 +46,6 @@ thread_local! {
 /// Records that a script keeps this thread's worker busy, so that the listener gives new connections to other workers.
 pub(super) fn note_overdue() {
     OVERDUE_UNTIL_MS.with_borrow(|until| until.store(clock::boot_ms() + OVERDUE_MS, Ordering::Relaxed));
-}
-
-/// Runs `work` with this thread's worker. Never call it across an await, because all connections of the thread share
-/// the worker.
-pub(crate) fn with_worker<R>(work: impl FnOnce(&mut Worker) -> R) -> R {
-    WORKER.with_borrow_mut(|worker| work(worker.as_mut().expect("connections run on worker threads only")))
 }
 
 /// An item in a worker's queue.
@@ -257,9 +190,9 @@ impl Workers {
 
 fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, mut sockets: mpsc::Receiver<Incoming>) {
     let worker = Worker::with_sockets(&node);
-    let _ = node.scripts.busy.stand_in.set(standin::look);
+    let _ = node.stand_in.set(standin::look);
     node.hub.tracking.add_origin(worker.links.origin());
-    let stats = worker.stats.clone();
+    let stats = worker.runner.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {
         tokio::spawn(progress::beat(node.clone(), stats));

@@ -1,20 +1,26 @@
 //! Records failed logins and denied calls: for ACL LOG, for the audit log, and as log lines.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use rondache_protocol::command::lookup;
 
-use super::{Node, clock};
+use super::Node;
 use crate::{
     acl::{
-        audit,
         call::{Call, Denial},
-        log::{Context, Event, Reason},
+        failed_logins::FailedLogins,
+        log::{AccessLog, Context, Event, Reason},
         user::User,
     },
-    command::{CommandError, args::Args},
-    session::{
-        Session,
-        client::{Client, LastCommand, describe},
+    clients::{
+        client::{Client, describe},
+        session::Session,
     },
+    config::settings::SettingsCell,
+    report::audit::{self, Audit},
+    request::{args::Args, error::CommandError, table::LastCommand},
+    system::clock,
 };
 
 /// The longest name of a failed login that is recorded, in bytes.
@@ -110,5 +116,24 @@ impl Node {
             text
         };
         self.records.log.push(event, shown, now_ms, self.settings.load().acl_log_len_max);
+    }
+}
+
+/// A node's records about its clients' logins and calls.
+#[derive(Debug)]
+pub struct Records {
+    /// ACL LOG.
+    pub log: AccessLog,
+    /// The audit log.
+    pub audit: Arc<Audit>,
+    /// Addresses with failed logins.
+    pub failed_logins: Mutex<FailedLogins>,
+}
+
+impl Records {
+    /// Empty records, which follow changes of the settings.
+    #[must_use]
+    pub fn new(settings: &SettingsCell) -> Self {
+        Self { log: AccessLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
     }
 }

@@ -1,29 +1,16 @@
-//! A running node: the state that all connections share, and its start and end.
+//! The state that all threads of a node share.
 
 mod access;
-mod advertise;
-pub mod clock;
+pub mod blocked;
 pub mod cluster_status;
-pub mod command_log;
-pub(crate) mod evicting;
-pub mod histogram;
-pub mod hot_keys;
-pub mod housekeeping;
-pub mod hub;
-pub mod latency;
-pub mod local;
-pub mod logging;
-pub mod memory;
-pub mod pause;
 pub mod progress;
-pub(crate) mod secret;
-mod sockets;
-pub mod start;
-pub mod stats;
-pub mod topology_push;
 mod users;
+pub(crate) mod withheld;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU64},
+};
 
 use parking_lot::Mutex;
 use rondache_protocol::{
@@ -37,15 +24,17 @@ use rondache_store::{
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::secret::secret_u64;
+use self::{access::Records, blocked::BlockedCommands};
 use crate::{
-    acl::Records,
+    clients::{client::Clients, hub, pause, session::Session},
     cluster::Cluster,
-    command::{args::Args, redact},
     config::settings::{Settings, SettingsCell},
-    net::tls::current::CurrentTls,
+    memory,
+    report::{command_log, hot_keys, latency, logging, redact, stats},
+    request::{args::Args, keys::named_subcommand},
     script::Scripts,
-    session::{Session, blocking::BlockedCommands, client::Clients},
+    system::{clock, secret::secret_u64},
+    tls::current::CurrentTls,
 };
 
 /// The state that all connections of a node share.
@@ -71,13 +60,16 @@ pub struct Node {
     /// Memory usage and its limit.
     pub memory: Arc<memory::Memory>,
     /// Background work.
-    pub housekeeping: housekeeping::Housekeeping,
+    pub housekeeping: Housekeeping,
     /// Whether the workers make progress.
     pub progress: progress::Progress,
     /// The result of the last count of keys.
     key_counts: Mutex<cluster_status::KeyCounts>,
     /// Scripts and functions.
     pub scripts: Scripts,
+    /// Serves the other clients of a thread on which a script runs for too long. The argument is the id of the script's
+    /// client. The network layer sets this function, because it owns the sockets.
+    pub(crate) stand_in: OnceLock<fn(&Node, u64)>,
     /// Commands and bytes per second.
     pub rates: stats::Rates,
     /// Slow and large commands.
@@ -133,10 +125,11 @@ impl Node {
             pause: pause::Pause::default(),
             stats: stats::Stats::default(),
             memory: memory.clone(),
-            housekeeping: housekeeping::Housekeeping::default(),
+            housekeeping: Housekeeping::default(),
             progress: progress::Progress::default(),
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
+            stand_in: OnceLock::new(),
             rates: stats::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
             hot_keys: hot_keys::HotKeys::default(),
@@ -180,7 +173,7 @@ impl Node {
             // For RESET, MONITOR's line would be written after the reply, where the client expects the next reply.
             self.hub.monitors.remove(&session.client);
         }
-        let flags = subcommand_or(spec, args).flags;
+        let flags = named_subcommand(spec, args).flags;
         if !self.hub.has_monitors() || flags.intersects(Flags::SKIP_MONITOR | Flags::ADMIN) {
             return;
         }
@@ -211,7 +204,29 @@ impl Node {
     }
 }
 
-/// The entry of the subcommand in `args`, or that of the command itself.
-fn subcommand_or(spec: &'static CommandSpec, args: &Args<'_>) -> &'static CommandSpec {
-    spec.subcommand(args.get(1)).map_or(spec, |(_, subcommand)| subcommand)
+/// Switches and statistics of the sweep.
+#[derive(Debug)]
+pub struct Housekeeping {
+    /// Whether expired keys are deleted before a command accesses them (DEBUG SET-ACTIVE-EXPIRE).
+    pub expires_actively: AtomicBool,
+    /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
+    pub is_paused: AtomicBool,
+    /// The number of rounds that took longer than the interval between rounds.
+    pub long_rounds: AtomicU64,
+    /// The time of all slices in µs.
+    pub busy_us: AtomicU64,
+    /// The share of recently visited keys that had expired, in thousandths.
+    pub stale_permille: AtomicU64,
+}
+
+impl Default for Housekeeping {
+    fn default() -> Self {
+        Self {
+            expires_actively: AtomicBool::new(true),
+            is_paused: AtomicBool::new(false),
+            long_rounds: AtomicU64::new(0),
+            busy_us: AtomicU64::new(0),
+            stale_permille: AtomicU64::new(0),
+        }
+    }
 }

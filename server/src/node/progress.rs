@@ -21,8 +21,8 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Node, stats::WorkerStats};
-use crate::cluster::routing::guard::BEAT_INTERVAL_MS;
+use super::Node;
+use crate::{cluster::routing::guard::BEAT_INTERVAL_MS, report::stats::WorkerStats};
 
 /// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
 /// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be

@@ -8,19 +8,20 @@ use std::{
 
 use rondache_protocol::bus::hello::Refusal;
 
-use super::{Node, clock, hub::channels::Kind};
+use super::Node;
 use crate::{
     acl::{
-        audit::{Event, cut},
         call::Call,
         log::Context,
         rules,
         user::User,
         users::{Users, UsersError},
     },
-    command::CommandError,
+    clients::{client::Client, hub::channels::Kind, mailbox::CloseReason, session::Session},
     config::settings::Settings,
-    session::{Session, client::Client, mailbox::CloseReason},
+    report::audit::{Event, cut},
+    request::error::CommandError,
+    system::clock,
 };
 
 impl Node {

@@ -24,32 +24,39 @@ use rondache_store::keyspace::shielded::ReadingClient;
 
 use super::{
     batch::{NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, State, Target},
-    error::ForwardFailure,
     first_ready::FirstReady,
     links::RemoteBatchKey,
     merge::Gather,
-    place::{Place, Slots, Split, hold_back, keys_by_slot},
     units::Units,
     wait::WaitFor,
+    worker::Worker,
 };
 use crate::{
-    cluster::{
-        Cluster,
-        replication::withheld::Withheld,
-        routing::{PeerIndex, Route, Routing},
-    },
-    command::{args::Args, block_args, generic, registry},
-    net::worker::Worker,
-    node::{Node, clock},
-    session::{
-        Session, Watch,
-        batch::{BatchEnd, Ended, Input, keep_last_reply, run_batch},
-        blocking::{Blocked, with_timeout},
-        caller::{BatchMode, Caller, Served, take_silence},
-        execute::{Executor, Planned},
-        transaction,
+    clients::{
+        caller::Caller,
+        session::{Session, Watch, take_silence},
+        transaction::{end, end_queue},
         written::describe,
     },
+    cluster::{
+        Cluster,
+        routing::{PeerIndex, Route, Routing},
+    },
+    command::{generic, registry},
+    node::{Node, blocked::Blocked, withheld::Withheld},
+    request::{
+        args::Args,
+        encode::{with_timeout, write_request, write_split},
+        failure::ForwardFailure,
+        keys::{Slots, Split, hold_back, keys_by_slot},
+        timeout,
+    },
+    session::{
+        batch::{BatchEnd, BatchMode, Collector, Ended, Input, keep_last_reply},
+        execute::{Executor, Planned, Served},
+        place::Place,
+    },
+    system::clock,
 };
 
 /// The state of a batch's remote requests.
@@ -89,18 +96,18 @@ impl<'e> Entry<'e> {
         now: impl FnOnce() -> Instant,
     ) -> (Option<BatchEnd>, Option<RemoteBatchKey>) {
         let worker = &mut *self.worker;
-        worker.refused.clear();
-        worker.withheld.clear();
+        worker.runner.refused.clear();
+        worker.runner.withheld.clear();
         let mut remote = worker.links.lend();
         let input = Input { parser, buf, from };
-        let end = run_batch(self.node, worker, self.session, input, out, BatchMode::Collect(&mut remote));
-        remote.withheld.append(&mut worker.withheld);
+        let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
+        remote.withheld.append(&mut worker.runner.withheld);
         if remote.is_empty() && remote.withheld.is_empty() {
             worker.links.give_back(remote);
             return (end, None);
         }
         remote.began = now();
-        let patience = Duration::from_millis(worker.settings.cluster.request_deadline_ms);
+        let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
         let wait = remote.wait.map(|wait| wait.deadline(remote.began, patience));
         remote.deadline = wait.or(Some(remote.began + patience));
         remote.ends_by = remote.timeout.map(|timeout| remote.began + timeout + patience);
@@ -137,7 +144,7 @@ impl<'e> Entry<'e> {
                 }
                 return Progress::Through;
             }
-            let patience = Duration::from_millis(self.worker.settings.cluster.request_deadline_ms);
+            let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
             if remote.is_blocking() {
                 // While the command is blocked at its owner, the owner decides when that ends. Reaching an owner has a
                 // deadline, which starts again each time.
@@ -179,7 +186,7 @@ impl<'e> Entry<'e> {
         let worker = &mut *self.worker;
         let is_alone = !self.node.cluster.routing.has_others();
         let Some(at) = worker.links.remote(key).and_then(|remote| remote.count_again(now, is_alone)) else { return };
-        let patience = Duration::from_millis(worker.settings.cluster.request_deadline_ms);
+        let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
         let Some(remote) = worker.links.ask_anew(key, at) else { return };
         if let Some(wait) = remote.wait {
             push_count(&self.node.cluster.routing, self.session, wait.new_request, remote);
@@ -189,7 +196,7 @@ impl<'e> Entry<'e> {
 
     /// Lets a command that waits for keys of several slots try its next key at the time `at`.
     fn probe_again(&mut self, key: RemoteBatchKey, at: Instant) {
-        let patience = Duration::from_millis(self.worker.settings.cluster.request_deadline_ms);
+        let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         if let Some(remote) = self.worker.links.ask_anew(key, at) {
             (remote.began, remote.deadline) = (at, Some(at + patience));
             remote.push_probe();
@@ -204,7 +211,7 @@ impl<'e> Entry<'e> {
         // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
         let may_run = here.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
         let mut rest = if may_run { here.as_slice() } else { &[] };
-        self.worker.refused.clear();
+        self.worker.runner.refused.clear();
         while let Some((first, others)) = rest.split_first() {
             let mut last = *first;
             let run_len = 1 + others
@@ -258,11 +265,11 @@ impl<'e> Entry<'e> {
         let mut replies = std::mem::take(&mut remote.replies);
         let mut from = replies.len();
         let requests = remote.requests.get(range).unwrap_or_default();
-        worker.withheld.clear();
-        worker.written.clear();
+        worker.runner.withheld.clear();
+        worker.runner.written.clear();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
-        let end = run_batch(self.node, worker, &mut session, input, &mut replies, mode);
+        let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
         self.session.tracking = session.tracking.take();
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
@@ -281,8 +288,8 @@ impl<'e> Entry<'e> {
         if served.is_unit {
             keep_last_reply(&mut replies, from, &mut served.ends);
         }
-        remote.written.append(&mut worker.written);
-        for mut write in worker.withheld.drain(..) {
+        remote.written.append(&mut worker.runner.written);
+        for mut write in worker.runner.withheld.drain(..) {
             let nth = if manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = indexes.get(nth).copied();
             remote.withheld.push(write);
@@ -326,94 +333,95 @@ fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     }
 }
 
-/// Adds a request to those for other nodes. `raw` contains the request's bytes if it came as an array. A request
-/// that must be alone in its batch is added when the present ones have their replies.
-pub(crate) fn join(
-    executor: &mut Executor<'_, '_>,
-    session: &mut Session,
-    planned: &Planned<'_>,
-    place: Place,
-    raw: Option<&[u8]>,
-    at: usize,
-    remote: &mut RemoteBatch,
-) -> Ended {
-    let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
-    let asks_repeatedly = matches!(place, Place::Everywhere(Merge::Replicas) | Place::FirstReady);
-    let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
-    let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| block_args::may_wait(spec, &planned.args));
-    let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-    // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
-    let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
-    let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
-    let is_last = is_blocking
-        || keeps_watch
-        || selects
-        || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
-    if is_last && !remote.is_empty() {
-        return Ended::Before(BatchEnd::Flush);
+impl Collector for RemoteBatch {
+    /// A request that must be alone in its batch is added when the present ones have their replies.
+    fn join(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        planned: &Planned<'_>,
+        place: Place,
+        raw: Option<&[u8]>,
+        at: usize,
+    ) -> Ended {
+        let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
+        let asks_repeatedly = matches!(place, Place::Everywhere(Merge::Replicas) | Place::FirstReady);
+        let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
+        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_wait(spec, &planned.args));
+        let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
+        // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
+        let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
+        let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
+        let is_last = is_blocking
+            || keeps_watch
+            || selects
+            || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
+        if is_last && !self.is_empty() {
+            return Ended::Before(BatchEnd::Flush);
+        }
+        // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
+        // A transaction may contain both.
+        let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
+            || matches!(place, Place::Unit(_) | Place::Units);
+        let user = if runs_more { session.user_id() } else { 0 };
+        let new_request = NewRequest {
+            slot: NO_SLOT,
+            target: Target::Owner,
+            manner: Manner { user, ..manner_of(session, is_blocking || is_watch) },
+            is_write: flags.contains(Flags::WRITE),
+            is_blocking,
+            is_silent: take_silence(session),
+            lacks_copies: std::mem::take(&mut executor.lacks_copies),
+            at,
+        };
+        let new_request = match spec {
+            Some(spec) if executor.ks.is_shielding() => for_reader(executor, session, spec, planned, new_request, self),
+            _ => new_request,
+        };
+        match place {
+            Place::Here => {}
+            Place::Owner(slot) => {
+                let new_request = to_copy(executor, NewRequest { slot, ..new_request }, self);
+                if is_blocking {
+                    self.timeout = spec.and_then(|spec| timeout::timeout(spec, &planned.args));
+                }
+                executor.refused.insert(slot);
+                if is_watch {
+                    self.begins_watch = session.watched_elsewhere == Slots::None;
+                    session.watched_elsewhere.add(slot);
+                }
+                match raw {
+                    Some(raw) => self.push(new_request, None, |requests| requests.extend_from_slice(raw)),
+                    None => self.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
+                }
+            }
+            Place::Unit(slot) => {
+                self.keeps_watch = keeps_watch;
+                push_unit(executor, session, NewRequest { slot, ..new_request }, self);
+            }
+            Place::Units => push_units(executor, session, new_request, self),
+            Place::FirstReady => {
+                let timeout = spec.and_then(|spec| timeout::timeout(spec, &planned.args));
+                self.first_ready =
+                    Some(Box::new(FirstReady::new(executor.ks.database(), &planned.args, timeout, new_request)));
+                self.push_probe();
+            }
+            Place::Split(split) => {
+                push_split(executor, &planned.args, split, new_request, self);
+            }
+            Place::Everywhere(Merge::Replicas) => {
+                self.wait = WaitFor::of(&planned.args, new_request, Instant::now());
+                push_count(&executor.node.cluster.routing, session, new_request, self);
+            }
+            Place::Everywhere(merge) => {
+                if merge == Merge::Flushed {
+                    session.written.get_or_insert_default().note_all();
+                }
+                push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, self);
+            }
+        }
+        if is_last { Ended::Batch(BatchEnd::Flush) } else { Ended::Next }
     }
-    // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
-    // A transaction may contain both.
-    let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
-        || matches!(place, Place::Unit(_) | Place::Units);
-    let user = if runs_more { session.user_id() } else { 0 };
-    let new_request = NewRequest {
-        slot: NO_SLOT,
-        target: Target::Owner,
-        manner: Manner { user, ..manner_of(session, is_blocking || is_watch) },
-        is_write: flags.contains(Flags::WRITE),
-        is_blocking,
-        is_silent: take_silence(session),
-        lacks_copies: std::mem::take(&mut executor.lacks_copies),
-        at,
-    };
-    let new_request = match spec {
-        Some(spec) if executor.ks.is_shielding() => for_reader(executor, session, spec, planned, new_request, remote),
-        _ => new_request,
-    };
-    match place {
-        Place::Here => {}
-        Place::Owner(slot) => {
-            let new_request = to_copy(executor, NewRequest { slot, ..new_request }, remote);
-            if is_blocking {
-                remote.timeout = spec.and_then(|spec| block_args::timeout(spec, &planned.args));
-            }
-            executor.refused.insert(slot);
-            if is_watch {
-                remote.begins_watch = session.watched_elsewhere == Slots::None;
-                session.watched_elsewhere.add(slot);
-            }
-            match raw {
-                Some(raw) => remote.push(new_request, None, |requests| requests.extend_from_slice(raw)),
-                None => remote.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
-            }
-        }
-        Place::Unit(slot) => {
-            remote.keeps_watch = keeps_watch;
-            push_unit(executor, session, NewRequest { slot, ..new_request }, remote);
-        }
-        Place::Units => push_units(executor, session, new_request, remote),
-        Place::FirstReady => {
-            let timeout = spec.and_then(|spec| block_args::timeout(spec, &planned.args));
-            remote.first_ready =
-                Some(Box::new(FirstReady::new(executor.ks.database(), &planned.args, timeout, new_request)));
-            remote.push_probe();
-        }
-        Place::Split(split) => {
-            push_split(executor, &planned.args, split, new_request, remote);
-        }
-        Place::Everywhere(Merge::Replicas) => {
-            remote.wait = WaitFor::of(&planned.args, new_request, Instant::now());
-            push_count(&executor.node.cluster.routing, session, new_request, remote);
-        }
-        Place::Everywhere(merge) => {
-            if merge == Merge::Flushed {
-                session.written.get_or_insert_default().note_all();
-            }
-            push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, remote);
-        }
-    }
-    if is_last { Ended::Batch(BatchEnd::Flush) } else { Ended::Next }
 }
 
 /// Names the client that reads a protected key. If it has sent only this request, and no reply is pending, it can wait
@@ -476,8 +484,8 @@ fn push_unit(
         write_request([&b"EXEC"[..]].into_iter(), requests);
     });
     match remote.keeps_watch {
-        true => transaction::end_queue(session),
-        false => transaction::end(session, executor.ks),
+        true => end_queue(session),
+        false => end(session, executor.ks),
     }
 }
 
@@ -504,8 +512,8 @@ fn push_units(
     // The entry node watches until the first unit has run.
     remote.keeps_watch = session.watch.is_some();
     match remote.keeps_watch {
-        true => transaction::end_queue(session),
-        false => transaction::end(session, executor.ks),
+        true => end_queue(session),
+        false => end(session, executor.ks),
     }
 }
 
@@ -534,39 +542,6 @@ fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
         session.is_held_elsewhere = true;
     }
     manner
-}
-
-/// Encodes words as a request.
-pub(crate) fn write_request<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
-    write_header(b'*', words.len(), out);
-    words.for_each(|word| write_word(word, out));
-}
-
-fn write_header(kind: u8, count: usize, out: &mut Vec<u8>) {
-    out.push(kind);
-    out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
-fn write_word(word: &[u8], out: &mut Vec<u8>) {
-    write_header(b'$', word.len(), out);
-    out.extend_from_slice(word);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Encodes the part of a command for one slot, whose keys are `of_slot`: see [`keys_by_slot`].
-pub(crate) fn write_split(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
-    let keys = split.key_args(args);
-    write_header(b'*', args.len() - keys.len() + of_slot.len() * split.step, out);
-    write_word(args.get(0), out);
-    if split.count.is_some() {
-        write_word(itoa::Buffer::new().format(of_slot.len()).as_bytes(), out);
-    }
-    for (_, key) in of_slot {
-        let first = keys.start + *key as usize * split.step;
-        (first..first + split.step).for_each(|index| write_word(args.get(index), out));
-    }
-    args.from(keys.end).for_each(|option| write_word(option, out));
 }
 
 /// Adds one part per slot: the same command with the slot's keys.

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use rondache_protocol::{bus::forward::Manner, slot::Database};
 
-use super::{
-    batch::{NewRequest, RemoteBatch, State, write_failure},
-    entry::write_request,
+use super::batch::{NewRequest, RemoteBatch, State, write_failure};
+use crate::request::{
+    args::{Args, OwnedArgs},
+    encode::write_request,
 };
-use crate::command::args::{Args, OwnedArgs};
 
 /// The pause between two rounds is a quarter of the time waited so far, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(1);

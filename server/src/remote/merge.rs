@@ -11,8 +11,11 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::{batch::RemoteBatch, error::ForwardFailure};
-use crate::command::server::{hotkeys, info};
+use super::batch::RemoteBatch;
+use crate::{
+    command::server::{hotkeys, info},
+    request::{encode::header, failure::ForwardFailure},
+};
 
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
@@ -149,13 +152,6 @@ pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
         Ok(reply) => is_done(reply),
         Err(failure) => matches!(failure, ForwardFailure::OutcomeUnknown | ForwardFailure::Unconfirmed),
     }
-}
-
-/// The number in a reply's first line, and what follows the line.
-pub(crate) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
-    let end = memchr::memchr(b'\r', reply)?;
-    let number = std::str::from_utf8(reply.get(1..end)?).ok()?.parse().ok()?;
-    Some((number, reply.get(end + 2..)?))
 }
 
 /// Writes the first part, in which each number is combined with those of the same name in the others.

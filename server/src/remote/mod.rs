@@ -8,7 +8,6 @@
 //! ```
 //! | module | holds |
 //! |---|---|
-//! | `place` | where a command runs: here, at an owner, at several, or everywhere |
 //! | `entry` | collects the remote requests of a batch, and drives them until each has a reply |
 //! | `batch` | the state of these requests, and their replies in order |
 //! | `links` | a worker's queues to its peers: sends, takes replies, schedules retries |
@@ -21,7 +20,6 @@
 //! | `late` | replies and invalidations that are sent later |
 //! | [`broadcast`] | messages for the subscribers of other nodes |
 //! | `scripts` | fetches scripts and functions that this node has missed |
-//! | [`error`] | the errors that a client gets if no owner replied |
 //!
 //! 1. The entry node's worker executes a batch. Requests for slots of other nodes are collected in a
 //!    `RemoteBatch` instead. Each write gets a write id.
@@ -40,62 +38,23 @@
 pub(crate) mod batch;
 pub mod broadcast;
 pub(crate) mod entry;
-pub mod error;
 mod first_ready;
 pub(crate) mod late;
 pub(crate) mod links;
 pub(crate) mod merge;
 #[cfg(test)]
 mod moving_tests;
-pub(crate) mod owner;
-pub(crate) mod place;
+pub mod owner;
 #[cfg(test)]
 mod retry_tests;
 pub(crate) mod scripts;
 pub mod socket;
 pub(crate) mod units;
 pub(crate) mod wait;
-
-use std::sync::Arc;
-
-use parking_lot::RwLock;
-
-use self::socket::{Dial, PlainDial};
-
-/// Longest payload of a frame: the longest request or reply, and some room.
-pub const FRAME_LEN_MAX: usize = 1 << 31;
+pub mod worker;
 
 /// Bytes in one link's queue beyond which connections that want to use it wait, and read no more from their clients.
 pub const LINK_QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes of requests that may wait on one worker for slots without a reachable owner. Further requests fail at once.
 pub const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// The forwarding state that all workers share.
-pub struct Forwarding {
-    /// Set once, when the bus has started.
-    dialler: RwLock<Arc<dyn Dial>>,
-}
-
-impl Default for Forwarding {
-    fn default() -> Self {
-        Self { dialler: RwLock::new(Arc::new(PlainDial)) }
-    }
-}
-
-impl std::fmt::Debug for Forwarding {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Forwarding")
-    }
-}
-
-impl Forwarding {
-    /// Sets how links connect from now on.
-    pub fn set_dialler(&self, dialler: Arc<dyn Dial>) {
-        *self.dialler.write() = dialler;
-    }
-
-    pub(crate) fn dialler(&self) -> Arc<dyn Dial> {
-        self.dialler.read().clone()
-    }
-}

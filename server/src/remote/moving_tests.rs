@@ -20,21 +20,22 @@ use rondache_protocol::{
 };
 
 use super::{
-    FRAME_LEN_MAX,
     entry::{Entry, Progress},
     links::RemoteBatchKey,
     owner::Serving,
+    worker::Worker,
 };
 use crate::{
+    clients::session::Session,
     cluster::routing::{Peer, PeerIndex, Route},
     config::settings::Settings,
-    net::worker::Worker,
-    node::{Node, clock},
+    node::Node,
+    request::encode::FRAME_LEN_MAX,
     session::{
-        Session,
         execute::Tools,
         harness::{run_on, show_reply},
     },
+    system::clock,
 };
 
 const PEER: PeerIndex = PeerIndex(0);
@@ -68,7 +69,7 @@ fn requests(lines: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        super::entry::write_request(words.into_iter(), &mut requests);
+        crate::request::encode::write_request(words.into_iter(), &mut requests);
     }
     requests
 }
@@ -296,7 +297,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
             Ok::<_, ()>(())
         });
         lowered.unwrap();
-        entry.worker.settings.refresh(&entry.node.settings);
+        entry.worker.runner.settings.refresh(&entry.node.settings);
         entry.run(change);
         entry.now = entry.worker.links.remote(exec).unwrap().retry_at.unwrap();
         assert_eq!(entry.go_on(exec).as_deref(), Some(reply), "{change}");

@@ -2,10 +2,11 @@
 
 use std::{
     io,
+    net::{Ipv4Addr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use hashbrown::HashMap;
@@ -22,22 +23,29 @@ use tokio::io::AsyncWrite;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    FRAME_LEN_MAX,
-    late::{self, Late},
-    socket::Inbox,
+    late,
+    socket::{Inbox, take_frame},
+    worker::{Worker, with_worker},
 };
 use crate::{
-    cluster::bus::stream::{BusStream, DetachedStream},
-    net::worker::{Worker, with_worker},
-    node::{Node, clock},
-    session::{
-        Session, Watch,
-        batch::{BatchEnd, Input, REPLY_BYTES_MAX, keep_last_reply, run_batch},
-        blocking::Blocked,
-        caller::{BatchMode, Caller, Served, reader_id},
+    clients::{
+        caller::Caller,
         client::Client,
-        transaction,
+        hub::late::{Late, write_invalidation},
+        session::{Session, Watch},
+        transaction::forget_watch,
     },
+    cluster::{
+        bus::stream::{BusStream, DetachedStream},
+        routing::PeerIndex,
+    },
+    node::{Node, blocked::Blocked},
+    request::encode::FRAME_LEN_MAX,
+    session::{
+        batch::{BatchEnd, BatchMode, Input, REPLY_BYTES_MAX, keep_last_reply},
+        execute::{Served, reader_id},
+    },
+    system::clock,
 };
 
 /// After this silence TCP checks whether the peer is still there: the peer may have closed the link while the network
@@ -204,7 +212,7 @@ impl Serving {
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {
                     tracking.add_follower(&self.late);
                     // Sent after the registration, so that every later change is reported.
-                    late::write_invalidation(Invalidation::Begun, out);
+                    write_invalidation(Invalidation::Begun, out);
                 } else {
                     tracking.remove_follower(&self.late);
                 }
@@ -226,10 +234,10 @@ impl Serving {
 
     fn run_frame(&mut self, worker: &mut Worker, forward: &Forward<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         let count = forward.count().map_err(io::Error::other)?;
-        worker.settings.refresh(&self.node.settings);
-        worker.refused.clear();
-        worker.withheld.clear();
-        worker.written.clear();
+        worker.runner.settings.refresh(&self.node.settings);
+        worker.runner.refused.clear();
+        worker.runner.withheld.clear();
+        worker.runner.written.clear();
         if !self.node.cluster.guard.may_run(clock::boot_ms()) {
             return hold_off(forward.id, count, out);
         }
@@ -255,12 +263,12 @@ impl Serving {
         }
         encoder.finish(out, Status::Later);
         let mut written = Vec::new();
-        late::write_written(forward.id, &worker.written, &mut written);
-        if !worker.withheld.is_empty() && out.len() - start <= FRAME_LEN_MAX {
+        late::write_written(forward.id, &worker.runner.written, &mut written);
+        if !worker.runner.withheld.is_empty() && out.len() - start <= FRAME_LEN_MAX {
             let payload = out.split_off(start + frame::HEADER_LEN);
             out.truncate(start);
             out.append(&mut written);
-            let withheld = std::mem::take(&mut worker.withheld);
+            let withheld = std::mem::take(&mut worker.runner.withheld);
             tokio::spawn(late::confirm(self.node.clone(), payload, count, withheld, self.late.clone()));
             return Ok(());
         }
@@ -305,7 +313,7 @@ impl Serving {
         let link = self.session.client.id;
         let user = match manner.user {
             0 => None,
-            id => match worker.settings.users.by_id(id) {
+            id => match worker.runner.settings.users.by_id(id) {
                 Some(user) => Some(user.clone()),
                 // The user is so new that this node does not know it yet. The entry node tries again.
                 None => return Ok(false),
@@ -334,11 +342,11 @@ impl Serving {
         let mut served = Served::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
         let start = out.len();
-        let withheld_before = worker.withheld.len();
+        let withheld_before = worker.runner.withheld.len();
         self.parser.restart();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut self.parser, buf: group.requests, from: &mut from };
-        let end = run_batch(&self.node, worker, session, input, out, mode);
+        let end = worker.runner.run(&self.node, session, input, out, mode);
         let mut ends = served.ends;
         let whole = match end {
             Some(BatchEnd::Drained) => from == group.requests.len(),
@@ -367,7 +375,7 @@ impl Serving {
             keep_last_reply(out, start, &mut ends);
         }
         // Sets the index of each write's request in the frame.
-        for write in &mut worker.withheld[withheld_before..] {
+        for write in &mut worker.runner.withheld[withheld_before..] {
             let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.done() + nth);
         }
@@ -391,7 +399,7 @@ fn end_session(node: &Node, mut session: Box<Session>) {
     node.hub.forget(&mut session);
     let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
     let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-    transaction::forget_watch(&mut session, &mut ks);
+    forget_watch(&mut session, &mut ks);
 }
 
 /// The replies do not fit into a frame: each request gets an error instead.
@@ -404,6 +412,42 @@ fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     }
     encoder.finish(out, Status::Done);
     frame::finish(out, begun, FRAME_LEN_MAX).map_err(io::Error::other)
+}
+
+/// A link between a node and a peer that may send anything.
+pub struct Wire {
+    node: Arc<Node>,
+    worker: Worker,
+    serving: Serving,
+}
+
+impl Wire {
+    /// A link without any traffic yet.
+    #[must_use]
+    pub fn new(node: &Arc<Node>) -> Self {
+        let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let client = node.clients.unlisted(nowhere, nowhere, 0);
+        Self { node: node.clone(), worker: Worker::without_sockets(node), serving: Serving::new(node, client) }
+    }
+
+    /// Handles a frame with requests for this node's slots. Returns the frames that it sends back.
+    ///
+    /// # Errors
+    /// The frame is invalid, and the link must end.
+    pub fn take_requests(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+        let mut out = Vec::new();
+        self.serving.take_frame(&mut self.worker, Frame { kind, flags: 0, payload }, &mut out)?;
+        Ok(out)
+    }
+
+    /// Handles a frame with replies to requests of this node's clients.
+    ///
+    /// # Errors
+    /// The frame is invalid, and the link must end.
+    pub fn take_replies(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+        let frame = Frame { kind, flags: 0, payload };
+        take_frame(&self.node, &mut self.worker.links, PeerIndex(0), frame, Instant::now())
+    }
 }
 
 #[cfg(test)]

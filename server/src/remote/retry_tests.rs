@@ -10,15 +10,13 @@ use rondache_protocol::{
     slot::slot_of,
 };
 
-use super::{FRAME_LEN_MAX, owner::Serving};
+use super::{owner::Serving, worker::Worker};
 use crate::{
     config::settings::Settings,
-    net::worker::Worker,
-    node::{
-        Node,
-        clock::{self, simulated::Times},
-    },
+    node::Node,
+    request::encode::FRAME_LEN_MAX,
     session::harness::show_reply,
+    system::clock::{self, simulated::Times},
 };
 
 const HOUR_MS: u64 = 3_600_000;

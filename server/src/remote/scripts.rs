@@ -26,16 +26,18 @@ use rondache_protocol::{
 
 use super::{
     batch::{NO_SLOT, NewRequest, Target},
-    entry::{Entry, Progress, write_request},
+    entry::{Entry, Progress},
     links::RemoteBatchKey,
     socket::start_tasks,
+    worker::with_worker,
 };
 use crate::{
+    clients::{caller::Caller, session::Session},
     cluster::routing::PeerIndex,
-    net::worker::with_worker,
-    node::{Node, clock},
-    script,
-    session::{Session, caller::Caller},
+    command::scripting::sharing,
+    node::Node,
+    request::encode::write_request,
+    system::clock,
 };
 
 /// The time between two comparisons.
@@ -58,7 +60,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let alive: Vec<usize> = (0..peers.len()).filter(|index| !peers[*index].is_dead).collect();
         turn = turn.wrapping_add(1);
         let Some(peer) = alive.get(turn % alive.len().max(1)) else { continue };
-        let state = script::shared_state(&node);
+        let state = sharing::shared_state(&node);
         let key = with_worker(|worker| {
             let mut remote = worker.links.lend();
             let request = NewRequest {
@@ -112,7 +114,7 @@ fn take_over(node: &Node, reply: Vec<u8>) {
     let Ok(Some(Value::Array(parts))) = decoded.map(|decoded| decoded.value) else { return };
     let parts: Vec<&[u8]> = parts.iter().filter_map(Value::as_bytes).collect();
     if let [state, libraries, texts @ ..] = parts.as_slice()
-        && let Err(error) = script::take_over(node, state, libraries, texts)
+        && let Err(error) = sharing::take_over(node, state, libraries, texts)
     {
         tracing::warn!(%error, "the scripts and functions of another node could not be taken over");
     }

@@ -3,7 +3,6 @@
 use std::{
     future::Future,
     io,
-    net::{Ipv4Addr, SocketAddr},
     os::fd::AsFd,
     pin::Pin,
     sync::{Arc, Weak},
@@ -19,14 +18,22 @@ use rondache_protocol::bus::{
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{FRAME_LEN_MAX, links::Links, owner::Serving};
+use super::{
+    links::Links,
+    worker::{Worker, with_worker},
+};
 use crate::{
     cluster::{
-        bus::{credentials::Credentials, relay::dial_member, stream::BusStream},
+        bus::{
+            credentials::Credentials,
+            forwarding::{Dial, Dialled},
+            relay::dial_member,
+            stream::BusStream,
+        },
         routing::{Peer, PeerIndex},
     },
-    net::worker::{Worker, with_worker},
     node::Node,
+    request::encode::FRAME_LEN_MAX,
 };
 
 /// Limit for connecting, the handshake included.
@@ -243,51 +250,6 @@ async fn run_timer(node: Arc<Node>) {
     }
 }
 
-/// A link between a node and a peer that may send anything.
-pub struct Wire {
-    node: Arc<Node>,
-    worker: Worker,
-    serving: Serving,
-}
-
-impl Wire {
-    /// A link without any traffic yet.
-    #[must_use]
-    pub fn new(node: &Arc<Node>) -> Self {
-        let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let client = node.clients.unlisted(nowhere, nowhere, 0);
-        Self { node: node.clone(), worker: Worker::without_sockets(node), serving: Serving::new(node, client) }
-    }
-
-    /// Handles a frame with requests for this node's slots. Returns the frames that it sends back.
-    ///
-    /// # Errors
-    /// The frame is invalid, and the link must end.
-    pub fn take_requests(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
-        let mut out = Vec::new();
-        self.serving.take_frame(&mut self.worker, Frame { kind, flags: 0, payload }, &mut out)?;
-        Ok(out)
-    }
-
-    /// Handles a frame with replies to requests of this node's clients.
-    ///
-    /// # Errors
-    /// The frame is invalid, and the link must end.
-    pub fn take_replies(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let frame = Frame { kind, flags: 0, payload };
-        take_frame(&self.node, &mut self.worker.links, PeerIndex(0), frame, Instant::now())
-    }
-}
-
-/// A connection attempt. Its result is authenticated and ready for frames.
-pub type Dialled = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
-
-/// Opens connections that carry requests to a peer. Called on worker threads.
-pub trait Dial: Send + Sync {
-    /// Connects to the peer's bus.
-    fn dial(&self, peer: Peer) -> Dialled;
-}
-
 /// Connects with the handshake of the bus: both sides prove that they know the cluster's secret, and the peer proves
 /// its identity.
 #[derive(Clone, Debug)]
@@ -308,20 +270,6 @@ impl Dial for BusDial {
             let dialled = dial_member(peer.addrs.bus, &credentials, Purpose::Forward, peer.identity, others).await;
             let (stream, _) = dialled.map_err(io::Error::other)?;
             Ok(stream)
-        })
-    }
-}
-
-/// Connects without a handshake, for tests of the frames on a link.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PlainDial;
-
-impl Dial for PlainDial {
-    fn dial(&self, peer: Peer) -> Dialled {
-        Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(peer.addrs.bus).await?;
-            stream.set_nodelay(true)?;
-            Ok(BusStream::new(stream, None))
         })
     }
 }

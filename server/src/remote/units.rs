@@ -10,7 +10,7 @@
 
 use hashbrown::HashMap;
 use rondache_protocol::{
-    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
+    command::{CommandSpec, Flags, Group, Merge},
     resp::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
@@ -20,12 +20,14 @@ use rondache_protocol::{
 
 use super::{
     batch::{NO_SLOT, NewRequest, RemoteBatch, Target},
-    entry::{write_request, write_split},
-    error::ForwardFailure,
-    merge::{Gather, header, is_done, may_have_run},
-    place::{Slots, keys_by_slot, slots_of, split_of},
+    merge::{Gather, is_done, may_have_run},
 };
-use crate::command::args::Args;
+use crate::request::{
+    args::Args,
+    encode::{header, write_request, write_split},
+    failure::ForwardFailure,
+    keys::{Slots, keys_by_slot, selected_db, slots_of, split_of},
+};
 
 /// The reply to commands whose stage was not started.
 const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
@@ -269,22 +271,12 @@ fn feeds_consumers(spec: &CommandSpec) -> bool {
     is_queue && spec.flags.contains(Flags::WRITE) || spec.group == Group::PubSub
 }
 
-/// The database that a queued command selects.
-pub(crate) fn selected_db(spec: &CommandSpec, args: &Args<'_>) -> Option<usize> {
-    let db =
-        std::str::from_utf8((spec.connection == ConnectionEffect::Selects).then(|| args.get(1))?).ok()?.parse().ok()?;
-    (db < rondache_store::DATABASES).then_some(db)
-}
-
 #[cfg(test)]
 mod tests {
     use rondache_protocol::{bus::forward::Manner, command::lookup, slot::slot_of};
 
     use super::*;
-    use crate::{
-        command::{args::OwnedArgs, registry},
-        remote::batch::State,
-    };
+    use crate::{command::registry, remote::batch::State, request::args::OwnedArgs};
 
     /// A transaction of these lines whose first stage has started.
     fn started(lines: &[&str], watched: Option<&str>) -> RemoteBatch {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 
 use super::batch::{NewRequest, RemoteBatch};
-use crate::command::args::Args;
+use crate::request::args::Args;
 
 /// The pause before the owners are asked again. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);

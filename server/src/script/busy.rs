@@ -8,7 +8,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -17,10 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    command::{CommandError, args::OwnedArgs},
-    node::Node,
-};
+use crate::request::{args::OwnedArgs, error::CommandError};
 
 /// How long after a kill through the control plane its request may still arrive.
 const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
@@ -77,9 +74,6 @@ pub(crate) struct Busy {
     list: Mutex<Vec<Arc<Overdue>>>,
     /// The last kill through the control plane, until its request arrives. Lock order: after `list`.
     killed_ahead: Mutex<Option<(Kind, Instant)>>,
-    /// Serves the other clients of the thread on which a script runs. The argument is the id of the script's client.
-    /// The network layer sets this function, because it owns the sockets.
-    pub(crate) stand_in: OnceLock<fn(&Node, u64)>,
 }
 
 impl Busy {

@@ -20,7 +20,7 @@ const VALUES_PER_LOOK: u32 = 4096;
 
 /// The field names that distinguish the kinds of tables. They are created once per interpreter.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(crate) struct Names {
     ok: LuaString,
     err: LuaString,
     ignore: LuaString,
@@ -67,7 +67,7 @@ impl Names {
     }
 
     /// The text of an error that a script returns or raises, and whether the error was counted already.
-    pub(super) fn error_of(&self, table: &Table) -> Option<(Vec<u8>, bool)> {
+    pub(crate) fn error_of(&self, table: &Table) -> Option<(Vec<u8>, bool)> {
         let text: LuaString = match table.raw_get(&self.err) {
             Ok(Value::String(text)) => text,
             _ => return None,
@@ -79,9 +79,9 @@ impl Names {
 
 /// Converts replies to Lua values. The replies come from this node itself. A malformed one becomes nil.
 pub(super) struct ReplyReader<'r> {
-    pub(super) lua: &'r Lua,
-    pub(super) names: &'r Names,
-    pub(super) rest: &'r [u8],
+    pub(crate) lua: &'r Lua,
+    pub(crate) names: &'r Names,
+    pub(crate) rest: &'r [u8],
 }
 
 impl<'r> ReplyReader<'r> {
@@ -175,7 +175,7 @@ impl<'r> ReplyReader<'r> {
 
 /// Why a result could not be converted to a reply.
 #[derive(Debug)]
-pub(super) enum Unwritable {
+pub(crate) enum Unwritable {
     /// It exceeds the limit for replies.
     TooLarge,
     /// The script was killed in the meantime.
@@ -191,20 +191,20 @@ impl From<mlua::Error> for Unwritable {
 }
 
 /// Converts a script's result to a reply.
-pub(super) struct ResultWriter<'w, 'b> {
-    pub(super) names: &'w Names,
-    pub(super) reply: &'w mut ReplyWriter<'b>,
+pub(crate) struct ResultWriter<'w, 'b> {
+    pub(crate) names: &'w Names,
+    pub(crate) reply: &'w mut ReplyWriter<'b>,
     /// The protocol version in which the script reads replies. In RESP2, `false` stands for null.
-    pub(super) reads: RespVersion,
+    pub(crate) reads: RespVersion,
     /// The largest length of the reply buffer.
-    pub(super) len_max: usize,
+    pub(crate) len_max: usize,
     /// Checks whether the script may continue.
-    pub(super) goes_on: &'w mut dyn FnMut() -> bool,
-    pub(super) written: u32,
+    pub(crate) goes_on: &'w mut dyn FnMut() -> bool,
+    pub(crate) written: u32,
 }
 
 impl ResultWriter<'_, '_> {
-    pub(super) fn write(&mut self, value: &Value, depth: usize) -> Result<(), Unwritable> {
+    pub(crate) fn write(&mut self, value: &Value, depth: usize) -> Result<(), Unwritable> {
         self.written = self.written.wrapping_add(1);
         if self.written.is_multiple_of(VALUES_PER_LOOK) && !(self.goes_on)() {
             return Err(Unwritable::Stopped);

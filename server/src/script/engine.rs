@@ -1,6 +1,10 @@
 //! A Lua interpreter. Each worker thread creates its own when it runs its first script.
 
-use std::{cell::Cell, rc::Rc, sync::Arc, sync::atomic::Ordering};
+use std::{
+    cell::Cell,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering},
+};
 
 use hashbrown::HashMap;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState, chunk::ChunkMode};
@@ -12,7 +16,7 @@ use super::{
     host::{self, Failure, Step},
     texts::{Digest, Script, Texts},
 };
-use crate::command::{CommandError, args::Args};
+use crate::request::{args::Args, error::CommandError};
 
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(super) const MEMORY_MAX: usize = 256 * 1024 * 1024;
@@ -32,7 +36,7 @@ const TOLD_BYTES_MIN: i64 = 64 * 1024;
 
 /// How a script ended.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// It returned this.
     Returned(Value),
     /// It raised this.
@@ -45,9 +49,9 @@ pub(super) enum Ended {
 type Loaded = (Arc<Library>, HashMap<Box<str>, Function>);
 
 /// An interpreter.
-pub(super) struct Engine {
-    pub(super) lua: Lua,
-    pub(super) names: Rc<Names>,
+pub(crate) struct Engine {
+    pub(crate) lua: Lua,
+    pub(crate) names: Rc<Names>,
     eval_fields: Table,
     function_globals: Table,
     run: Function,
@@ -68,7 +72,7 @@ thread_local! {
 
 /// Runs `work` with this thread's interpreter. If `work` panics, the interpreter is dropped, and the next script gets a
 /// new one.
-pub(super) fn with_engine<R>(scripts: &Scripts, work: impl FnOnce(&mut Engine) -> R) -> Result<R, CommandError> {
+pub(crate) fn with_engine<R>(scripts: &Scripts, work: impl FnOnce(&mut Engine) -> R) -> Result<R, CommandError> {
     let mut engine = match ENGINE.take() {
         Some(engine) => engine,
         None => Box::new(Engine::new().map_err(|error| CommandError::err(format_args!("no interpreter: {error}")))?),
@@ -110,7 +114,7 @@ fn look_every(lua: &Lua, instructions: u32) -> mlua::Result<()> {
 
 impl Engine {
     /// Restores the normal instruction hook after a script was stopped.
-    pub(super) fn go_on(&mut self) {
+    pub(crate) fn go_on(&mut self) {
         self.is_broken |= look_every(&self.lua, INSTRUCTIONS_PER_LOOK).is_err();
     }
 
@@ -142,7 +146,7 @@ impl Engine {
     ///
     /// # Errors
     /// The syntax error.
-    pub(super) fn compile(&self, code: &[u8], name: &str) -> Result<Function, String> {
+    pub(crate) fn compile(&self, code: &[u8], name: &str) -> Result<Function, String> {
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         chunk.into_function().map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => message,
@@ -151,7 +155,7 @@ impl Engine {
     }
 
     /// Returns the compiled function of a script, and compiles it if this thread has not done so yet.
-    pub(super) fn function_of(&mut self, script: &Arc<Script>) -> Result<Function, String> {
+    pub(crate) fn function_of(&mut self, script: &Arc<Script>) -> Result<Function, String> {
         if let Some((compiled, function)) = self.scripts.get(&script.digest)
             && Arc::ptr_eq(compiled, script)
         {
@@ -169,7 +173,7 @@ impl Engine {
     }
 
     /// A script that this thread has compiled, if the node still knows it.
-    pub(super) fn compiled(&self, digest: &Digest, texts: &Texts) -> Option<Arc<Script>> {
+    pub(crate) fn compiled(&self, digest: &Digest, texts: &Texts) -> Option<Arc<Script>> {
         self.scripts.get(digest).map(|(script, _)| script).filter(|script| script.is_known_to(texts)).cloned()
     }
 
@@ -190,7 +194,7 @@ impl Engine {
     }
 
     /// Runs a script.
-    pub(super) fn run(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
+    pub(crate) fn run(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
         let run = || {
             let (keys, argv) = self.tables_of(args, numkeys)?;
             self.eval_fields.raw_set("KEYS", keys)?;
@@ -201,7 +205,7 @@ impl Engine {
     }
 
     /// Calls a function of a library.
-    pub(super) fn call(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
+    pub(crate) fn call(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
         let run = || {
             let (keys, argv) = self.tables_of(args, numkeys)?;
             self.run_function.call::<(bool, Value)>((function, keys, argv))
@@ -239,7 +243,7 @@ impl Engine {
     ///
     /// # Errors
     /// The library cannot be loaded, or has no such function.
-    pub(super) fn function_in(&mut self, library: &Arc<Library>, name: &str) -> Result<Function, String> {
+    pub(crate) fn function_in(&mut self, library: &Arc<Library>, name: &str) -> Result<Function, String> {
         let is_current = self.libraries.get(&library.name).is_some_and(|(loaded, _)| Arc::ptr_eq(loaded, library));
         if !is_current {
             let registered = self.load_library(library.code())?;
@@ -275,7 +279,7 @@ impl Engine {
 }
 
 /// The text of an error that is not a table.
-pub(super) fn text_of(error: &Value) -> String {
+pub(crate) fn text_of(error: &Value) -> String {
     error.to_string().unwrap_or_else(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 use bitflags::bitflags;
 
-use crate::command::CommandError;
+use crate::request::error::CommandError;
 
 bitflags! {
     /// The flags that a script or a function declares.

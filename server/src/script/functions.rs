@@ -3,7 +3,6 @@
 //! A library is a text whose code registers functions when it is loaded. The node stores the texts, and the names and
 //! flags of the registered functions. Each thread loads a library when it first calls one of its functions.
 
-use rondache_store::types::hashing::KeyedMap;
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -15,6 +14,7 @@ use std::{
 
 use mlua::{Function, Lua, MultiValue, Value};
 use parking_lot::Mutex;
+use rondache_store::types::hashing::KeyedMap;
 
 use super::{
     engine::Engine,
@@ -22,14 +22,14 @@ use super::{
     host::{Failure, Returned},
     texts::SharedReach,
 };
-use crate::{command::CommandError, node::clock};
+use crate::{request::error::CommandError, system::clock};
 
 /// A function as its library registers it.
 pub(super) struct Registered {
     name: String,
     description: Option<String>,
     flags: ScriptFlags,
-    pub(super) callback: Function,
+    pub(crate) callback: Function,
 }
 
 impl Registered {
@@ -147,7 +147,7 @@ pub(crate) struct FunctionInfo {
     pub(crate) name: Box<str>,
     pub(crate) description: Option<Box<str>>,
     pub(crate) flags: ScriptFlags,
-    pub(super) reach: SharedReach,
+    pub(crate) reach: SharedReach,
 }
 
 /// A library.
@@ -175,7 +175,7 @@ impl Library {
     ///
     /// # Errors
     /// The text is not a valid library.
-    pub(super) fn read(engine: &Engine, text: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn read(engine: &Engine, text: &[u8]) -> Result<Self, CommandError> {
         let (name, code_at) = read_first_line(text)?;
         let registered = engine.load_library(&text[code_at..]).map_err(CommandError::err)?;
         if registered.is_empty() {
@@ -295,9 +295,9 @@ pub(crate) struct Libraries {
     /// nodes. 0: there has never been a library.
     version: AtomicU64,
     /// How often the libraries changed.
-    pub(super) changes: AtomicU64,
+    pub(crate) changes: AtomicU64,
     /// When they last changed (by [`clock::boot_ms`]).
-    pub(super) changed_ms: AtomicU64,
+    pub(crate) changed_ms: AtomicU64,
 }
 
 static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
@@ -314,7 +314,7 @@ impl Libraries {
     }
 
     /// Finds a function by name, in any case. Takes no lock unless the libraries have changed.
-    pub(super) fn find(&self, name: &[u8]) -> Option<(Arc<Library>, usize)> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(Arc<Library>, usize)> {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let version = self.version.load(Ordering::Acquire);
         SEEN.with_borrow_mut(|(seen, set)| {
@@ -350,7 +350,7 @@ impl Libraries {
     /// # Errors
     /// A library with the same name exists and `replaces` is not set, or another library has a function of the same
     /// name.
-    pub(super) fn add(&self, library: Library, replaces: bool) -> Result<(), CommandError> {
+    pub(crate) fn add(&self, library: Library, replaces: bool) -> Result<(), CommandError> {
         let mut current = self.current.lock();
         if !replaces && current.by_name.contains_key(&library.name) {
             return Err(CommandError::err(format_args!("Library '{}' already exists", library.name)));
@@ -382,7 +382,7 @@ impl Libraries {
     ///
     /// # Errors
     /// One of them conflicts with an existing library.
-    pub(super) fn restore(&self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), CommandError> {
+    pub(crate) fn restore(&self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), CommandError> {
         self.change(|set| {
             if policy == RestorePolicy::Flush {
                 *set = LibrarySet::default();

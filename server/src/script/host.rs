@@ -14,14 +14,14 @@ use super::{
     engine, functions, json, msgpack, numbers, patterns, structs,
     texts::{Texts, hex},
 };
-use crate::command::{args::Args, server::REDIS_VERSION};
+use crate::request::{REDIS_VERSION, args::Args};
 
 /// Larger buffers are freed after a call.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 /// Whether a script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// It may.
     GoOn,
     /// It must end, even if it catches the error.
@@ -29,7 +29,7 @@ pub(super) enum Step {
 }
 
 /// The running script, as the server's functions use it.
-pub(super) trait Host {
+pub(crate) trait Host {
     /// Runs a command and writes its reply, which may be an error.
     fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>);
     /// Sets the protocol version in which the script reads replies.
@@ -53,7 +53,7 @@ impl<'a, 'h> ReborrowMut<'a> for HostRef<'h> {
 scoped_thread_local!(static mut HOST: for<'h> HostRef<'h>);
 
 /// Runs `work`. Scripts that run in it act on `host`.
-pub(super) fn during<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
+pub(crate) fn during<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
     HOST.set(HostRef(host), work)
 }
 

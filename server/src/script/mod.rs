@@ -12,29 +12,23 @@
 //! unit. Its effects are replicated, not its text.
 
 pub(crate) mod busy;
-mod convert;
-mod engine;
+pub(crate) mod convert;
+pub(crate) mod engine;
 pub(crate) mod flags;
-mod functions;
-mod host;
+pub(crate) mod functions;
+pub(crate) mod host;
 mod json;
 mod msgpack;
 mod numbers;
 mod patterns;
-mod run;
-mod sharing;
 mod structs;
-#[cfg(test)]
-mod tests;
-mod texts;
+pub(crate) mod texts;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 pub(crate) use self::{
     busy::{Busy, Kind},
     functions::{Libraries, RestorePolicy},
-    run::{Call, call_function, eval, load_libraries, load_script},
-    sharing::{differing, shared_state, take_over},
     texts::{Texts, hex, parse_digest},
 };
 

@@ -1,16 +1,16 @@
 //! The known scripts by SHA-1 digest, for EVALSHA.
 
-use rondache_store::types::hashing::KeyedMap;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
 };
 
 use parking_lot::Mutex;
+use rondache_store::types::hashing::KeyedMap;
 use sha1::{Digest as _, Sha1};
 
 use super::flags::ScriptFlags;
-use crate::node::clock;
+use crate::system::clock;
 
 /// SHA-1 of a script's text.
 pub(crate) type Digest = [u8; 20];
@@ -114,9 +114,9 @@ pub(crate) struct Texts {
     newest: AtomicU64,
     evicted: AtomicU64,
     /// How often all scripts were flushed.
-    pub(super) flushes: AtomicU64,
+    pub(crate) flushes: AtomicU64,
     /// When a script was last loaded, or the scripts were flushed (by [`clock::boot_ms`]).
-    pub(super) changed_ms: AtomicU64,
+    pub(crate) changed_ms: AtomicU64,
 }
 
 impl Default for Texts {
@@ -211,7 +211,7 @@ impl Texts {
     }
 
     /// The scripts from SCRIPT LOAD.
-    pub(super) fn loaded(&self) -> Vec<Arc<Script>> {
+    pub(crate) fn loaded(&self) -> Vec<Arc<Script>> {
         self.by_digest.lock().values().filter(|script| script.is_loaded.load(Relaxed)).cloned().collect()
     }
 

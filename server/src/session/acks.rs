@@ -8,13 +8,16 @@ use rondache_protocol::{
 };
 use rondache_store::keyspace::Written;
 
-use super::{Session, execute::Executor, keys::slot_of_database};
+use super::{execute::Executor, place::Place};
 use crate::{
-    cluster::replication::withheld::Withheld,
-    command::{CommandError, args::Args},
+    clients::session::Session,
     config::settings::Settings,
-    node::Node,
-    remote::place::{Place, Slots, slots_of, split_of},
+    node::{Node, withheld::Withheld},
+    request::{
+        args::Args,
+        error::CommandError,
+        keys::{Slots, slot_of_database, slots_of, split_of},
+    },
 };
 
 /// Starts with the text of Redis Cluster.

@@ -6,8 +6,12 @@
 //! A bug in a command does not stop the node: a batch runs under `catch_unwind`, so a panic only closes the client's
 //! connection.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
+use crossbeam_utils::CachePadded;
 use rondache_protocol::{
     bus::forward::Status,
     command::{CommandSpec, Flags},
@@ -15,27 +19,32 @@ use rondache_protocol::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Circumstances, ExpiryRole, Keyspace},
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Written},
 };
 
 use super::{
-    Session, blocking,
-    caller::BatchMode,
-    client::LastCommand,
-    execute::{Executor, Outcome, Planned},
+    execute::{Executor, Outcome, Planned, Served},
     foreign,
-    timing::BatchTimer,
+    place::Place,
 };
 use crate::{
+    clients::session::Session,
     command::{
-        CommandError,
-        args::{Args, LongArg, OwnedArgs},
-        ctx::{HashedKey, HashedKeys},
+        long_replies::LongReplies,
         registry,
+        timing::{BatchTimer, SharedRuns},
     },
-    net::worker::Worker,
-    node::{Node, clock},
-    remote::{batch::RemoteBatch, entry, error::ForwardFailure, place::Place},
+    config::{cluster::ReadFrom, settings::SettingsView},
+    node::{Node, blocked::Blocked, withheld::Withheld},
+    report::stats::WorkerStats,
+    request::{
+        args::{Args, LongArg, OwnedArgs},
+        error::CommandError,
+        failure::ForwardFailure,
+        keys::{HashedKey, HashedKeys, SlotSet},
+        table::LastCommand,
+    },
+    system::{clock, secret::secret_u64},
 };
 
 /// The largest number of requests in a batch.
@@ -59,7 +68,7 @@ pub enum BatchEnd {
     /// The replies, also those of other nodes, must be sent before the next requests.
     Flush,
     /// A command is blocked.
-    Blocked(blocking::Blocked),
+    Blocked(Blocked),
     /// CLIENT PAUSE delays the next command.
     Paused,
     /// The connection must be closed after the replies.
@@ -309,7 +318,7 @@ fn run_one(
         Outcome::Blocked(blocked) => Ended::Batch(BatchEnd::Blocked(blocked)),
         Outcome::Paused => Ended::Before(BatchEnd::Paused),
         Outcome::Remote(place) => match mode {
-            BatchMode::Collect(remote) => join(executor, session, planned, place, raw, out, remote),
+            BatchMode::Collect(remote) => join(executor, session, planned, place, raw, out, *remote),
             BatchMode::Serve(served) => {
                 executor.refuse(place);
                 let lacks_copies = std::mem::take(&mut executor.lacks_copies);
@@ -341,12 +350,12 @@ fn join(
     place: Place,
     raw: Option<&[u8]>,
     out: &mut Vec<u8>,
-    remote: &mut RemoteBatch,
+    remote: &mut dyn Collector,
 ) -> Ended {
     if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
         long.copy_into(out);
     }
-    entry::join(executor, session, planned, place, raw, out.len(), remote)
+    remote.join(executor, session, planned, place, raw, out.len())
 }
 
 /// The executed requests of a batch, for CLIENT LIST.
@@ -444,68 +453,101 @@ fn run_inline(
     }
 }
 
-/// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. `None`: a command has panicked,
-/// and its connection must be closed.
-pub(crate) fn run_batch(
-    node: &Node,
-    worker: &mut Worker,
-    session: &mut Session,
-    input: Input<'_>,
-    out: &mut Vec<u8>,
-    mut mode: BatchMode<'_>,
-) -> Option<BatchEnd> {
-    let now_ms = clock::unix_ms();
-    let circumstances =
-        Circumstances { db: session.db, now_ms, client_id: session.client.id, touch: !session.no_touch };
-    let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-    ks.random.set(worker.rng.u64(..));
-    ks.access_policy = worker.settings.access_policy();
-    ks.set_rules(&worker.settings.shield);
-    if session.caller.is_node() {
-        ks.retention = worker.settings.cluster.retention(clock::boot_ms());
+/// Runs the batches of one thread, and keeps the buffers that they share.
+pub(crate) struct Runner {
+    /// The long strings that the replies refer to. `None` if the replies are not sent by a client's connection.
+    pub(crate) long: Option<LongReplies>,
+    pub(crate) batch: Batch,
+    rng: fastrand::Rng,
+    pub(crate) settings: SettingsView,
+    shared_runs: SharedRuns,
+    pub(crate) stats: Arc<CachePadded<WorkerStats>>,
+    /// Slots for which a request of the running batch waits for another node. Later requests for them must wait, too.
+    pub(crate) refused: SlotSet,
+    /// Writes of the running batch that replicas must acknowledge before the replies are sent.
+    pub(crate) withheld: Vec<Withheld>,
+    /// The positions of slots after the writes of another node's batch.
+    pub(crate) written: Vec<Written>,
+}
+
+impl Runner {
+    pub(crate) fn new(node: &Node) -> Self {
+        Self {
+            long: None,
+            batch: Batch::default(),
+            rng: fastrand::Rng::with_seed(secret_u64()),
+            settings: node.settings.view(),
+            shared_runs: SharedRuns::new(),
+            stats: node.stats.register(),
+            refused: SlotSet::default(),
+            withheld: Vec::new(),
+            written: Vec::new(),
+        }
     }
-    if node.pause.holds_writes(now_ms) {
-        // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-        ks.expiry_role = ExpiryRole::Copy;
+
+    /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. `None`: a command has
+    /// panicked, and its connection must be closed.
+    pub(crate) fn run(
+        &mut self,
+        node: &Node,
+        session: &mut Session,
+        input: Input<'_>,
+        out: &mut Vec<u8>,
+        mut mode: BatchMode<'_>,
+    ) -> Option<BatchEnd> {
+        let now_ms = clock::unix_ms();
+        let circumstances =
+            Circumstances { db: session.db, now_ms, client_id: session.client.id, touch: !session.no_touch };
+        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        ks.random.set(self.rng.u64(..));
+        ks.access_policy = self.settings.access_policy();
+        ks.set_rules(&self.settings.shield);
+        if session.caller.is_node() {
+            ks.retention = self.settings.cluster.retention(clock::boot_ms());
+        }
+        if node.pause.holds_writes(now_ms) {
+            // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
+            ks.expiry_role = ExpiryRole::Copy;
+        }
+        let guards_writes = super::acks::must_guard_writes(node, &self.settings);
+        let mut executor = Executor {
+            shards: Vec::new(),
+            node,
+            settings: &self.settings,
+            ks: &mut ks,
+            rng: &mut self.rng,
+            stats: &self.stats,
+            timer: BatchTimer::start(&self.settings, &mut self.shared_runs),
+            is_clustered: mode.is_clustered(),
+            caller: session.caller,
+            retry: None,
+            refused: &mut self.refused,
+            guards_writes,
+            withheld: &mut self.withheld,
+            written: &mut self.written,
+            reads_copies: mode.reads_copies(self.settings.cluster.read_from),
+            reads_copy: false,
+            lacks_copies: false,
+            long: if session.caller.is_node() || guards_writes { None } else { self.long.as_mut() },
+            nth: None,
+            is_audited: false,
+            observed_bytes_min: super::execute::observed_bytes_min(&self.settings),
+        };
+        let batch = &mut self.batch;
+        // A bug in a command must affect only its own client.
+        let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
+        executor.timer.finish(&self.stats);
+        ks.release();
+        node.store.age_newcomers();
+        node.memory.count_reply_buffer(out.capacity());
+        node.memory.publish();
+        self.stats.add_keyspace(&ks.take_counts());
+        if end.is_err() {
+            tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
+            out.extend_from_slice(b"-ERR internal error, the connection is closed\r\n");
+        }
+        end.ok()
     }
-    let guards_writes = super::acks::must_guard_writes(node, &worker.settings);
-    let mut executor = Executor {
-        shards: Vec::new(),
-        node,
-        settings: &worker.settings,
-        ks: &mut ks,
-        rng: &mut worker.rng,
-        stats: &worker.stats,
-        timer: BatchTimer::start(&worker.settings, &mut worker.shared_runs),
-        is_clustered: mode.is_clustered(),
-        caller: session.caller,
-        retry: None,
-        refused: &mut worker.refused,
-        guards_writes,
-        withheld: &mut worker.withheld,
-        written: &mut worker.written,
-        reads_copies: mode.reads_copies(worker.settings.cluster.read_from),
-        reads_copy: false,
-        lacks_copies: false,
-        long: if session.caller.is_node() || guards_writes { None } else { worker.long.as_mut() },
-        nth: None,
-        is_audited: false,
-        observed_bytes_min: super::timing::observed_bytes_min(&worker.settings),
-    };
-    let batch = &mut worker.batch;
-    // A bug in a command must affect only its own client.
-    let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
-    executor.timer.finish(&worker.stats);
-    ks.release();
-    node.store.age_newcomers();
-    node.memory.count_reply_buffer(out.capacity());
-    node.memory.publish();
-    worker.stats.add_keyspace(&ks.take_counts());
-    if end.is_err() {
-        tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
-        out.extend_from_slice(b"-ERR internal error, the connection is closed\r\n");
-    }
-    end.ok()
 }
 
 /// Keeps only the last of a transaction's replies after `from`: that of EXEC.
@@ -515,4 +557,56 @@ pub(crate) fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(St
     out.drain(from..begin);
     ends.clear();
     ends.push((status, from + end - begin));
+}
+
+/// Collects the remote requests of a batch.
+pub(crate) trait Collector {
+    /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
+    /// batch's local replies.
+    fn join(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        planned: &Planned<'_>,
+        place: Place,
+        raw: Option<&[u8]>,
+        at: usize,
+    ) -> Ended;
+}
+
+/// The treatment of a batch's requests for other nodes.
+pub(crate) enum BatchMode<'a> {
+    /// A client's, on a single node: it executes all of them.
+    Alone,
+    /// A client's: requests for other nodes are collected.
+    Collect(&'a mut dyn Collector),
+    /// Another node's: requests for a third node are refused. The end of each reply is recorded.
+    Serve(&'a mut Served),
+}
+
+impl BatchMode<'_> {
+    /// Whether the node has ever had other members, so that slots have owners.
+    #[inline]
+    pub(crate) fn is_clustered(&self) -> bool {
+        !matches!(self, Self::Alone)
+    }
+
+    /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, for another
+    /// node its request.
+    pub(crate) fn reads_copies(&self, read_from: ReadFrom) -> bool {
+        match self {
+            Self::Alone => false,
+            Self::Collect(_) => read_from != ReadFrom::Owner,
+            Self::Serve(served) => served.reads_copy,
+        }
+    }
+
+    /// The length of replies at which the batch stops.
+    #[inline]
+    pub(crate) fn full_at(&self) -> usize {
+        match self {
+            Self::Serve(served) => served.full_at,
+            _ => super::batch::REPLY_BYTES_MAX,
+        }
+    }
 }

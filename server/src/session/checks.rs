@@ -4,15 +4,23 @@
 use rondache_protocol::command::{CommandSpec, ConnectionEffect, Flags};
 
 use super::{
-    Session, blocking,
-    client::LastCommand,
+    blocking,
     execute::{Executor, Outcome, Planned},
-    keys::named_subcommand,
-    transaction::{self, Transaction},
 };
 use crate::{
-    acl::{audit::Event, call::Call, log::Context},
-    command::{CommandError, CommandResult, args::Args, registry::Command, scripting, server::debug, subcommand},
+    acl::{call::Call, log::Context},
+    clients::{
+        session::Session,
+        transaction::{Transaction, end},
+    },
+    command::{ctx::Command, scripting, server::debug, subcommand},
+    report::audit::Event,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::named_subcommand,
+        table::LastCommand,
+    },
 };
 
 /// Commands that CLIENT PAUSE … WRITE delays.
@@ -36,7 +44,7 @@ impl Executor<'_, '_> {
         {
             if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
                 // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
-                transaction::end(session, self.ks);
+                end(session, self.ks);
                 return Err(CommandError::Other(
                     format!("EXECABORT Transaction discarded because of: {refusal}").into(),
                 ));
@@ -166,7 +174,7 @@ impl Executor<'_, '_> {
             // Libraries probe for newer subcommands. That is no matter for ACL LOG.
             subcommand(command.spec, args)?;
         }
-        let call = Call::new(command, args, session.queueing_db());
+        let call = Call::new(command.index, args, session.queueing_db());
         if !call.spec().accepts(args.len()) {
             // The permissions would look for keys that are missing.
             return Err(CommandError::Arity(call.name()));
@@ -203,5 +211,6 @@ impl Executor<'_, '_> {
 /// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
 #[inline(never)]
 pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
-    session.is_authenticated && session.user.as_ref().is_some_and(|user| user.allows_plainly(command, args))
+    session.is_authenticated
+        && session.user.as_ref().is_some_and(|user| user.allows_plainly(command.index, command.spec, args))
 }

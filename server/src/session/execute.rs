@@ -1,34 +1,41 @@
 //! Executes one command: checks, locks, the handler, and the steps after it.
 
 use rondache_protocol::{
-    command::{self, CommandSpec, ConnectionEffect, Flags, keys_of, lookup},
-    resp::writer::{ReplyWriter, RespVersion},
+    bus::{
+        forward::{Group, Status},
+        identity::WriteId,
+    },
+    command::{self, CommandSpec, ConnectionEffect, Flags, KeyAccess, for_each_key},
+    resp::writer::ReplyWriter,
 };
 use rondache_store::{
+    SHARDS,
     keyspace::{ExpiryRole, Keyspace, Written, shielded::ReadingClient},
     replicate::recent::Retried,
 };
 
-use super::{
-    ReplyMode, Session, blocking,
-    caller::{Caller, Served, take_silence},
-    checks, foreign,
-    keys::{expire_keys_of, first_slot_of, named_subcommand},
-    long_replies::{LongReplies, StringReplies},
-    timing::{self, BatchTimer, SharedRuns, observed_bytes_min},
-};
+use super::{blocking, checks, foreign, place::Place};
 use crate::{
-    cluster::replication::withheld::Withheld,
+    clients::{
+        caller::Caller,
+        session::{ReplyMode, Session, take_silence},
+    },
     command::{
-        CommandError, CommandResult,
-        args::Args,
-        ctx::{BlockSpec, Ctx, HashedKeys, Waiting},
-        registry::{self, Command},
+        ctx::{BlockSpec, Command, Ctx, Waiting, remember_keys},
+        long_replies::{LongReplies, StringReplies},
+        registry,
+        timing::{self, BatchTimer, SharedRuns},
         unknown_command,
     },
     config::settings::Settings,
-    node::{Node, stats::WorkerStats},
-    remote::place::{Place, SlotSet, Slots},
+    node::{Node, blocked::Blocked, withheld::Withheld},
+    report::stats::WorkerStats,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::{HashedKeys, SlotSet, Slots, add_shards, first_slot_of, named_subcommand, uses_all_slots},
+        table,
+    },
 };
 
 /// The result of a command.
@@ -37,7 +44,7 @@ pub(crate) enum Outcome {
     /// Its reply is written. The next command may run.
     Done,
     /// It is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
-    Blocked(blocking::Blocked),
+    Blocked(Blocked),
     /// It was not executed, because CLIENT PAUSE delays it.
     Paused,
     /// It was not executed, because it belongs to other nodes.
@@ -153,7 +160,7 @@ impl<'e, 's> Executor<'e, 's> {
             self.ks.needs_owner = false;
             return self.send_to_owner(session, index, planned, reply_from, out);
         }
-        self.stats.count_call(timing::slot_of(index, spec, args));
+        self.stats.count_call(table::counter_of(index, spec, args));
         let outcome = match (result, blocked) {
             (Err(error), _) => {
                 self.take_back(reply_from, out);
@@ -307,7 +314,7 @@ impl<'e, 's> Executor<'e, 's> {
         // Keys that a read has found expired do not count here. Their deletion is a separate effect.
         let is_write = command.spec.flags.contains(Flags::WRITE);
         let changed = is_write && result.is_ok() && ctx.ks.counts.changes != changes_before;
-        let slot = timing::slot_of(command.index, command.spec, args);
+        let slot = table::counter_of(command.index, command.spec, args);
         // A blocked command has no reply yet. So a retry of it must not find the id of what it has changed already.
         let forwarded = if blocked.is_some() { ctx.ks.forwarded.take() } else { None };
         match began {
@@ -375,7 +382,7 @@ impl<'e, 's> Executor<'e, 's> {
             self.node.observe_command(session, command.spec, args);
         }
         let (result, _) = self.call(session, command, args, HashedKeys::default(), Waiting::Never, out);
-        self.stats.count_call(timing::slot_of(index, command.spec, args));
+        self.stats.count_call(table::counter_of(index, command.spec, args));
         if let Err(error) = result {
             out.truncate(reply_from);
             self.stats.count_failure(index, &error);
@@ -394,25 +401,6 @@ impl<'e, 's> Executor<'e, 's> {
         }
         self.ks.release();
         self.node.memory.make_room(self.ks, self.settings, self.rng)
-    }
-}
-
-impl Ctx<'_, '_> {
-    /// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired,
-    /// remembers the keys that a tracking client has read, and records the effects for the replicas.
-    #[inline]
-    pub(super) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
-        if self.ks.has_met_expired() {
-            expire_keys_of(self.ks, self.spec, args);
-        }
-        if !self.session.is_plain {
-            remember_keys(self.node, self.session, self.spec, args);
-        }
-        if self.ks.records_effects() {
-            let db = self.ks.database();
-            let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
-            self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
-        }
     }
 }
 
@@ -531,30 +519,14 @@ impl Executor<'_, '_> {
     }
 }
 
-/// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
-/// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
-#[cold]
-fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
-    let Some(tracking) = &session.tracking else { return };
-    let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
-    if !reads || !tracking.remembers() {
-        return;
-    }
-    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
-    node.hub.tracking.remember(session.client.id, found.iter().map(|key| args.get(key.index)));
-}
-
 impl Executor<'_, '_> {
     /// Records the keys that the client is going to read at other nodes, before the request is sent.
     #[cold]
     fn remember_elsewhere(&self, session: &Session, planned: &Planned<'_>) {
         let Some(command) = planned.index.and_then(registry::by_index) else { return };
         remember_keys(self.node, session, command.spec, &planned.args);
-        for args in session.transaction.iter().flat_map(|transaction| transaction.commands()) {
-            let args = args.as_args();
-            if let Some(queued) = lookup(args.get(0)).and_then(registry::by_index) {
-                remember_keys(self.node, session, queued.spec, &args);
-            }
+        for (spec, args) in session.transaction.iter().flat_map(|transaction| transaction.specs()) {
+            remember_keys(self.node, session, spec, &args);
         }
     }
 }
@@ -621,51 +593,112 @@ impl<'e, 's> Executor<'e, 's> {
     }
 }
 
-impl Ctx<'_, '_> {
-    /// Runs a command, and appends its reply to `out`. The shards of its keys must be locked. It never blocks.
-    pub(crate) fn run_nested(
-        &mut self,
-        command: &Command,
-        args: &Args<'_>,
-        hashed: HashedKeys<'_>,
-        version: RespVersion,
-        out: &mut Vec<u8>,
-    ) -> CommandResult {
-        let (spec, reply_from) = (command.spec, out.len());
-        self.ks.circumstances.db = self.session.db;
-        let changes_before = self.ks.counts.changes;
-        if self.node.hub.has_monitors() {
-            self.node.show_nested(self.session, spec, args);
+impl Executor<'_, '_> {
+    /// Locks the shards of the command's keys, if it has any.
+    #[inline]
+    pub(crate) fn hold_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) {
+        if spec.single_key
+            && let Some(first) = &planned.hashed.first
+        {
+            self.ks.hold_one(usize::from(first.slot) % SHARDS);
+            return;
         }
-        let mut nested = Ctx {
-            reply: ReplyWriter::new(out, version),
-            strings: StringReplies(None),
-            ks: self.ks,
-            session: self.session,
-            node: self.node,
-            settings: self.settings,
-            rng: self.rng,
-            stats: self.stats,
-            spec,
-            hashed,
-            blocked: None,
-            waiting: Waiting::Scripted,
-        };
-        let counted_as = timing::slot_of(command.index, spec, args);
-        let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
-        let result = (command.handler)(&mut nested, args);
-        if let Some(began) = began {
-            let ns = began.elapsed().as_nanos() as u64;
-            self.stats.add_time(counted_as, ns, 1, self.settings.latency_tracking);
-            timing::tell(self.node, self.settings, nested.session, spec, args, ns);
+        self.shards.clear();
+        if !planned.hashed.all.is_empty() {
+            self.shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
+            self.ks.hold_many(&mut self.shards);
+            return;
         }
-        self.stats.count_call(counted_as);
-        let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
-        nested.conclude(args, changed, reply_from);
-        if let Err(error) = &result {
-            out.truncate(reply_from);
-            self.stats.count_failure(counted_as, error);
+        let db = self.ks.database();
+        add_shards(db, spec, &planned.args, &mut self.shards);
+        if self.shards.is_empty() {
+            // SCAN and similar commands name no key, and lock one shard at a time.
+            self.ks.release();
+        } else if uses_all_slots(db, spec, &planned.args) {
+            self.ks.hold_all();
+        } else {
+            self.ks.hold_many(&mut self.shards);
         }
-        result
     }
+}
+
+// Reports executed commands to the logs of large commands, and to the detection of hot keys.
+//
+// Both are behind one comparison of sizes. While hot keys are detected, the size to reach is 0.
+
+/// The size of request or reply from which [`Executor::observe`] must be called.
+pub(crate) fn observed_bytes_min(settings: &Settings) -> u64 {
+    if settings.hot_keys.top_k > 0 { 0 } else { settings.request_log.amount_min().min(settings.reply_log.amount_min()) }
+}
+
+impl Executor<'_, '_> {
+    #[cold]
+    pub(super) fn observe(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
+        if self.caller == Caller::Replication {
+            return;
+        }
+        let (logs, settings) = (&self.node.command_logs, self.settings);
+        if args.encoded_len_bound() as u64 >= settings.request_log.amount_min() {
+            logs.large_requests.offer(spec, args, &session.client, args.encoded_len() as u64, settings.request_log);
+        }
+        logs.large_replies.offer(spec, args, &session.client, reply_len as u64, settings.reply_log);
+        if settings.hot_keys.top_k > 0 && self.rng.u64(..100) < settings.hot_keys.sampling_percent {
+            let arg = |index| args.get(index);
+            let _ = for_each_key(spec, args.len(), arg, |key| {
+                if !key.access.contains(KeyAccess::NOT_KEY) {
+                    self.node.hot_keys.add(session.db, arg(key.index), settings.hot_keys, self.ks.now_ms());
+                }
+            });
+        }
+    }
+}
+
+/// Requests from another node, while they are executed.
+#[derive(Debug)]
+pub(crate) struct Served {
+    /// The outcome of each request, and the end of its reply.
+    pub(crate) ends: Vec<(Status, usize)>,
+    /// The id of the first request. The others have consecutive ids, except in a transaction, where all share it.
+    pub(crate) first: WriteId,
+    pub(crate) is_unit: bool,
+    /// Whether the requests may have been executed before, by this node or by an earlier owner.
+    pub(crate) is_retry: bool,
+    pub(crate) age_ms: u32,
+    /// Whether this node may execute them on its replica.
+    pub(crate) reads_copy: bool,
+    /// The client that reads, for the shield.
+    pub(crate) reader: ReadingClient,
+    /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
+    /// again.
+    pub(crate) full_at: usize,
+}
+
+impl Served {
+    /// `link` is the id of the client that stands for the other node.
+    pub(crate) fn new(ends: Vec<(Status, usize)>, group: &Group<'_>, link: u64, full_at: usize) -> Self {
+        let manner = &group.manner;
+        let id = reader_id(link, manner.client | manner.reader);
+        Self {
+            ends,
+            first: group.first,
+            is_unit: manner.is_unit,
+            is_retry: manner.is_retry,
+            age_ms: manner.age_ms,
+            reads_copy: manner.reads_copy,
+            reader: ReadingClient { id, may_wait: manner.may_wait },
+            full_at,
+        }
+    }
+
+    /// The id of the next request.
+    #[inline]
+    pub(crate) fn write_id(&self) -> WriteId {
+        let behind = if self.is_unit { 0 } else { self.ends.len() as u64 };
+        WriteId { origin: self.first.origin, number: self.first.number.wrapping_add(behind) }
+    }
+}
+
+/// Names a client of another node at this one. It differs from the ids of this node's own clients, which are small.
+pub(crate) fn reader_id(link: u64, client: u64) -> u64 {
+    1 << 63 | link << 32 ^ client
 }

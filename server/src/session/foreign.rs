@@ -5,7 +5,7 @@
 //! same applies to the binary first messages of TLS, STUN and similar protocols, because a web page can choose parts of
 //! them, including line ends.
 
-use crate::command::args::Args;
+use crate::request::args::Args;
 
 /// Redis's rule for HTTP: the method POST, or the header `Host:`, which every request has.
 pub(super) fn is_http_command(args: &Args<'_>) -> bool {
@@ -30,7 +30,7 @@ pub(super) fn is_foreign_line(args: &Args<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::args::OwnedArgs;
+    use crate::request::args::OwnedArgs;
 
     fn is_foreign(line: &str) -> bool {
         is_foreign_line(&OwnedArgs::from_parts(line.split(' ')).as_args())

@@ -15,13 +15,15 @@ use rondache_store::{
 };
 
 use super::{
-    Session,
-    batch::{Batch, BatchEnd, Input},
-    caller::{BatchMode, Caller, PortKind},
+    batch::{Batch, BatchEnd, BatchMode, Input},
     execute::{Executor, Tools},
 };
 use crate::{
-    command::registry::HandlerList,
+    clients::{
+        caller::{Caller, PortKind},
+        session::Session,
+    },
+    command::ctx::HandlerList,
     config::{cluster::ReadFrom, settings::Settings},
     node::Node,
 };

@@ -17,16 +17,17 @@ use rondache_protocol::{
 };
 use rondache_store::keyspace::ExpiryRole;
 
-use super::{
-    Session,
-    execute::{Executor, Planned},
-    keys::{for_each_slot, named_subcommand},
-};
+use super::execute::{Executor, Planned};
 use crate::{
+    clients::session::Session,
     cluster::routing::Route,
-    command::{CommandError, args::Args, ctx::HashedKeys},
     node::Node,
-    remote::error::ForwardFailure,
+    request::{
+        args::Args,
+        error::CommandError,
+        failure::ForwardFailure,
+        keys::{HashedKeys, for_each_slot, named_subcommand},
+    },
 };
 
 /// The error for keys in several slots, in Redis's words.

@@ -1,207 +1,28 @@
-//! MULTI, EXEC, DISCARD, WATCH: see [Transactions](https://valkey.io/topics/transactions/).
+//! EXEC: runs the queued commands of a [`Transaction`] as one step.
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, index_of},
+    command::{Flags, index_of},
     slot::Database,
 };
-use rondache_store::{keyspace::Keyspace, waiters::KeyOf};
 
 use super::{
-    Session, Watch,
-    client::LastCommand,
     execute::{Executor, Outcome},
-    keys::{add_shards, uses_all_slots},
+    place::Place,
 };
 use crate::{
     acl::{call::Call, log::Context},
-    command::{
-        CommandError, CommandResult,
-        args::{Args, OwnedArgs},
-        ctx::Ctx,
-        generic,
-        registry::{self, Command},
+    clients::{
+        session::{Session, Watch},
+        transaction::{Transaction, end},
     },
-    remote::{
-        place::{Place, Slots, slots_of},
-        units::selected_db,
+    command::{ctx::Command, generic, registry},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::{Slots, add_shards, selected_db, slots_of, uses_all_slots},
+        table::LastCommand,
     },
 };
-
-/// Commands that are queued until EXEC.
-///
-/// Bound: the client's query buffer limit, see [`Transaction::queue`].
-#[derive(Debug, Default)]
-pub struct Transaction {
-    queued: Vec<(u16, OwnedArgs)>,
-    bytes: usize,
-    /// The database that the connection uses after the queued commands, if they change it.
-    selects: Option<usize>,
-    /// The version of the users by which the commands were checked.
-    users_version: u64,
-    /// Whether a command could not be queued. EXEC will fail then.
-    pub is_broken: bool,
-}
-
-impl Transaction {
-    /// Adds a command.
-    ///
-    /// # Errors
-    /// The queue would exceed `bytes_max`.
-    pub fn queue(&mut self, index: u16, args: &Args<'_>, bytes_max: usize) -> CommandResult {
-        let args = args.to_owned();
-        if self.bytes + args.memory_usage() > bytes_max {
-            self.is_broken = true;
-            return Err(CommandError::err("transaction is larger than client-query-buffer-limit"));
-        }
-        self.bytes += args.memory_usage();
-        let spec = registry::by_index(index).map(|command| command.spec);
-        self.selects = spec.and_then(|spec| selected_db(spec, &args.as_args())).or(self.selects);
-        self.queued.push((index, args));
-        Ok(())
-    }
-
-    /// Heap bytes of the queued commands.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Whether one of the commands has any of these flags.
-    #[must_use]
-    pub fn has_any(&self, flags: Flags) -> bool {
-        let spec_of = |index| registry::by_index(index).map(|command| command.spec);
-        self.queued.iter().filter_map(|(index, _)| spec_of(*index)).any(|spec| spec.flags.intersects(flags))
-    }
-
-    /// The number of queued commands.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.queued.len()
-    }
-
-    /// Whether no command is queued.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.queued.is_empty()
-    }
-}
-
-/// `MULTI`
-pub(crate) fn multi(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let users_version = ctx.session.users_version;
-    ctx.session.transaction = Some(Box::new(Transaction { users_version, ..Transaction::default() }));
-    ctx.session.refresh_mode();
-    ctx.session.client.facts.lock().queued = Some(0);
-    ctx.reply.simple("OK");
-    Ok(())
-}
-
-/// `DISCARD`
-pub(crate) fn discard(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    if ctx.session.transaction.take().is_none() {
-        return Err(CommandError::err("DISCARD without MULTI"));
-    }
-    end(ctx.session, ctx.ks);
-    ctx.reply.simple("OK");
-    Ok(())
-}
-
-/// `WATCH key [key …]`
-pub(crate) fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let db = ctx.session.db;
-    let watch = ctx.session.watch.get_or_insert_with(Watch::default);
-    for bytes in args.from(1) {
-        if watch.keys.contains_key(&KeyOf(db, bytes)) {
-            continue;
-        }
-        let key = ctx.ks.key(bytes);
-        let was_live = ctx.ks.exists(&key);
-        if !was_live {
-            // If the key has already expired, delete it before the watch starts, so that its deletion does not count as
-            // a change.
-            ctx.ks.expire_met(&[key]);
-        }
-        let watchers = ctx.ks.shard_mut(key.shard()).watchers.get_or_insert_default();
-        let flags = watchers.entry((db, Box::from(bytes))).or_default();
-        flags.retain(|flag| !flag.is_abandoned());
-        flags.push(watch.flag.clone());
-        watch.keys.insert((db, Box::from(bytes)), was_live);
-    }
-    ctx.session.client.facts.lock().watched = watch.keys.len();
-    ctx.reply.simple("OK");
-    Ok(())
-}
-
-/// `UNWATCH`
-pub(crate) fn unwatch(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    forget_watch(ctx.session, ctx.ks);
-    ctx.reply.simple("OK");
-    Ok(())
-}
-
-/// Ends the client's watch. Used by UNWATCH, EXEC, DISCARD, RESET, and at the end of the connection.
-pub(crate) fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
-    session.watched_elsewhere = Slots::None;
-    let Some(watch) = session.watch.take() else { return };
-    session.client.facts.lock().watched = 0;
-    let keys = watch.keys;
-    drop(watch.flag);
-    for (id, _) in keys {
-        let key = ks.store().key(id.0, &id.1);
-        ks.with_shard(key.shard(), |shard| {
-            let Some(watchers) = &mut shard.watchers else { return };
-            if let Some(flags) = watchers.get_mut(&id) {
-                flags.retain(|flag| !flag.is_abandoned());
-                if flags.is_empty() {
-                    watchers.remove(&id);
-                }
-            }
-            if watchers.is_empty() {
-                shard.watchers = None;
-            }
-        });
-    }
-}
-
-/// Discards the open transaction, and ends the watch.
-pub(crate) fn end(session: &mut Session, ks: &mut Keyspace<'_>) {
-    end_queue(session);
-    forget_watch(session, ks);
-}
-
-/// Discards the open transaction.
-pub(crate) fn end_queue(session: &mut Session) {
-    session.transaction = None;
-    session.refresh_mode();
-    let mut facts = session.client.facts.lock();
-    (facts.queued, facts.queued_bytes) = (None, 0);
-}
-
-impl Transaction {
-    /// The queued commands of a transaction that begins in `db`.
-    fn looked_up(&self, mut db: Database) -> impl Iterator<Item = Queued<'_>> {
-        self.queued.iter().filter_map(move |(index, args)| {
-            let (command, args) = (registry::by_index(*index)?, args.as_args());
-            db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
-            Some(Queued { command, index: *index, args, db })
-        })
-    }
-
-    /// The queued commands as the client has sent them.
-    pub(super) fn commands(&self) -> impl Iterator<Item = &OwnedArgs> {
-        self.queued.iter().map(|(_, args)| args)
-    }
-
-    /// The database that the connection uses after the transaction, if the transaction changes it.
-    pub(crate) fn selected_db(&self) -> Option<usize> {
-        self.selects
-    }
-
-    /// The queued commands with their entries in the command table.
-    pub(crate) fn specs(&self) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
-        self.queued.iter().map(|(index, args)| (rondache_protocol::command::spec(*index), args.as_args()))
-    }
-}
 
 /// A queued command with its entry in the command table.
 struct Queued<'q> {
@@ -217,6 +38,15 @@ impl Queued<'_> {
     }
 }
 
+/// The queued commands of a transaction that begins in `db`.
+fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = Queued<'_>> {
+    transaction.commands().filter_map(move |(index, args)| {
+        let command = registry::by_index(index)?;
+        db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
+        Some(Queued { command, index, args, db })
+    })
+}
+
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
@@ -225,13 +55,13 @@ impl Executor<'_, '_> {
         }
         let watched = session.watched_slots(&self.node.store);
         let mut slots = watched;
-        for queued in transaction.looked_up(self.node.store.database(session.db)) {
+        for queued in looked_up(transaction, self.node.store.database(session.db)) {
             slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
         }
         let place = self.place_unit(slots, watched)?;
         if place == Place::Units {
             // They were checked when they were queued, but the node may have been alone then.
-            for queued in transaction.looked_up(self.node.store.database(session.db)) {
+            for queued in looked_up(transaction, self.node.store.database(session.db)) {
                 self.check_queued(queued.db, queued.command.spec, &queued.args)?;
             }
         }
@@ -279,7 +109,7 @@ impl Executor<'_, '_> {
             place => return Ok(Outcome::Remote(place)),
         }
         let mut commands = Vec::with_capacity(transaction.len());
-        commands.extend(transaction.looked_up(self.node.store.database(session.db)));
+        commands.extend(looked_up(transaction, self.node.store.database(session.db)));
         let has = |flag| commands.iter().any(|queued| queued.has(flag));
         // A script cannot evict while it holds shards, so room is made for it here.
         if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
@@ -330,8 +160,8 @@ impl Executor<'_, '_> {
     fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
         let Some(user) = &session.user else { return Ok(()) };
         let mut db = session.db;
-        for queued in transaction.looked_up(self.node.store.database(session.db)) {
-            let call = Call::new(queued.command, &queued.args, db);
+        for queued in looked_up(transaction, self.node.store.database(session.db)) {
+            let call = Call::new(queued.command.index, &queued.args, db);
             if let Err(denial) = user.check(&call) {
                 let exec = LastCommand { index: const { index_of("exec") }, subcommand: None };
                 self.node.note_denial(&session.client, user, &call, denial, Context::Multi, exec);

@@ -6,11 +6,7 @@ use std::{
 };
 
 use rondache_protocol::slot::{SLOTS, slot_of};
-use rondache_server::{
-    cluster::routing::Route,
-    config::settings::Settings,
-    node::{Node, start::RunningNode},
-};
+use rondache_server::{cluster::routing::Route, config::settings::Settings, node::Node, runtime::start::RunningNode};
 use rondache_test_kit::wire::Wire;
 
 use super::support::settings;

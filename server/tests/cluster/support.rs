@@ -9,10 +9,13 @@ use std::{
 use rondache_cluster::member::Addrs;
 use rondache_protocol::slot::{SLOTS, slot_of};
 use rondache_server::{
-    cluster::routing::{Peer, PeerIndex, Route},
+    cluster::{
+        bus::forwarding::PlainDial,
+        routing::{Peer, PeerIndex, Route},
+    },
     config::settings::Settings,
-    node::{Node, start::RunningNode},
-    remote::socket::PlainDial,
+    node::Node,
+    runtime::start::RunningNode,
 };
 use rondache_test_kit::wire::Wire;
 

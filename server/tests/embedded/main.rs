@@ -5,10 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use rondache_server::{
-    config::settings::Settings,
-    node::{Node, local::LocalNode},
-};
+use rondache_server::{config::settings::Settings, node::Node, runtime::local::LocalNode};
 
 /// The same allocator as in the `rondache` program. Without it a node cannot measure its memory.
 #[global_allocator]

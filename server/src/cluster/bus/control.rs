@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
 use crate::{
-    cluster::{runtime::reports::Report, settings::SettingsMessage},
+    cluster::{settings::SettingsMessage, status::Report},
     script::busy::Kind,
 };
 

@@ -33,7 +33,7 @@ use super::{
     handshakes::Handshakes,
     stream::{BusStream, DetachedStream},
 };
-use crate::node::logging::Quiet;
+use crate::report::logging::Quiet;
 
 /// Limit for a node to send its question.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(2);

@@ -20,6 +20,7 @@
 pub mod control;
 pub mod credentials;
 pub mod dial;
+pub mod forwarding;
 pub mod handshakes;
 mod link;
 pub mod links;

@@ -36,7 +36,7 @@ use super::{
     relay::{self, dial_member},
     stream::{BusStream, DetachedStream},
 };
-use crate::node::logging::Quiet;
+use crate::report::logging::Quiet;
 
 const FACTS: ClusterFacts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
 

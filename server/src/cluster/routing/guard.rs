@@ -58,7 +58,7 @@ impl Guard {
 
     /// As [`Guard::may_run`], without closing the guard.
     #[cfg(test)]
-    pub(in crate::cluster) fn would_run(&self, now_boot_ms: u64) -> bool {
+    pub(crate) fn would_run(&self, now_boot_ms: u64) -> bool {
         !self.is_closed.load(Ordering::Acquire) && !self.has_gap(now_boot_ms)
     }
 

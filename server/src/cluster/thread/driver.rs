@@ -28,7 +28,7 @@ use tokio::{
 
 use super::{
     joining::{Welcome, begin_again, found, join, look_again, places},
-    net::{Command, GossipStats, Joined},
+    net::{Command, Joined},
     seeds::Seed,
 };
 use crate::{
@@ -41,8 +41,9 @@ use crate::{
             listener::Inbound,
         },
         saved::SavedCluster,
+        status::GossipStats,
     },
-    node::logging::Quiet,
+    report::logging::Quiet,
 };
 
 /// In clusters of up to this many members all links are always open, so that the death of a process is detected at

@@ -32,7 +32,7 @@ use crate::{
         },
         saved::SavedCluster,
     },
-    node::secret::secret_u64,
+    system::secret::secret_u64,
 };
 
 /// The pause between two rounds while some seed replies …

@@ -38,11 +38,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::{
-    driver::Driver,
-    net::{ClusterNet, GossipStats},
-    seeds::Seed,
-};
+use self::{driver::Driver, net::ClusterNet, seeds::Seed};
 use super::{
     bus::{
         control::Control,
@@ -52,8 +48,9 @@ use super::{
         listener::{BusListener, OnRefusal, OnStream},
     },
     saved::SavedCluster,
+    status::GossipStats,
 };
-use crate::{net::listener, node::memory::Memory};
+use crate::{memory::Memory, system::socket};
 
 /// Messages from the bus port that may wait for the driver. Beyond that, the links wait.
 const INBOUND_LEN_MAX: usize = 256;
@@ -126,7 +123,7 @@ pub fn bind(addr: SocketAddr) -> io::Result<Sockets> {
     let attempts = if addr.port() == 0 { 16 } else { 1 };
     let mut result = Err(io::ErrorKind::AddrInUse.into());
     for _ in 0..attempts {
-        let tcp = listener::bind(addr, BACKLOG)?;
+        let tcp = socket::bind(addr, BACKLOG)?;
         result = bind_udp(tcp.local_addr()?).map(|udp| Sockets { tcp, udp });
         if result.is_ok() {
             break;

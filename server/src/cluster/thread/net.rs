@@ -1,9 +1,6 @@
 //! The part of the cluster thread that other threads use.
 
-use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use rondache_cluster::member::{MemberInfo, View};
 use rondache_protocol::bus::hello::{HelloError, Refusal};
@@ -24,25 +21,6 @@ use crate::cluster::bus::{
 const WITNESSES: usize = 3;
 /// Limit for their answers.
 const WITNESS_DEADLINE: Duration = Duration::from_millis(500);
-
-/// Counters of the cluster thread.
-#[derive(Debug, Default)]
-pub struct GossipStats {
-    /// Datagrams received and accepted.
-    pub datagrams_received: AtomicU64,
-    /// Datagrams sent.
-    pub datagrams_sent: AtomicU64,
-    /// Bytes of datagrams sent.
-    pub bytes_sent: AtomicU64,
-    /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
-    pub datagrams_refused: AtomicU64,
-    /// Datagrams dropped because their content was invalid although they could be decrypted.
-    pub datagrams_senseless: AtomicU64,
-    /// Control messages dropped because the coordinator was behind.
-    pub control_dropped: AtomicU64,
-    /// How often the others declared this node dead while it was running.
-    pub refuted_deaths: AtomicU64,
-}
 
 /// Commands to the driver.
 pub(super) enum Command {

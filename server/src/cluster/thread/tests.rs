@@ -18,13 +18,8 @@ use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Options, Started, bind,
-    net::{GossipStats, Standing},
-    seeds::Seed,
-    start,
-};
-use crate::cluster::{bus::credentials::ClusterFacts, saved::SavedCluster};
+use super::{Options, Started, bind, net::Standing, seeds::Seed, start};
+use crate::cluster::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -2,9 +2,13 @@
 
 use rondache_store::{observer::EventClass, util::number};
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    grow_to, parse_field_offset,
+use super::{grow_to, parse_field_offset};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// One of a command's operations.
@@ -243,7 +247,8 @@ impl FieldType {
 mod tests {
     use proptest::prelude::*;
 
-    use super::{super::is_set, *};
+    use super::*;
+    use crate::command::bitmap::is_set;
 
     fn field(text: &str) -> FieldType {
         FieldType::parse(text.as_bytes()).unwrap()

@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use rondache_store::{keyspace::Ttl, observer::EventClass, string::LongString};
 
-use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// How bits are combined. *Others* are all strings except the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +123,8 @@ fn any_of(strings: &[&[u8]], len: usize) -> Vec<u8> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::{super::is_set, *};
+    use super::*;
+    use crate::command::bitmap::is_set;
 
     /// The result for one bit.
     fn expected(operation: Operation, bits: &[bool]) -> bool {

@@ -10,9 +10,17 @@ use std::ops::RangeInclusive;
 use rondache_store::{key::Key, observer::EventClass, string::StringRef, util::number};
 
 use super::{
-    CommandError, CommandResult, args::Args, byte_range, ctx::Ctx, registry::HandlerList, string::peek_string,
+    byte_range,
+    ctx::{Ctx, HandlerList},
+    string::peek_string,
 };
-use crate::config::settings::Settings;
+use crate::{
+    config::settings::Settings,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

@@ -4,13 +4,11 @@ use std::{fmt::Write as _, sync::atomic::Ordering::Relaxed};
 
 use rondache_protocol::slot::SLOTS;
 
-use super::{
-    super::{CommandError, CommandResult, ctx::Ctx},
-    replicas,
-};
-use crate::cluster::{
-    status::{ClusterStatus, MemberState},
-    thread::net::GossipStats,
+use super::replicas;
+use crate::{
+    cluster::status::{ClusterStatus, GossipStats, MemberState},
+    command::ctx::Ctx,
+    request::error::{CommandError, CommandResult},
 };
 
 /// `CLUSTER INFO`

@@ -12,9 +12,16 @@ use rondache_protocol::slot::SLOTS;
 
 pub(super) use self::{replicas::master_of, topology::copiers};
 use super::{
-    CommandError, CommandResult, args::Args, ctx::Ctx, help, registry::HandlerList, subcommand, unknown_subcommand,
+    ctx::{Ctx, HandlerList},
+    help, subcommand, unknown_subcommand,
 };
-use crate::config::parameters;
+use crate::{
+    config::parameters,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

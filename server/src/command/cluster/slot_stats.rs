@@ -5,7 +5,13 @@ use std::cmp::Reverse;
 use rondache_protocol::slot::SLOTS;
 
 use super::slot_at;
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The error for an invalid slot, in Redis's words.
 const BAD_SLOT: &str = "Invalid or out of range slot";

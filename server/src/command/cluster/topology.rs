@@ -8,9 +8,13 @@ use rondache_protocol::resp::writer::ReplyWriter;
 use super::replicas::{self, master_of};
 use crate::{
     cluster::status::{ClusterStatus, MemberState, MemberStatus, SlotRange},
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx},
+    command::ctx::Ctx,
     config::ports::ClientPorts,
-    node::clock,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+    system::clock,
 };
 
 /// `CLUSTER SLOTS`: owners with their redirect ports, replicas with their replica ports. Clients identify a node by its

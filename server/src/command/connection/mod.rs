@@ -2,21 +2,23 @@
 
 mod client;
 
-use rondache_protocol::resp::writer::RespVersion;
+use rondache_protocol::{command::lookup, resp::writer::RespVersion};
 use rondache_store::util::number;
 
 use super::{
-    CommandError, CommandResult,
-    args::Args,
     cluster::master_of,
-    ctx::{Ctx, TimeoutReply},
-    generic::database,
-    registry::{self, HandlerList},
-    server::REDIS_VERSION,
+    ctx::{Ctx, HandlerList},
 };
 use crate::{
     acl::user::DEFAULT_USER,
-    session::{ReplyMode, transaction},
+    clients::{session::ReplyMode, transaction::end},
+    request::{
+        REDIS_VERSION,
+        args::Args,
+        error::{CommandError, CommandResult, WRONG_PASSWORD},
+        keys::database,
+        timeout::TimeoutReply,
+    },
 };
 
 /// The family's handlers.
@@ -31,10 +33,6 @@ pub(super) const HANDLERS: HandlerList = &[
     ("reset", reset),
     ("select", select),
 ];
-
-/// The error for all failed logins, so that it does not reveal which users exist.
-pub(crate) const WRONG_PASSWORD: CommandError =
-    CommandError::coded("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// `AUTH [username] password`
 fn auth(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -76,7 +74,7 @@ fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) 
     if delay_ms == 0 {
         return Err(WRONG_PASSWORD);
     }
-    if let Some((index, _)) = registry::by_name(args.get(0)) {
+    if let Some(index) = lookup(args.get(0)) {
         ctx.stats.count_failure(index, &WRONG_PASSWORD);
     }
     ctx.block(Vec::new(), Some(delay_ms), TimeoutReply::WrongPassword);
@@ -208,7 +206,7 @@ fn quit(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `RESET`: restores the initial state of the connection, except for the reported library name.
 fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    transaction::end(ctx.session, ctx.ks);
+    end(ctx.session, ctx.ks);
     ctx.node.hub.forget(ctx.session);
     // No further messages will arrive. Those that are already there must precede the reply: after it, the client would
     // take them for replies.

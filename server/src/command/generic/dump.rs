@@ -1,5 +1,7 @@
 //! DUMP and RESTORE.
 
+use std::sync::Arc;
+
 use rondache_store::{
     entry::ACCESS_MAX,
     key::Key,
@@ -10,10 +12,15 @@ use rondache_store::{
     rdb::{self, RestoreError, Restored},
     string::LongString,
 };
-use std::sync::Arc;
 
-use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
-use crate::config::settings::EvictionPolicy;
+use crate::{
+    command::ctx::Ctx,
+    config::settings::EvictionPolicy,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 impl From<RestoreError> for CommandError {
     fn from(error: RestoreError) -> Self {

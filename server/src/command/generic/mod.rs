@@ -10,7 +10,6 @@ pub(crate) mod wait;
 use std::sync::Arc;
 
 use rondache_store::{
-    DATABASES,
     entry::{ACCESS_MAX, EntryRef, Value},
     keyspace::Taken,
     lfu,
@@ -19,9 +18,18 @@ use rondache_store::{
     util::number,
 };
 
-pub(crate) use self::sort::reads_unnamed_keys;
-use super::{CommandError, CommandResult, args::Args, ctx::Ctx, help, registry::HandlerList, subcommand};
-use crate::config::settings::EvictionPolicy;
+use super::{
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
+};
+use crate::{
+    config::settings::EvictionPolicy,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::database,
+    },
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
@@ -120,18 +128,6 @@ fn move_to(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<boo
 }
 
 const SAME_OBJECT: CommandError = CommandError::coded("ERR source and destination objects are the same");
-
-/// Parses the number of a database.
-///
-/// # Errors
-/// It is not an integer, or there is no such database.
-pub(crate) fn database(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
-    let number = args.integer(index)?;
-    usize::try_from(number)
-        .ok()
-        .filter(|&number| number < DATABASES)
-        .ok_or(CommandError::coded("ERR DB index is out of range"))
-}
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
 fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

@@ -13,7 +13,14 @@ use rondache_store::{
     util::{glob, number},
 };
 
-use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
+
 /// `KEYS pattern`
 pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let pattern = Pattern::new(args.get(1));

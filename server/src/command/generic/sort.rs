@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, cmp::Ordering};
 
+use rondache_protocol::command::lookup;
 use rondache_store::{
     entry::Value,
     keyspace::{Keyspace, Ttl},
@@ -11,13 +12,15 @@ use rondache_store::{
     util::number,
 };
 
-use super::super::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::{Ctx, Waiting},
-    registry,
+use crate::{
+    acl::call::Call,
+    command::ctx::{Ctx, Waiting},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::pattern_at,
+    },
 };
-use crate::acl::call::Call;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`
 pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -41,22 +44,9 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     answer(ctx, args, &query)
 }
 
-/// Whether a SORT with these arguments reads keys that the arguments do not name. Then all shards must be locked. An
-/// argument that only looks like an option may give `true` as well, which costs time but is safe.
-pub(crate) fn reads_unnamed_keys(args: &Args<'_>) -> bool {
-    pattern_at(args).is_some()
-}
-
-/// The index of the first option with a pattern.
-fn pattern_at(args: &Args<'_>) -> Option<usize> {
-    (2..args.len()).find(|at| (args.is(*at, "by") || args.is(*at, "get")) && args.get(at + 1).contains(&b'*'))
-}
-
 /// Refuses patterns of a user that may not read every key, because they can lead to any key.
 fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (Some(at), Some(user), Some((_, command))) =
-        (pattern_at(args), &ctx.session.user, registry::by_name(args.get(0)))
-    else {
+    let (Some(at), Some(user), Some(command)) = (pattern_at(args), &ctx.session.user, lookup(args.get(0))) else {
         return Ok(());
     };
     if user.may_read_all_keys(&Call::new(command, args, ctx.session.db)) {

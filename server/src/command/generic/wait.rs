@@ -5,17 +5,20 @@
 //! replicas that could take the slot over. If an owner died before its replicas had a write, that write is lost and
 //! never counted.
 
-use rondache_protocol::{bus::replicate::SlotPosition, command::Merge};
+use rondache_protocol::bus::replicate::SlotPosition;
 
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx},
+    clients::{
+        session::Session,
+        written::{self, COUNTED_SLOTS},
+    },
+    command::ctx::Ctx,
     node::Node,
-    remote::place::Place,
-    session::{Session, written},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
-
-/// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`written::describe`].
-pub(crate) const COUNTED_SLOTS: &str = "slots:";
 
 /// `WAIT numreplicas timeout`, if no other node has to be asked. A single node has no replicas, and a transaction never
 /// waits.
@@ -36,12 +39,6 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     check(args)?;
     ctx.reply.integer(0);
     Ok(())
-}
-
-/// Decides which node executes a WAIT in a cluster.
-pub(crate) fn place_wait(node: &Node, args: &Args<'_>) -> Result<Place, CommandError> {
-    check(args)?;
-    Ok(if node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here })
 }
 
 /// The reply of a WAIT inside a transaction: the number of replicas that have the connection's writes before it. Slots

@@ -14,11 +14,12 @@ use rondache_store::{
 };
 
 use super::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
-    registry::HandlerList,
+    ctx::{Ctx, HandlerList},
     zset::{AddOptions, add},
+};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
 };
 
 /// The family's handlers.

@@ -12,9 +12,13 @@ use rondache_store::{
     util::number::parse_f64,
 };
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx, zset::store},
-    parse_position, parse_unit, reply_distance, reply_position,
+use super::{parse_position, parse_unit, reply_distance, reply_position};
+use crate::{
+    command::{ctx::Ctx, zset::store},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// `GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]

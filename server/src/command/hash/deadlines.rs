@@ -8,12 +8,16 @@ use rondache_store::{
 };
 
 use super::{BAD_COUNT, Fields, edit, edit_or_insert, record};
-use crate::command::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
-    expire_args::{ExpireForm, Expiry, TtlChange},
-    expiry::Condition,
+use crate::{
+    command::{
+        ctx::Ctx,
+        expire_args::{ExpireForm, Expiry, TtlChange},
+        expiry::Condition,
+    },
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`

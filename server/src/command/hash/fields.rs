@@ -8,14 +8,16 @@ use rondache_store::{
     util::number::{self, LongDouble},
 };
 
-use super::{
-    super::{
-        CommandError, CommandResult,
-        args::Args,
+use super::{BAD_COUNT, Fields, edit, edit_or_insert, record};
+use crate::{
+    command::{
         ctx::Ctx,
         scan_args::{self, ScanArgs, Scanned},
     },
-    BAD_COUNT, Fields, edit, edit_or_insert, record,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// `HGET key field`

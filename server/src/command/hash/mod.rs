@@ -16,7 +16,8 @@ use rondache_store::{
     types::hash::Hash,
 };
 
-use super::{CommandError, args::Args, ctx::Ctx, registry::HandlerList};
+use super::ctx::{Ctx, HandlerList};
+use crate::request::{args::Args, error::CommandError};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

@@ -1,5 +1,5 @@
 use super::{BAD_COUNT, Fields};
-use crate::{command::args::OwnedArgs, session::harness::Harness};
+use crate::{request::args::OwnedArgs, session::harness::Harness};
 
 #[test]
 fn field_is_hidden_from_its_deadline_on() {

@@ -13,7 +13,11 @@ use rondache_store::{
     },
 };
 
-use super::{CommandError, CommandResult, args::Args, ctx::Ctx, registry::HandlerList};
+use super::ctx::{Ctx, HandlerList};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

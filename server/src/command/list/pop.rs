@@ -8,14 +8,14 @@ use rondache_store::{
     types::{bytestr::ByteStr, list::List},
 };
 
-use super::{
-    super::{
-        CommandError, CommandResult,
+use super::End;
+use crate::{
+    command::ctx::Ctx,
+    request::{
         args::Args,
-        block_args,
-        ctx::{Ctx, TimeoutReply},
+        error::{CommandError, CommandResult},
+        timeout::{self, TimeoutReply},
     },
-    End,
 };
 
 /// `LPOP key [count]`
@@ -230,7 +230,7 @@ pub(super) fn brpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
     let keys = 1..args.len() - 1;
-    let timeout_ms = block_args::timeout_ms(args, keys.end, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, keys.end, ctx.now_ms())?;
     for index in keys.clone() {
         let key = ctx.key(args, index);
         if ctx.ks.object_mut::<List>(&key)?.is_none() || ctx.must_queue_for(&key) {
@@ -249,7 +249,7 @@ fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResul
 /// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let request = ManyPop::parse(args, 2)?;
-    let timeout_ms = block_args::timeout_ms(args, 1, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, 1, ctx.now_ms())?;
     let keys = request.keys.clone();
     if !request.run(ctx, |ctx, key| !ctx.must_queue_for(key))? {
         ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
@@ -260,13 +260,13 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
 pub(super) fn blmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (from, to) = (End::parse(args, 3)?, End::parse(args, 4)?);
-    let timeout_ms = block_args::timeout_ms(args, 5, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, 5, ctx.now_ms())?;
     move_or_wait(ctx, args, from, to, timeout_ms)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 pub(super) fn brpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let timeout_ms = block_args::timeout_ms(args, 3, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, 3, ctx.now_ms())?;
     move_or_wait(ctx, args, End::Tail, End::Head, timeout_ms)
 }
 

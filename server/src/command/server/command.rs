@@ -6,7 +6,13 @@ use rondache_protocol::{
 };
 use rondache_store::util::glob;
 
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand};
+use crate::{
+    command::{ctx::Ctx, help, subcommand},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// `COMMAND [COUNT | DOCS | GETKEYS | GETKEYSANDFLAGS | INFO | LIST | HELP]`
 pub(super) fn command(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

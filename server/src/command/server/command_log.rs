@@ -1,7 +1,13 @@
 //! COMMANDLOG, and SLOWLOG for its log of slow commands.
 
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand};
-use crate::node::command_log::CommandLog;
+use crate::{
+    command::{ctx::Ctx, help, subcommand},
+    report::command_log::CommandLog,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The number of entries that `SLOWLOG GET` returns by default.
 const COUNT_DEFAULT: usize = 10;

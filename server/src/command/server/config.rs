@@ -5,16 +5,22 @@ use std::borrow::Cow;
 use rondache_store::util::glob;
 
 use crate::{
-    acl::audit::{Event, cut},
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
+    command::{ctx::Ctx, help, subcommand},
     config::{
         parameters::{self, Parameter},
         rewrite,
         settings::Settings,
         source,
     },
-    net::tls::current::Loaded,
-    node::logging,
+    report::{
+        audit::{Event, cut},
+        logging,
+    },
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+    tls::current::Loaded,
 };
 
 /// `CONFIG GET | SET | RESETSTAT | REWRITE | HELP`

@@ -1,5 +1,10 @@
 //! DEBUG: commands for tests.
 
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
 use rondache_store::{
     DATABASES, SHARDS,
     entry::ACCESS_MAX,
@@ -12,15 +17,15 @@ use rondache_store::{
     string::LongString,
     util::glob,
 };
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
 
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, generic, help},
+    clients::client::Client,
+    command::{ctx::Ctx, generic, help},
     config::settings::{DebugCommand, Settings},
-    session::client::Client,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// The text of Redis.

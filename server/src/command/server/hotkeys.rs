@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use rondache_protocol::resp::{value::split_value, writer::ReplyWriter};
 
 use crate::{
-    command::{CommandResult, args::Args, ctx::Ctx, help, subcommand},
-    node::hot_keys::{Name, hottest},
-    remote::merge::header,
+    command::{ctx::Ctx, help, subcommand},
+    report::hot_keys::{Name, hottest},
+    request::{args::Args, encode::header, error::CommandResult},
 };
 
 /// `HOTKEYS GET | RESET | HELP`

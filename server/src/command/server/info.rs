@@ -8,19 +8,18 @@ use std::{
 
 use tikv_jemalloc_ctl::{epoch, stats};
 
-use super::REDIS_VERSION;
 use crate::{
+    clients::{client::ClientFacts, hub::channels::Kind},
     command::{
-        CommandResult,
-        args::Args,
         cluster::{copiers, master_of},
         ctx::Ctx,
-        registry,
         shield::rules::fields,
     },
     config::{parameters, shield::show_prefix, sizes::human_size},
-    node::{Node, clock, hub::channels::Kind, stats::WorkerStats},
-    session::client::ClientFacts,
+    node::Node,
+    report::stats::WorkerStats,
+    request::{REDIS_VERSION, args::Args, error::CommandResult, table},
+    system::clock,
 };
 
 /// Writes one section.
@@ -447,7 +446,7 @@ fn ticks() -> Option<(u64, u64, u64, u64)> {
 
 fn commandstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let workers = ctx.node.stats.workers();
-    for (slot, name) in registry::slot_names() {
+    for (slot, name) in table::counter_names() {
         let (mut calls, mut ns, mut rejected, mut failed) = (0, 0, 0, 0);
         for counters in workers.iter().filter_map(|worker| worker.commands.get(slot)) {
             calls += counters.calls.get();
@@ -479,7 +478,7 @@ fn errorstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 
 fn latencystats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let settings = ctx.node.settings.load();
-    for (slot, name) in registry::slot_names() {
+    for (slot, name) in table::counter_names() {
         let Some(times) = ctx.node.stats.times_of(slot) else { continue };
         let percentiles: Vec<_> = settings
             .latency_percentiles

@@ -3,8 +3,14 @@
 use std::fmt::Write as _;
 
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, registry, subcommand},
-    node::{clock, histogram::Distribution, latency::Event},
+    command::{ctx::Ctx, help, subcommand},
+    report::{histogram::Distribution, latency::Event},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        table,
+    },
+    system::clock,
 };
 
 /// `LATENCY DOCTOR | GRAPH event | HELP | HISTOGRAM [command …] | HISTORY event | LATEST | RESET [event …]`
@@ -136,7 +142,7 @@ fn histogram(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     };
     let open = ctx.reply.begin();
     let mut count = 0;
-    for (slot, name) in registry::slot_names().filter(|(_, name)| is_wanted(name)) {
+    for (slot, name) in table::counter_names().filter(|(_, name)| is_wanted(name)) {
         if let Some(times) = ctx.node.stats.times_of(slot) {
             ctx.reply.bulk(name.as_bytes());
             write_distribution(ctx, &times);

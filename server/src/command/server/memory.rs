@@ -4,8 +4,12 @@ use tikv_jemalloc_ctl::stats_print;
 
 use super::info::{Figures, ratio};
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
+    command::{ctx::Ctx, help, subcommand},
     config::sizes::human_size,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// MEMORY DOCTOR reports nothing if less memory is used.

@@ -12,12 +12,18 @@ mod memory;
 use rondache_store::util::number;
 
 use super::{
-    CommandError, CommandResult, args::Args, ctx::Ctx, generic::database, help, registry::HandlerList, subcommand,
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
 };
-use crate::node::clock;
-
-/// The version of Redis whose commands and replies this node has, for clients that ask for a version.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
+use crate::{
+    request::{
+        REDIS_VERSION,
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::database,
+    },
+    system::clock,
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

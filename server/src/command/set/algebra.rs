@@ -1,5 +1,7 @@
 //! SUNION, SINTER, SDIFF, the commands that store their results, and SINTERCARD.
 
+use std::ops::Range;
+
 use rondache_store::{
     key::Key,
     keyspace::{Keyspace, Ttl},
@@ -7,11 +9,14 @@ use rondache_store::{
     observer::EventClass,
     types::{item::Item, limits::EncodingLimits, set::Set},
 };
-use std::ops::Range;
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    reply_item,
+use super::reply_item;
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// The sets at the arguments from `from` on. `None` for a missing key.

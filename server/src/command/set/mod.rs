@@ -13,11 +13,12 @@ use rondache_store::{
 };
 
 use super::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
-    registry::HandlerList,
+    ctx::{Ctx, HandlerList},
     scan_args::{self, ScanArgs, Scanned},
+};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
 };
 
 /// The family's handlers.

@@ -9,12 +9,17 @@ use rondache_store::{
     shield::load::Verdict,
 };
 
-use crate::command::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::{Ctx, TimeoutReply, Waiting},
-    expire_args::{ExpireForm, Expiry},
-    string::protected::{reply_present, store_as},
+use crate::{
+    command::{
+        ctx::{Ctx, Waiting},
+        expire_args::{ExpireForm, Expiry},
+        string::protected::{reply_present, store_as},
+    },
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        timeout::TimeoutReply,
+    },
 };
 
 /// The longest time for which RELEASE remembers that there is no value (ms). This uses little memory, but none that

@@ -5,7 +5,7 @@ pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
-use super::registry::HandlerList;
+use super::ctx::HandlerList;
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList =

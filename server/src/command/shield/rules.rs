@@ -6,10 +6,14 @@ use rondache_store::shield::{
 };
 
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
+    command::{ctx::Ctx, help, subcommand},
     config::{
         parameters,
         shield::{check_prefix, options_shown, replaced, set_option},
+    },
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
     },
 };
 

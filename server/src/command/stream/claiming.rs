@@ -10,7 +10,13 @@ use super::{
     entries::{reply_all, reply_entry},
     no_group, note_change,
 };
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
+use crate::{
+    command::{ctx::Ctx, stream},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// XAUTOCLAIM looks at up to this many entries for each one that it may return.
 const ATTEMPTS_FACTOR: usize = 10;

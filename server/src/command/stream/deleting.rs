@@ -6,7 +6,13 @@ use rondache_store::{
     types::stream::{Id, Stream},
 };
 
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
+use crate::{
+    command::{ctx::Ctx, stream},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// `XDEL key id [id …]`
 pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

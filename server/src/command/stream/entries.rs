@@ -11,7 +11,13 @@ use rondache_store::{
 };
 
 use super::{NewId, note_change};
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, stream};
+use crate::{
+    command::{ctx::Ctx, stream},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The largest sum of an entry's fields and values in bytes.
 const ENTRY_LEN_MAX: usize = 1 << 30;

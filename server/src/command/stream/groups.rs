@@ -7,7 +7,13 @@ use rondache_store::{
 };
 
 use super::{no_group, no_such_group, note_change};
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, stream, subcommand};
+use crate::{
+    command::{ctx::Ctx, help, stream, subcommand},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// `XACK key group id [id …]`
 pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

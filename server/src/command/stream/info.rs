@@ -8,7 +8,13 @@ use super::{
     groups::wrong_arguments,
     no_such_group,
 };
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, stream, subcommand};
+use crate::{
+    command::{ctx::Ctx, help, stream, subcommand},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// `XINFO STREAM FULL` returns this many entries of each kind, unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;

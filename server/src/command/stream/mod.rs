@@ -16,7 +16,8 @@ use std::ops::RangeInclusive;
 
 use rondache_store::{key::Key, observer::EventClass, types::stream::Id};
 
-use super::{CommandError, args::Args, ctx::Ctx, registry::HandlerList};
+use super::ctx::{Ctx, HandlerList};
+use crate::request::{args::Args, error::CommandError};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

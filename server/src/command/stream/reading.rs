@@ -18,12 +18,16 @@ use super::{
     entries::{reply_all, reply_entry, reply_name, reply_removed},
     no_group, note_change,
 };
-use crate::command::{
-    CommandError, CommandResult,
-    args::{Args, OwnedArgs},
-    block_args,
-    ctx::{BlockSpec, Ctx, TimeoutReply},
-    stream,
+use crate::{
+    command::{
+        ctx::{BlockSpec, Ctx},
+        stream,
+    },
+    request::{
+        args::{Args, OwnedArgs},
+        error::{CommandError, CommandResult},
+        timeout::{self, TimeoutReply},
+    },
 };
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
@@ -151,7 +155,7 @@ impl<'a> Request<'a> {
         while at < args.len() && request.keys.is_empty() {
             let behind = args.len() - at - 1;
             if args.is(at, "block") && behind > 0 {
-                request.timeout_ms = Some(block_args::whole_timeout_ms(args, at + 1, now_ms)?);
+                request.timeout_ms = Some(timeout::whole_timeout_ms(args, at + 1, now_ms)?);
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.

@@ -10,7 +10,13 @@ use super::{
     peek_string,
     set::{Condition, SetOptions, TtlOption},
 };
-use crate::command::{CommandError, CommandResult, args::Args, ctx::Ctx};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// `INCR key`
 pub(super) fn incr(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {

@@ -2,7 +2,14 @@
 
 use rondache_store::util::lcs::{self, Lcs, LcsError, Match};
 
-use super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
+
 #[derive(Default)]
 struct Options {
     len: bool,

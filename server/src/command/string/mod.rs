@@ -19,14 +19,17 @@ use rondache_store::{
 
 use self::set::{SetOptions, holds, store, store_with};
 use super::{
-    CommandError, CommandResult,
-    args::Args,
     byte_range,
-    ctx::Ctx,
+    ctx::{Ctx, HandlerList},
     expire_args::{Expiry, TtlChange},
-    registry::HandlerList,
 };
-use crate::config::settings::Settings;
+use crate::{
+    config::settings::Settings,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
+};
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[

@@ -11,14 +11,10 @@ use rondache_store::{
     shield::load::Verdict,
 };
 
-use super::{
-    super::{
-        CommandResult,
-        args::Args,
-        ctx::{Ctx, TimeoutReply, Waiting},
-    },
-    peek_string,
-    set::put_argument,
+use super::{peek_string, set::put_argument};
+use crate::{
+    command::ctx::{Ctx, Waiting},
+    request::{args::Args, error::CommandResult, timeout::TimeoutReply},
 };
 
 /// The reply to a GET of a key that is missing or near its end.

@@ -9,12 +9,16 @@ use rondache_store::{
 };
 
 use super::{peek_string, protected};
-use crate::command::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
-    expire_args::{ExpireForm, Expiry},
-    string,
+use crate::{
+    command::{
+        ctx::Ctx,
+        expire_args::{ExpireForm, Expiry},
+        string,
+    },
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
@@ -323,7 +327,7 @@ impl<'a> SetOptions<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::args::OwnedArgs;
+    use crate::request::args::OwnedArgs;
 
     fn parse(options: &str, check: impl FnOnce(Result<SetOptions<'_>, CommandError>)) {
         let args = OwnedArgs::from_parts("SET k v".split(' ').chain(options.split_whitespace()));

@@ -1,6 +1,9 @@
 //! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD. Their sources are sorted sets and plain sets. Members
 //! of plain sets have a score of 1.
 
+use std::{borrow::Cow, ops::ControlFlow};
+
+use hashbrown::hash_map::Entry;
 use rondache_store::{
     entry::Value,
     key::Key,
@@ -14,13 +17,14 @@ use rondache_store::{
     },
     util::number::{parse_f64, parse_i64},
 };
-use std::{borrow::Cow, ops::ControlFlow};
 
-use hashbrown::hash_map::Entry;
-
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    reply_members, store,
+use super::{reply_members, store};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// How the scores of a member in several sets are combined.

@@ -19,11 +19,12 @@ use rondache_store::{
 };
 
 use super::{
-    CommandError, CommandResult,
-    args::Args,
-    ctx::Ctx,
-    registry::HandlerList,
+    ctx::{Ctx, HandlerList},
     scan_args::{self, ScanArgs, Scanned},
+};
+use crate::request::{
+    args::Args,
+    error::{CommandError, CommandResult},
 };
 
 /// The largest number of members in one recorded ZADD, which limits the size of an effect.

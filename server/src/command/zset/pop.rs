@@ -3,11 +3,13 @@
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::{key::Key, observer::EventClass, types::zset::ZSet, util::number::parse_i64};
 
-use super::super::{
-    CommandError, CommandResult,
-    args::Args,
-    block_args,
-    ctx::{Ctx, TimeoutReply},
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        timeout::{self, TimeoutReply},
+    },
 };
 
 /// The end at which members are popped.
@@ -175,7 +177,7 @@ pub(super) fn zmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `BZMPOP timeout numkeys key [key …] MIN|MAX [COUNT count]`
 pub(super) fn bzmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (keys, pop) = parse_many(args, 2)?;
-    let timeout_ms = block_args::timeout_ms(args, 1, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, 1, ctx.now_ms())?;
     pop_or_block(ctx, pop, args.from(3).take(keys), timeout_ms)
 }
 
@@ -204,7 +206,7 @@ pub(super) fn bzpopmax(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 
 fn block_for_one(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
     let timeout_at = args.len() - 1;
-    let timeout_ms = block_args::timeout_ms(args, timeout_at, ctx.now_ms())?;
+    let timeout_ms = timeout::timeout_ms(args, timeout_at, ctx.now_ms())?;
     let pop = Pop { end, count: 1, form: Form::KeyAndFlat };
     pop_or_block(ctx, pop, args.from(1).take(timeout_at - 1), timeout_ms)
 }

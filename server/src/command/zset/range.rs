@@ -1,12 +1,17 @@
 //! The commands on ranges of members: ZRANGE and its variants, ZCOUNT, ZLEXCOUNT and ZREMRANGEBY…. A range is given by
 //! ranks, by scores, or by members.
 
-use rondache_store::types::zset::{Iter, LexRange, ScoreRange, ZSet};
 use std::ops::Range;
 
-use super::{
-    super::{CommandError, CommandResult, args::Args, ctx::Ctx},
-    finish_removal, reply_members, store,
+use rondache_store::types::zset::{Iter, LexRange, ScoreRange, ZSet};
+
+use super::{finish_removal, reply_members, store};
+use crate::{
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// The meaning of a range's ends.

@@ -142,7 +142,7 @@ fn labelled(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{command::CommandError, config::settings::Settings};
+    use crate::{config::settings::Settings, request::error::CommandError};
 
     #[test]
     fn the_nodes_counters_are_exposed() {

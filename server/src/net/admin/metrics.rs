@@ -5,11 +5,7 @@ use std::{fmt, sync::atomic::Ordering::Relaxed};
 use rondache_store::shield::{rules::Rule, tally::Report};
 
 use super::exposition::Out;
-use crate::{
-    command::registry,
-    config::shield::show_prefix,
-    node::{Node, clock, stats::WorkerStats},
-};
+use crate::{config::shield::show_prefix, node::Node, report::stats::WorkerStats, request::table, system::clock};
 
 /// Upper bounds of the buckets for execution times, in µs: powers of four, from 1 µs to about a second.
 const BOUNDS_US: [u64; 11] = [1, 4, 16, 64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576];
@@ -30,12 +26,12 @@ pub(super) fn write(out: &mut Out<'_>, node: &Node) -> Result<u64, fmt::Error> {
 }
 
 fn commands(out: &mut Out<'_>, node: &Node) -> fmt::Result {
-    let names: Vec<(usize, String)> = registry::slot_names().collect();
+    let names: Vec<(usize, String)> = table::counter_names().collect();
     let workers = node.stats.workers();
-    let sum = |slot: usize, of: fn(&crate::node::stats::CommandCounters) -> u64| -> u64 {
+    let sum = |slot: usize, of: fn(&crate::report::stats::CommandCounters) -> u64| -> u64 {
         workers.iter().filter_map(|worker| worker.commands.get(slot)).map(of).sum()
     };
-    type Of = fn(&crate::node::stats::CommandCounters) -> u64;
+    type Of = fn(&crate::report::stats::CommandCounters) -> u64;
     let families: [(&str, &str, Of); 3] = [
         ("commands", "Commands that ran.", |counters| counters.calls.get()),
         ("commands_failed", "Commands that ran and failed.", |counters| counters.failed.get()),

@@ -1,20 +1,32 @@
 //! The begin of a connection with TLS.
 
-use std::{io, sync::atomic::Ordering, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 
 use super::Connection;
-use crate::net::{listener, tls::certificates::names_in, transport::Transport, worker::with_worker};
+use crate::{
+    net::{listener, transport::Transport},
+    tls::certificates::names_in,
+};
 
 /// The longest duration of a handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+thread_local! {
+    /// Has one permit, which the thread's handshakes take in turns.
+    static TURNS: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+}
 
 impl Connection {
     /// Performs the TLS handshake, if the port uses TLS. Returns `false` if the connection is closed, or must be.
     pub(super) async fn shake_hands(&mut self) -> bool {
         let Transport::Tls(stream) = &*self.transport else { return true };
-        let turns = with_worker(|worker| worker.handshakes.clone());
+        let turns = TURNS.with(Arc::clone);
         let outcome = tokio::select! {
             biased;
             // There are no messages yet, so it is the order to close.

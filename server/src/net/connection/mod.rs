@@ -29,39 +29,30 @@ use self::{
     receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg},
     waiting::READ_WHILE_BLOCKED_MAX,
 };
-use super::{
-    housekeeping,
-    listener::Accepted,
-    standin,
-    transport::Transport,
-    unsent::Unsent,
-    worker::{READ_BUF_LEN, Worker, with_worker},
-};
+use super::{housekeeping, listener::Accepted, standin, transport::Transport, unsent::Unsent};
 use crate::{
     acl::{call::Call, log::Context as Where},
-    cluster::replication::withheld::{self, Withheld},
-    command::{
-        args::{Args, LongArg},
-        registry,
-    },
+    clients::{client::Client, mailbox::CloseReason, session::Session, transaction::forget_watch},
+    command::registry,
     config::settings::OutputLimit,
-    node::{Node, clock},
+    node::{
+        Node,
+        blocked::Blocked,
+        withheld::{self, Withheld},
+    },
     remote::{
         batch::RemoteBatch,
         entry::{Entry, Progress},
         links::RemoteBatchKey,
-        place::Slots,
         socket::start_tasks,
+        worker::{READ_BUF_LEN, Worker, with_worker},
     },
-    session::{
-        Session,
-        batch::{BatchEnd, Input, run_batch},
-        blocking::Blocked,
-        caller::BatchMode,
-        client::Client,
-        mailbox::CloseReason,
-        transaction,
+    request::{
+        args::{Args, LongArg},
+        keys::Slots,
     },
+    session::batch::{BatchEnd, BatchMode, Input},
+    system::clock,
 };
 
 /// If a connection's own read buffer is larger than this, it is freed when it is empty.
@@ -225,7 +216,7 @@ impl Connection {
         }
         if !out.is_empty() && (self.is_over_limit(worker, out.len()) || !self.send(worker, out)) {
             self.unsent.clear();
-            worker.long.iter_mut().for_each(|long| long.truncate(0));
+            worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
             return Poll::Ready(Turn::End);
         }
         match turn {
@@ -270,13 +261,13 @@ impl Connection {
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
         self.keep(worker, &read_buf[from..len]);
         // The argument has arrived at once, and was copied. The next one will be received without a copy.
-        self.had_long_arg |= from == len && len > COPIED_LEN_MAX && worker.batch.is_one_long(COPIED_LEN_MAX);
+        self.had_long_arg |= from == len && len > COPIED_LEN_MAX && worker.runner.batch.is_one_long(COPIED_LEN_MAX);
         Poll::Ready(turn)
     }
 
     fn count_received(&self, worker: &Worker, len: usize) {
-        worker.stats.reads.add(1);
-        worker.stats.bytes_in.add(len as u64);
+        worker.runner.stats.reads.add(1);
+        worker.runner.stats.bytes_in.add(len as u64);
         Client::add(&self.session.client.bytes_in, len as u64);
     }
 
@@ -293,9 +284,9 @@ impl Connection {
     fn execute_pending(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> Turn {
         let mut pending = std::mem::take(&mut self.pending);
         let mut from = 0;
-        worker.batch.long = self.long_arg.take();
+        worker.runner.batch.long = self.long_arg.take();
         let turn = self.execute(worker, &pending, &mut from, out);
-        self.long_arg = worker.batch.long.take().filter(|_| from == 0);
+        self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
         if self.cuts_long_arg(worker) {
             self.keep(worker, &pending[from..]);
         } else {
@@ -305,7 +296,7 @@ impl Connection {
             }
             self.pending = pending;
         }
-        if self.pending.len() > worker.settings.query_buffer_len_max {
+        if self.pending.len() > worker.runner.settings.query_buffer_len_max {
             tracing::warn!(client = self.session.client.id, "closing a client that reached the query buffer limit");
             return Turn::End;
         }
@@ -329,15 +320,15 @@ impl Connection {
     }
 
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
-        worker.settings.refresh(&self.node.settings);
-        self.session.follow(&worker.settings.users);
+        worker.runner.settings.refresh(&self.node.settings);
+        self.session.follow(&worker.runner.settings.users);
         self.session.client.active_ms.store(clock::unix_ms(), Ordering::Relaxed);
-        self.parser.set_limits(self.session.request_limits(&worker.settings));
+        self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
         if self.node.cluster.routing.is_clustered() {
             return self.execute_clustered(worker, buf, from, out);
         }
         let input = Input { parser: &mut self.parser, buf, from };
-        let end = run_batch(&self.node, worker, &mut self.session, input, out, BatchMode::Alone);
+        let end = worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone);
         self.turn_after(end)
     }
 
@@ -360,7 +351,7 @@ impl Connection {
 
     fn finish(&mut self, worker: &mut Worker, reason: CloseReason, out: &[u8]) -> Turn {
         tracing::debug!(client = self.session.client.id, ?reason, "closing a connection");
-        self.unsent.append(out, worker.long.as_mut());
+        self.unsent.append(out, worker.runner.long.as_mut());
         if reason == CloseReason::Shutdown {
             // Commands that were executed get their replies. The worker waits for that, up to a limit.
             self.is_draining = true;
@@ -376,10 +367,10 @@ impl Connection {
 
     /// Sends what the socket accepts at once, and keeps the rest. Returns `false` if the connection is closed.
     fn send(&mut self, worker: &mut Worker, out: &[u8]) -> bool {
-        let has_long = worker.long.as_ref().is_some_and(|long| !long.is_empty());
+        let has_long = worker.runner.long.as_ref().is_some_and(|long| !long.is_empty());
         let had_unsent = !self.unsent.is_empty();
         if had_unsent || has_long {
-            self.unsent.append(out, worker.long.as_mut());
+            self.unsent.append(out, worker.runner.long.as_mut());
         }
         if had_unsent {
             return true;
@@ -398,19 +389,19 @@ impl Connection {
     }
 
     fn count_sent(&self, worker: &Worker, sent: usize) {
-        worker.stats.writes.add(1);
-        worker.stats.bytes_out.add(sent as u64);
+        worker.runner.stats.writes.add(1);
+        worker.runner.stats.bytes_out.add(sent as u64);
         Client::add(&self.session.client.bytes_out, sent as u64);
     }
 
     /// Whether `len` more bytes would exceed the client's output limit. If so, none of them are sent.
     fn is_over_limit(&self, worker: &Worker, len: usize) -> bool {
         let client = &self.session.client;
-        let limits = &worker.settings.output_limits;
+        let limits = &worker.runner.settings.output_limits;
         if self.session.is_plain && limits.normal == OutputLimit::default() {
             return false;
         }
-        let long = worker.long.as_ref().map_or(0, |long| long.bytes());
+        let long = worker.runner.long.as_ref().map_or(0, |long| long.bytes());
         client.mailbox.set_unsent(self.unsent.len() + len + long);
         client.mailbox.enforce(client.output_limit(limits))
     }
@@ -478,7 +469,7 @@ impl Connection {
         }
         let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
         let mut ks = Keyspace::new(&self.node.store, &self.node.hub, circumstances);
-        crate::session::transaction::forget_watch(&mut self.session, &mut ks);
+        crate::clients::transaction::forget_watch(&mut self.session, &mut ks);
     }
 }
 
@@ -597,8 +588,8 @@ impl Connection {
 
     /// Whether the client's user has just lost the permission for the command that waits at another node.
     fn is_denied_now(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
-        worker.settings.refresh(&self.node.settings);
-        if !self.session.follow(&worker.settings.users) {
+        worker.runner.settings.refresh(&self.node.settings);
+        if !self.session.follow(&worker.runner.settings.users) {
             return false;
         }
         let (Some(user), Some(remote)) = (&self.session.user, worker.links.remote(key)) else { return false };
@@ -607,7 +598,7 @@ impl Connection {
         let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
         let args = remote.first_ready.as_ref().map_or(Args::new(request, &ranges), |waiting| waiting.args());
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
-        let call = Call::new(command, &args, self.session.db);
+        let call = Call::new(command.index, &args, self.session.db);
         let Err(denial) = user.check(&call) else { return false };
         self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.shown());
         true
@@ -676,7 +667,7 @@ impl Connection {
             touch: false,
         };
         let mut ks = Keyspace::new(&self.node.store, &self.node.hub, circumstances);
-        transaction::forget_watch(&mut self.session, &mut ks);
+        forget_watch(&mut self.session, &mut ks);
     }
 
     /// Notifies other nodes if the client has no more state there.
@@ -691,7 +682,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::settings::Settings, session::caller::PortKind};
+    use crate::{clients::caller::PortKind, config::settings::Settings};
 
     #[tokio::test]
     async fn connection_is_unregistered_after_a_panic() {

@@ -7,15 +7,16 @@
 //!                        └ cut here  ──►  incoming: vvvvvv…  ◄── socket
 //! ```
 
-use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 use std::{
     io,
     sync::Arc,
     task::{Context, Poll},
 };
 
+use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
+
 use super::{Connection, Turn};
-use crate::{command::args::LongArg, net::worker::Worker};
+use crate::{remote::worker::Worker, request::args::LongArg};
 
 /// The size of the first read if the client's last request had a long argument. Another one is likely, and its bytes
 /// should not go through the read buffer, from which they would have to be copied.
@@ -41,7 +42,7 @@ impl Connection {
             && self.parser.open_bulk().is_some_and(|bulk| {
                 bulk.len > EMBEDDED_LEN_MAX
                     && bulk.index >= INDEX_MIN
-                    && bulk.len <= worker.settings.query_buffer_len_max
+                    && bulk.len <= worker.runner.settings.query_buffer_len_max
             })
     }
 

@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use super::Connection;
 use crate::{
-    cluster::replication::withheld,
+    clients::session::Session,
     net::transport::Transport,
-    node::clock,
-    remote::batch::write_failure,
-    session::{
-        Session,
-        blocking::{Answer, Blocked, Unblocked},
+    node::{
+        blocked::{Answer, Blocked, Unblocked},
+        withheld,
     },
+    remote::batch::write_failure,
+    system::clock,
 };
 
 /// While a command is blocked, at most this many bytes are read from the client. That is enough to notice that the

@@ -23,18 +23,16 @@ use rondache_protocol::{
 use rondache_store::keyspace::Written;
 
 use super::{
-    error::ForwardFailure,
     first_ready::FirstReady,
     merge::Gather,
     units::{Units, is_complete},
     wait::WaitFor,
 };
 use crate::{
-    cluster::{
-        replication::withheld::Withheld,
-        routing::{PeerIndex, Route, Routing},
-    },
+    cluster::routing::{PeerIndex, Route, Routing},
     config::cluster::LOSS_NOTICED_MS,
+    node::withheld::Withheld,
+    request::failure::ForwardFailure,
 };
 
 /// The remote requests of one batch.

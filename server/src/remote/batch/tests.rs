@@ -6,10 +6,7 @@ use rondache_protocol::{
 };
 
 use super::*;
-use crate::{
-    cluster::routing::PeerIndex,
-    remote::{error::ForwardFailure, merge::Gather},
-};
+use crate::{cluster::routing::PeerIndex, remote::merge::Gather, request::failure::ForwardFailure};
 
 fn new_request(at: usize) -> NewRequest {
     NewRequest {

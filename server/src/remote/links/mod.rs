@@ -21,12 +21,13 @@ use rondache_store::keyspace::Written;
 use tokio::sync::Notify;
 
 use super::{
-    FRAME_LEN_MAX, LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
+    LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
     batch::{RemoteBatch, RemoteRequest, State, Target},
-    error::ForwardFailure,
-    place::SlotSet,
 };
-use crate::cluster::routing::{PeerIndex, Route, Routing};
+use crate::{
+    cluster::routing::{PeerIndex, Route, Routing},
+    request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet},
+};
 
 /// A worker's connections to other nodes, for remote requests.
 #[derive(Debug)]

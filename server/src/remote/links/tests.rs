@@ -6,8 +6,8 @@ use crate::{
     remote::{
         PARKED_BYTES_MAX,
         batch::{NewRequest, State, Target},
-        error::ForwardFailure,
     },
+    request::failure::ForwardFailure,
 };
 
 const PEER: PeerIndex = PeerIndex(0);

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use rondache_store::{DATABASES, util::number};
 
 use crate::{
-    command::{CommandError, args::Args, ctx::Ctx},
-    session::client::{self, Client, ClientClass, ClientFacts},
+    clients::client::{self, Client, ClientClass, ClientFacts},
+    command::ctx::Ctx,
+    request::{args::Args, error::CommandError},
 };
 
 /// The letters that Valkey accepts after FLAGS. Some of them never apply here.

@@ -9,12 +9,16 @@ use rondache_store::util::number;
 
 use self::filter::Filter;
 use crate::{
-    command::{CommandError, CommandResult, args::Args, ctx::Ctx, help, subcommand},
-    node::topology_push::CAPABILITY,
-    session::{
-        ReplyMode,
-        client::{Client, LastCommand, describe},
+    clients::{
+        client::{CAPABILITY, Client, describe},
         mailbox::CloseReason,
+        session::ReplyMode,
+    },
+    command::{ctx::Ctx, help, subcommand},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        table::LastCommand,
     },
 };
 

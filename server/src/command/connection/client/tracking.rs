@@ -2,10 +2,13 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::super::super::{CommandError, CommandResult, args::Args, ctx::Ctx};
 use crate::{
-    node::hub::tracking::Options,
-    session::{Session, client::Client},
+    clients::{client::Client, hub::tracking::Options, session::Session},
+    command::ctx::Ctx,
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+    },
 };
 
 /// The options of CLIENT TRACKING.

@@ -1,0 +1,153 @@
+//! Records which clients may have cached which keys.
+
+use std::{
+    hash::BuildHasher,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
+use rondache_store::types::hashing::{Keyed, KeyedMap};
+
+/// The number of parts, a power of two. Much larger than the number of threads, so that they seldom wait for each
+/// other, and large enough that a pass over one part is short.
+const PARTS: usize = 256;
+
+type Part = KeyedMap<Box<[u8]>, Vec<u64>>;
+
+/// Recorded keys, with the ids of the clients that have read them.
+///
+/// Not a concurrent map, because a full table must be able to remove arbitrary keys. Bound: `tracking-table-max-keys`,
+/// which [`super::Tracking`] enforces.
+#[derive(Debug)]
+pub(super) struct Table {
+    parts: Box<[CachePadded<Mutex<Part>>]>,
+    keys: AtomicUsize,
+    items: AtomicUsize,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self {
+            parts: (0..PARTS).map(|_| CachePadded::default()).collect(),
+            keys: AtomicUsize::new(0),
+            items: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl Table {
+    fn part(&self, key: &[u8]) -> &Mutex<Part> {
+        // These bits are not the first ones that the part's own map uses.
+        &self.parts[(Keyed.hash_one(key) >> 32) as usize % PARTS]
+    }
+
+    /// Records that a client has read a key.
+    pub(super) fn insert(&self, key: &[u8], client_id: u64) {
+        let mut part = self.part(key).lock();
+        match part.get_mut(key) {
+            Some(ids) if ids.contains(&client_id) => return,
+            Some(ids) => ids.push(client_id),
+            None => {
+                part.insert(key.into(), vec![client_id]);
+                self.keys.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        self.items.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Removes a key, and returns the clients that have read it.
+    pub(super) fn remove(&self, key: &[u8]) -> Option<Vec<u64>> {
+        if self.keys.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        let ids = self.part(key).lock().remove(key)?;
+        self.count_removed(1, ids.len());
+        Some(ids)
+    }
+
+    /// Removes an arbitrary key, from the first non-empty part at or after `from`.
+    pub(super) fn remove_any(&self, from: usize) -> Option<(Box<[u8]>, Vec<u64>)> {
+        for offset in 0..PARTS {
+            let mut part = self.parts[(from + offset) % PARTS].lock();
+            let Some(key) = part.keys().next().cloned() else { continue };
+            let ids = part.remove(&key)?;
+            self.count_removed(1, ids.len());
+            return Some((key, ids));
+        }
+        None
+    }
+
+    /// Removes the clients for which `is_live` returns false, part by part.
+    pub(super) fn retain_clients(&self, is_live: impl Fn(u64) -> bool) {
+        for part in &self.parts {
+            let mut part = part.lock();
+            part.retain(|_, ids| {
+                let before = ids.len();
+                ids.retain(|&id| is_live(id));
+                self.count_removed(usize::from(ids.is_empty()), before - ids.len());
+                !ids.is_empty()
+            });
+            part.shrink_to_fit();
+        }
+    }
+
+    /// Removes everything.
+    pub(super) fn clear(&self) {
+        for part in &self.parts {
+            let part = std::mem::take(&mut *part.lock());
+            self.count_removed(part.len(), part.values().map(Vec::len).sum());
+        }
+    }
+
+    fn count_removed(&self, keys: usize, items: usize) {
+        self.keys.fetch_sub(keys, Ordering::Relaxed);
+        self.items.fetch_sub(items, Ordering::Relaxed);
+    }
+
+    /// The number of keys.
+    pub(super) fn keys(&self) -> usize {
+        self.keys.load(Ordering::Relaxed)
+    }
+
+    /// The number of pairs of a key and a client.
+    pub(super) fn items(&self) -> usize {
+        self.items.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_recorded_once_per_client() {
+        let table = Table::default();
+        table.insert(b"k", 1);
+        table.insert(b"k", 1);
+        table.insert(b"k", 2);
+        assert_eq!((table.keys(), table.items()), (1, 2));
+        assert_eq!(table.remove(b"k"), Some(vec![1, 2]));
+        assert_eq!(table.remove(b"k"), None);
+        assert_eq!((table.keys(), table.items()), (0, 0));
+    }
+
+    #[test]
+    fn keys_without_clients_are_removed() {
+        let table = Table::default();
+        table.insert(b"a", 1);
+        table.insert(b"b", 1);
+        table.insert(b"b", 2);
+        table.retain_clients(|id| id == 2);
+        assert_eq!((table.keys(), table.items()), (1, 1));
+        assert_eq!(table.remove(b"b"), Some(vec![2]));
+    }
+
+    #[test]
+    fn remove_any_finds_a_key_from_any_start() {
+        let table = Table::default();
+        table.insert(b"only", 7);
+        assert_eq!(table.remove_any(123), Some((Box::from(&b"only"[..]), vec![7])));
+        assert_eq!(table.remove_any(123), None);
+    }
+}

@@ -1,0 +1,242 @@
+//! The state of a client's connection, without its socket.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use rondache_protocol::{
+    bus::forward::Manner,
+    command::{CommandSpec, Merge, Spread},
+    resp::{request::RequestLimits, writer::RespVersion},
+};
+use rondache_store::{Store, keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
+
+use super::{
+    caller::Caller,
+    client::Client,
+    hub::{
+        channels::{Kind, Subscriptions},
+        tracking::TrackingState,
+    },
+    transaction::Transaction,
+    written::WrittenSlots,
+};
+use crate::{acl::user::User, config::settings::Settings, request::keys::Slots};
+
+/// A connection's state. Only its own task accesses it.
+#[derive(Debug)]
+pub struct Session {
+    /// The part that other threads can access.
+    pub client: Arc<Client>,
+    /// Where the requests come from.
+    pub caller: Caller,
+    /// The selected database.
+    pub db: usize,
+    /// The protocol version for replies.
+    pub resp: RespVersion,
+    /// Whether the connection may run commands.
+    pub is_authenticated: bool,
+    /// The client's user. `None` if its calls need no check: they come from another node, or from this program itself.
+    pub(crate) user: Option<Arc<User>>,
+    /// Whether the user may not do everything, so that each call is checked.
+    pub(crate) is_restricted: bool,
+    /// The version of the users that `user` was looked up in.
+    pub(crate) users_version: u64,
+    /// The open transaction.
+    pub transaction: Option<Box<Transaction>>,
+    /// The watched keys. `None` if there are none.
+    pub watch: Option<Watch>,
+    /// Whether the last command was CLUSTER NODES, or a DBSIZE after that: see [`Session::counts_one_node`].
+    pub(crate) adds_up_nodes: bool,
+    /// Which replies are sent.
+    pub reply_mode: ReplyMode,
+    /// CLIENT NO-TOUCH
+    pub no_touch: bool,
+    /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
+    pub reads_copies: bool,
+    /// The slots of keys that are watched at other nodes.
+    pub(crate) watched_elsewhere: Slots,
+    /// The slots that the connection has written to, for WAIT. `None`: none, or the node never had other members.
+    pub(crate) written: Option<Box<WrittenSlots>>,
+    /// The reply of WAIT inside the running transaction.
+    pub(crate) acknowledged: i64,
+    /// Whether other nodes have state for this client. They must be notified when it ends.
+    pub(crate) is_held_elsewhere: bool,
+    /// Whether the connection closes after the present reply (QUIT, protocol errors).
+    pub closes: bool,
+    /// The subscriptions. `None` if there are none.
+    pub subscriptions: Option<Box<Subscriptions>>,
+    /// CLIENT TRACKING
+    pub tracking: Option<Box<TrackingState>>,
+    /// Whether none of the special states applies, so that the common path checks only one flag: see
+    /// [`Session::refresh_mode`].
+    pub(crate) is_plain: bool,
+}
+
+/// The watched keys of a client.
+#[derive(Clone, Debug, Default)]
+pub struct Watch {
+    /// Raised when one of them changes.
+    pub flag: WatchFlag,
+    /// The keys with their databases, and whether each existed when the watch started.
+    pub keys: KeyedMap<(usize, Box<[u8]>), bool>,
+}
+
+impl Watch {
+    /// A watch that has already failed, for keys that may have changed unnoticed. Its transaction will abort.
+    pub(crate) fn broken() -> Self {
+        let watch = Self::default();
+        watch.flag.raise();
+        watch
+    }
+}
+
+/// CLIENT REPLY
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// Every reply is sent.
+    On,
+    /// None is sent.
+    Off,
+    /// The next command's reply is not sent (CLIENT REPLY SKIP).
+    SkipNext,
+    /// The present command's reply is not sent.
+    Skipping,
+}
+
+impl Session {
+    /// A new session. That of a client needs a user, too: see [`Session::connected`].
+    #[must_use]
+    pub fn new(client: Arc<Client>, caller: Caller) -> Self {
+        let is_authenticated = !matches!(caller, Caller::Client(_));
+        Self {
+            client,
+            caller,
+            db: 0,
+            resp: RespVersion::V2,
+            is_authenticated,
+            user: None,
+            is_restricted: false,
+            users_version: 0,
+            transaction: None,
+            watch: None,
+            adds_up_nodes: false,
+            reply_mode: ReplyMode::On,
+            no_touch: false,
+            reads_copies: false,
+            watched_elsewhere: Slots::None,
+            written: None,
+            acknowledged: 0,
+            is_held_elsewhere: false,
+            closes: false,
+            subscriptions: None,
+            tracking: None,
+            is_plain: is_authenticated,
+        }
+    }
+
+    /// The slots of all keys that the client watches, at this node and at others.
+    pub(crate) fn watched_slots(&self, store: &Store) -> Slots {
+        let mut slots = self.watched_elsewhere;
+        for (db, key) in self.watch.iter().flat_map(|watch| watch.keys.keys()) {
+            slots.add(store.database(*db).slot_of(key));
+        }
+        slots
+    }
+
+    /// Whether the rules of Redis Cluster apply. A whole database is served through every port, because cluster clients
+    /// would compute the wrong slots for its keys.
+    #[inline]
+    pub(crate) fn is_redirected(&self) -> bool {
+        self.caller.is_redirected() && self.db == 0
+    }
+
+    /// The database of the next command, after a SELECT that the open transaction may have queued.
+    pub(crate) fn queueing_db(&self) -> usize {
+        self.transaction.as_ref().and_then(|transaction| transaction.selected_db()).unwrap_or(self.db)
+    }
+
+    /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
+    pub fn refresh_mode(&mut self) {
+        self.is_plain = self.is_authenticated
+            && self.transaction.is_none()
+            && self.reply_mode == ReplyMode::On
+            && self.subscriptions.is_none()
+            && self.tracking.is_none();
+        // One that stands for a client only shares its facts.
+        if !self.caller.is_node() {
+            self.client.is_plain.store(self.is_plain, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the command is a DBSIZE that counts only this node's keys, although it came to the main port. That is
+    /// the case after CLUSTER NODES, because `redis-cli --cluster` then asks every node and adds the numbers up.
+    #[cold]
+    pub(crate) fn counts_one_node(&mut self, spec: &CommandSpec) -> bool {
+        self.adds_up_nodes = spec.spread == Spread::AllNodes(Merge::Sum);
+        self.adds_up_nodes
+    }
+
+    /// The limits on the client's requests.
+    pub(crate) fn request_limits(&self, settings: &Settings) -> RequestLimits {
+        if !self.is_authenticated {
+            return RequestLimits::unauthenticated();
+        }
+        RequestLimits { bulk_len_max: settings.bulk_len_max, ..RequestLimits::default() }
+    }
+
+    /// Remembers the slots that the connection has written to.
+    #[inline]
+    pub(crate) fn note_written(&mut self, written: &[Written]) {
+        for Written { slot, at } in written {
+            self.written.get_or_insert_default().note(*slot, *at);
+        }
+    }
+
+    /// Whether only commands about subscriptions are allowed. In RESP2 a client cannot distinguish messages from other
+    /// replies.
+    #[must_use]
+    pub fn is_listening_only(&self) -> bool {
+        self.subscriptions.is_some() && self.resp == RespVersion::V2
+    }
+
+    /// Updates the number of subscriptions that other threads see. Must be called after a change.
+    pub fn note_subscriptions(&mut self) {
+        self.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
+        let len_of = |kind| self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
+        {
+            let mut facts = self.client.facts.lock();
+            facts.channels = len_of(Kind::Channel);
+            facts.patterns = len_of(Kind::Pattern);
+            facts.shard_channels = len_of(Kind::Shard);
+        }
+        self.client.is_subscribed.store(self.subscriptions.is_some(), Ordering::Relaxed);
+        self.refresh_mode();
+    }
+
+    /// Takes the state that a client had when it sent a remote request.
+    pub(crate) fn take_manner(&mut self, manner: &Manner) {
+        self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
+        self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        self.no_touch = manner.no_touch;
+    }
+
+    /// Sets the protocol version for further replies.
+    pub fn set_resp(&mut self, version: RespVersion) {
+        self.resp = version;
+        let is_resp3 = version == RespVersion::V3;
+        self.client.is_resp3.store(is_resp3, Ordering::Relaxed);
+        self.client.facts.lock().resp = if is_resp3 { 3 } else { 2 };
+    }
+}
+
+/// Whether the client wants no reply to the present command (CLIENT REPLY). Call it once per command.
+pub(crate) fn take_silence(session: &mut Session) -> bool {
+    let (is_silent, next) = match session.reply_mode {
+        ReplyMode::On => return false,
+        ReplyMode::Off => (true, ReplyMode::Off),
+        ReplyMode::SkipNext => (true, ReplyMode::Skipping),
+        ReplyMode::Skipping => (true, ReplyMode::On),
+    };
+    session.reply_mode = next;
+    session.refresh_mode();
+    is_silent
+}

@@ -1,0 +1,239 @@
+//! Measures the node's memory, and makes room when it reaches its limit.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `meters` | how much memory the node's threads have allocated |
+//! | `limit` | how much they may allocate |
+//! | `pressure` | divides eviction between the node's own keys and its replicas |
+//! | `freeing` | frees flushed keys in the background |
+//!
+//! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
+//! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
+//! the control thread evicts keys (`node/evicting.rs`).
+
+mod freeing;
+mod limit;
+mod meters;
+pub(crate) mod pressure;
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rondache_protocol::bus::identity::Identity;
+use rondache_store::{
+    Store,
+    evict::{Candidates, Scope, sampled::Criterion},
+    keyspace::Keyspace,
+};
+use rustix::thread::disable_transparent_huge_pages;
+use tikv_jemalloc_ctl::{epoch, stats};
+
+use self::{freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
+use crate::config::settings::{EvictionPolicy, Settings};
+
+/// The number of keys that a sampled policy compares for each eviction.
+const SAMPLES: usize = 16;
+
+/// The largest step by which the limit in force falls.
+const PORTION_BYTES: u64 = 256 * 1024;
+
+/// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
+const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The node's memory.
+#[derive(Debug, Default)]
+pub struct Memory {
+    meters: Meters,
+    freeing: Freeing,
+    pressure: Pressure,
+    limit: Mutex<Limit>,
+    /// The limit in force. 0: no limit. Only written while `limit` is locked.
+    limit_bytes: AtomicU64,
+    /// The limit for the buffers of all clients together. 0: no limit.
+    client_bytes_max: AtomicU64,
+    /// Whether the last attempt to evict a key has failed.
+    lacks_victims: AtomicBool,
+    /// The highest measured use, for INFO.
+    peak_bytes: AtomicU64,
+    /// Whether huge pages are to be enabled once the node uses enough memory.
+    awaits_huge_pages: AtomicBool,
+    /// Returns free pages to the system.
+    return_free_pages: OnceLock<fn()>,
+}
+
+impl Memory {
+    /// The highest use that `Memory::tick` has seen.
+    #[must_use]
+    pub fn peak_bytes(&self) -> u64 {
+        self.peak_bytes.load(Relaxed).max(self.used_bytes())
+    }
+
+    /// Resets the peak to the present use.
+    pub fn reset_peak(&self) {
+        self.peak_bytes.store(self.used_bytes(), Relaxed);
+    }
+
+    /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.
+    pub fn apply(&self, store: &Store, settings: &Settings) {
+        self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
+        {
+            let mut limit = self.limit.lock();
+            limit.set_maxmemory(settings.maxmemory_bytes);
+            let (wanted, used) = (limit.bytes(), self.held().by_keys());
+            let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
+            let now = match self.limit_bytes.load(Relaxed) {
+                _ if wanted == 0 || !evicts => wanted,
+                0 => wanted.max(used),
+                before => wanted.max(used.min(before)),
+            };
+            self.limit_bytes.store(now, Relaxed);
+        }
+        let scope = match settings.maxmemory_policy {
+            EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
+            EvictionPolicy::VolatileS3Fifo => Some(Scope::Volatile),
+            _ => None,
+        };
+        store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
+    }
+
+    /// Whether `maxmemory` is set.
+    #[inline]
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.limit_bytes.load(Relaxed) != 0
+    }
+
+    /// Whether a write may use more memory.
+    #[inline]
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        limit_bytes == 0 || self.held().by_keys() <= limit_bytes
+    }
+
+    /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
+    /// moments, too.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.lacks_victims.load(Relaxed) && !self.has_room()
+    }
+
+    /// Whether the clients' buffers exceed `maxmemory-clients`.
+    #[inline]
+    #[must_use]
+    pub fn clients_have_too_much(&self) -> bool {
+        let bytes_max = self.client_bytes_max.load(Relaxed);
+        bytes_max != 0 && self.client_bytes() > bytes_max
+    }
+
+    /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
+    /// will make room.
+    #[must_use]
+    pub fn must_evict(&self) -> bool {
+        !self.has_room() && !self.freeing.is_running()
+    }
+
+    /// Evicts keys until there is room. Returns `false` if the policy permits no further eviction. `ks` must not hold a
+    /// shard.
+    pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
+        while !self.has_room() {
+            if self.freeing.await_progress() {
+                continue;
+            }
+            let has_failed = !evict_one(ks, settings, None, rng);
+            if self.lacks_victims.load(Relaxed) != has_failed {
+                self.lacks_victims.store(has_failed, Relaxed);
+            }
+            if has_failed {
+                return false;
+            }
+            self.pressure.note_evicted_by_write();
+        }
+        true
+    }
+
+    /// Records the present use as that of an empty node. It does not count against `maxmemory`.
+    pub fn note_empty(&self) {
+        let mut limit = self.limit.lock();
+        limit.set_empty(self.held().by_keys());
+        self.limit_bytes.store(limit.bytes(), Relaxed);
+    }
+
+    /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
+    /// huge pages are disabled, and are to be enabled when they are useful. `return_free_pages` is called every 100 ms.
+    pub fn own_process(&self, awaits_huge_pages: bool, return_free_pages: fn()) {
+        self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
+        // It is always the same function, so a second call changes nothing.
+        let _ = self.return_free_pages.set(return_free_pages);
+    }
+
+    /// Measures the used and the resident memory. Called every 100 ms.
+    pub(super) fn tick(&self) {
+        let held = self.held();
+        self.peak_bytes.fetch_max(held.total, Relaxed);
+        if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
+            // The node works without them, too.
+            let _ = disable_transparent_huge_pages(false);
+        }
+        if let Some(return_free_pages) = self.return_free_pages.get() {
+            return_free_pages();
+        }
+        self.tick_pressure();
+        if !self.is_limited() || epoch::advance().is_err() {
+            return;
+        }
+        let (Ok(active), Ok(allocated)) = (stats::active::read(), stats::allocated::read()) else { return };
+        let mut limit = self.limit.lock();
+        limit.look(held.by_keys() + active.saturating_sub(allocated) as u64);
+        // A lower limit takes effect in steps: see `lower_limit`.
+        self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+    }
+
+    /// Lowers the limit in force by one step. Returns whether the caller has to evict, and then to call this again.
+    pub(super) fn lower_limit(&self) -> bool {
+        let limit = self.limit.lock();
+        let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
+        if now <= wanted {
+            return false;
+        }
+        if self.pressure.has_owners() {
+            // One step per tick, within the margin, so that the owners evict their shares.
+            let margin = pressure::margin_bytes(now);
+            let next = now.min(self.held().by_keys() + margin).saturating_sub(margin / 2);
+            self.limit_bytes.store(next.max(wanted), Relaxed);
+            return false;
+        }
+        let next = now.min(self.held().by_keys()).saturating_sub(PORTION_BYTES).max(wanted);
+        self.limit_bytes.store(next, Relaxed);
+        true
+    }
+}
+
+/// The keys that a policy may evict. `None`: it evicts nothing.
+fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
+    use EvictionPolicy::*;
+    match policy {
+        NoEviction => None,
+        AllKeysS3Fifo | AllKeysLru | AllKeysLfu | AllKeysRandom => Some(Scope::All),
+        VolatileS3Fifo | VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl => Some(Scope::Volatile),
+    }
+}
+
+/// Evicts one key by the policy. `replica`: see [`Candidates`].
+fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
+    use EvictionPolicy::*;
+    let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+    let candidates = Candidates { scope, replica };
+    let (criterion, samples) = match settings.maxmemory_policy {
+        NoEviction => return false,
+        AllKeysS3Fifo | VolatileS3Fifo => return ks.evict_s3fifo(candidates, rng),
+        AllKeysLru | VolatileLru => (Criterion::Idle, SAMPLES),
+        AllKeysLfu | VolatileLfu => (Criterion::Rare(settings.lfu_decay_minutes), SAMPLES),
+        AllKeysRandom | VolatileRandom => (Criterion::Random, 1),
+        VolatileTtl => (Criterion::Deadline, SAMPLES),
+    };
+    ks.evict_sampled(candidates, criterion, samples, rng)
+}

@@ -1,0 +1,51 @@
+//! The state of a worker thread: its links to other nodes, and the buffers that its connections share.
+
+use std::cell::RefCell;
+
+use rondache_protocol::bus::forward::Status;
+
+use super::links::Links;
+use crate::{command::long_replies::LongReplies, node::Node, session::batch::Runner};
+
+/// The size of one read. Requests are parsed directly from this buffer, which stays in the processor's cache.
+pub const READ_BUF_LEN: usize = 64 * 1024;
+
+/// Buffers and state that the connections of one worker share.
+pub(crate) struct Worker {
+    pub(crate) read_buf: Box<[u8]>,
+    pub(crate) out: Vec<u8>,
+    pub(crate) runner: Runner,
+    /// Connections to other nodes.
+    pub(crate) links: Links,
+    /// A buffer for the ends of the replies to another node's requests.
+    pub(crate) ends: Vec<(Status, usize)>,
+}
+
+impl Worker {
+    pub(crate) fn with_sockets(node: &Node) -> Self {
+        let mut worker = Self { read_buf: vec![0; READ_BUF_LEN].into_boxed_slice(), ..Self::without_sockets(node) };
+        worker.runner.long = Some(LongReplies::default());
+        worker
+    }
+
+    /// A worker without sockets.
+    pub(crate) fn without_sockets(node: &Node) -> Self {
+        Self {
+            read_buf: Box::default(),
+            out: Vec::with_capacity(READ_BUF_LEN),
+            runner: Runner::new(node),
+            links: Links::new(fastrand::u64(..)),
+            ends: Vec::new(),
+        }
+    }
+}
+
+thread_local! {
+    pub(crate) static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
+}
+
+/// Runs `work` with this thread's worker. Never call it across an await, because all connections of the thread share
+/// the worker.
+pub(crate) fn with_worker<R>(work: impl FnOnce(&mut Worker) -> R) -> R {
+    WORKER.with_borrow_mut(|worker| work(worker.as_mut().expect("connections run on worker threads only")))
+}

@@ -1,0 +1,107 @@
+//! Prefetching for a replica: before effects run, the keys of the next ones are hashed and their memory is loaded. A
+//! client's batch does the same.
+
+use rondache_protocol::{
+    bus::replicate::{Effect, Record, Records, ReplicateError},
+    command,
+    resp::request::ArgRange,
+};
+use rondache_store::{SHARDS, Store};
+
+use crate::{
+    command::{ctx::Command, registry},
+    request::{
+        args::Args,
+        keys::{HashedKey, HashedKeys},
+    },
+};
+
+/// How many records are prepared before the first of them is applied.
+const AHEAD_MAX: usize = 64;
+
+/// A prepared record.
+pub(super) enum Ahead<'f> {
+    /// An effect whose command was parsed.
+    Effect(Planned<'f>),
+    /// Any other record.
+    Other(Record<'f>),
+}
+
+/// A parsed effect.
+pub(super) struct Planned<'f> {
+    pub(super) effect: Effect<'f>,
+    /// `None`: this command is unknown.
+    pub(super) command: Option<&'static Command>,
+    /// The range of its words in [`Window::words`].
+    words: (usize, usize),
+    /// The first key, if the command has one at a fixed position.
+    pub(super) key: Option<HashedKey>,
+}
+
+/// The next records, and their words.
+#[derive(Default)]
+pub(super) struct Window<'f> {
+    pub(super) records: Vec<Ahead<'f>>,
+    pub(super) words: Vec<ArgRange>,
+}
+
+impl<'f> Window<'f> {
+    /// Prepares the next records. Returns `false` if there are none.
+    ///
+    /// # Errors
+    /// The input is no valid record.
+    pub(super) fn fill(&mut self, coming: &mut Records<'f>, store: &Store) -> Result<bool, ReplicateError> {
+        self.records.clear();
+        self.words.clear();
+        for record in coming.take(AHEAD_MAX) {
+            let ahead = self.look_at(record?, store);
+            self.records.push(ahead);
+        }
+        if self.records.len() > 1 {
+            self.prefetch_entries(store);
+        }
+        Ok(!self.records.is_empty())
+    }
+
+    fn look_at(&mut self, record: Record<'f>, store: &Store) -> Ahead<'f> {
+        let Record::Effect(effect) = record else { return Ahead::Other(record) };
+        let from = self.words.len();
+        if effect.words.ranges(&mut self.words).is_err() || self.words.len() == from {
+            return Ahead::Other(record);
+        }
+        let args = Args::new(effect.words.bytes(), &self.words[from..]);
+        let command = command::lookup(args.get(0)).and_then(registry::by_index);
+        let first_key = command.map_or(0, |command| command.spec.first_key as usize);
+        let key = (first_key > 0 && args.len() > first_key).then(|| {
+            let key = store.key(usize::from(effect.head.db), args.get(first_key));
+            store.prefetch_bucket(&key);
+            store.prefetch_slot(key.slot);
+            HashedKey { index: first_key, hash: key.hash, slot: key.slot }
+        });
+        Ahead::Effect(Planned { effect, command, words: (from, self.words.len()), key })
+    }
+
+    /// Loads the entries of the keys. By now their buckets have arrived, or nearly.
+    fn prefetch_entries(&self, store: &Store) {
+        let pinned = crossbeam_epoch::pin();
+        for ahead in &self.records {
+            if let Ahead::Effect(Planned { key: Some(key), .. }) = ahead {
+                store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
+            }
+        }
+    }
+}
+
+impl<'f> Planned<'f> {
+    /// The effect's arguments. `words` are those of its window.
+    pub(super) fn args<'w>(&self, words: &'w [ArgRange]) -> Args<'w>
+    where
+        'f: 'w,
+    {
+        Args::new(self.effect.words.bytes(), &words[self.words.0..self.words.1])
+    }
+
+    pub(super) fn hashed(&self) -> HashedKeys<'static> {
+        HashedKeys { first: self.key, all: &[] }
+    }
+}

@@ -1,0 +1,420 @@
+//! The replica's side: applies a stream's records to the store.
+//!
+//! Effects run as commands, with the owner's time, and without events, eviction or expiry of their own.
+//!
+//! A record that does not fit ends the slot's replica: after a gap, for another epoch, or if the command fails. The
+//! owner is informed and makes the replica again. Until then this node keeps the data it had, unless it differs from
+//! the owner's. There is one exception: a late record of a former owner is refused, but does not harm the replica.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rondache_cluster::plane::PlaneEvent;
+use rondache_protocol::{
+    bus::{
+        identity::Identity,
+        replicate::{Ack, Entry, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
+    },
+    command::{self, Flags},
+    slot::Database,
+};
+use rondache_store::{
+    DATABASES, SHARDS,
+    evict::EVICTION_EFFECT,
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Ttl},
+    observer::NoObserver,
+    rdb::{self, Restored},
+    replicate::control::SlotControl,
+    string::LongString,
+};
+
+use super::{
+    Replication,
+    ahead::{Ahead, Planned, Window},
+    inbound::{Inbound, Refused},
+    plane::row_from_wire,
+};
+use crate::{
+    clients::{caller::Caller, session::Session},
+    cluster::routing::Route,
+    command::ctx::Waiting,
+    node::Node,
+    request::{
+        args::Args,
+        keys::{HashedKey, Slots, slots_of},
+    },
+    session::execute::{Executor, Tools},
+    system::clock,
+};
+
+/// The longest record that may be sent in parts.
+const RECORD_LEN_MAX: usize = 1 << 30;
+
+/// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
+const OUT_KEPT_MAX: usize = 64 * 1024;
+
+/// Applies one stream, over one connection. Its state is kept for the next connection.
+pub struct Applier {
+    replication: Arc<Replication>,
+    from: Identity,
+    inbound: Arc<Mutex<Inbound>>,
+    session: Session,
+    tools: Tools,
+    scratch: Scratch,
+}
+
+#[derive(Default)]
+struct Scratch {
+    out: Vec<u8>,
+    /// Slots of the current frame that were refused already.
+    refused: Vec<u16>,
+    /// The effects of the current frame that have the form of an eviction.
+    deleted: usize,
+}
+
+impl Drop for Applier {
+    fn drop(&mut self) {
+        self.inbound.lock().disconnected();
+    }
+}
+
+/// Applies the records of one frame.
+struct Frame<'f, 'e, 's> {
+    replication: &'f Replication,
+    executor: &'f mut Executor<'e, 's>,
+    session: &'f mut Session,
+    scratch: &'f mut Scratch,
+    position: u64,
+    from: Identity,
+    inbound: &'f mut Inbound,
+    acks: &'f mut Vec<u8>,
+}
+
+impl Applier {
+    /// The applier of a stream from the node `from`. A new `session` means a new stream, of which nothing was applied
+    /// yet.
+    #[must_use]
+    pub fn new(replication: &Arc<Replication>, from: Identity, stream: u16, session: u64) -> Self {
+        let inbound = {
+            let mut streams = replication.inbound.lock();
+            let inbound = streams.entry((from, stream)).or_default();
+            if inbound.lock().session != session {
+                let renewed = inbound.lock().renew(session);
+                *inbound = Arc::new(Mutex::new(renewed));
+            }
+            inbound.lock().connected();
+            inbound.clone()
+        };
+        let clients = &replication.node.clients;
+        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let client = clients.admit(nowhere, nowhere, -1, 0);
+        // This client is internal: CLIENT LIST and CLIENT KILL must not find it.
+        clients.remove(client.id);
+        Self {
+            replication: replication.clone(),
+            from,
+            inbound,
+            session: Session::new(client, Caller::Replication),
+            // The owner has replaced random choices by their results, so the seed does not matter.
+            tools: Tools::new(0),
+            scratch: Scratch::default(),
+        }
+    }
+
+    /// The position of the last applied frame.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.inbound.lock().applied
+    }
+
+    /// Appends the earlier refusals, because the connection that carried them may have broken. They are sent first on a
+    /// connection, before the position. The owner ignores refusals of replicas that it has made again since.
+    pub fn put_refusals(&self, acks: &mut Vec<u8>) {
+        for (slot, Refused { position, at, reason }) in &self.inbound.lock().refusals {
+            put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
+        }
+    }
+
+    /// Applies a frame, and appends refusals to `acks`. The caller writes the acknowledgement itself, once for several
+    /// frames. A frame that was applied before is skipped.
+    ///
+    /// # Errors
+    /// The frame is malformed. The caller must close the connection.
+    pub fn apply(&mut self, frame: &[u8], acks: &mut Vec<u8>) -> Result<(), ReplicateError> {
+        let (position, records) = split_frame(frame)?;
+        let inbound = self.inbound.clone();
+        let mut inbound = inbound.lock();
+        if position <= inbound.applied {
+            return Ok(());
+        }
+        if position != inbound.applied + 1 {
+            inbound.skips();
+        }
+        self.apply_records(position, records, &mut inbound, acks)?;
+        inbound.applied = position;
+        Ok(())
+    }
+
+    fn apply_records(
+        &mut self,
+        position: u64,
+        records: &[u8],
+        inbound: &mut Inbound,
+        acks: &mut Vec<u8>,
+    ) -> Result<(), ReplicateError> {
+        let node: &Node = &self.replication.node;
+        let settings = node.settings.load();
+        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: true };
+        let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
+        ks.expiry_role = ExpiryRole::Copy;
+        ks.access_policy = settings.access_policy();
+        ks.retention = settings.cluster.retention(clock::boot_ms());
+        let mut executor = Executor::alone(node, &settings, &mut ks, &mut self.tools);
+        self.scratch.refused.clear();
+        let mut frame = Frame {
+            replication: &self.replication,
+            executor: &mut executor,
+            session: &mut self.session,
+            scratch: &mut self.scratch,
+            position,
+            from: self.from,
+            inbound,
+            acks,
+        };
+        let mut parts = std::mem::take(&mut frame.inbound.parts);
+        let applied = frame.apply_all(Records::new(records), Some(&mut parts));
+        frame.inbound.parts = parts;
+        applied?;
+        if self.scratch.out.capacity() > OUT_KEPT_MAX {
+            self.scratch.out = Vec::new();
+        }
+        ks.release();
+        while node.store.age_newcomers() {}
+        node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
+        Ok(())
+    }
+}
+
+impl Frame<'_, '_, '_> {
+    /// Applies records. `parts` contains the beginning of a record that is sent in parts. `None`: the records are
+    /// themselves such a record, in which parts are not allowed.
+    fn apply_all(&mut self, mut coming: Records<'_>, mut parts: Option<&mut Vec<u8>>) -> Result<(), ReplicateError> {
+        let mut window = Window::default();
+        while window.fill(&mut coming, &self.replication.node.store)? {
+            for ahead in window.records.drain(..) {
+                match (ahead, &mut parts) {
+                    (Ahead::Effect(planned), _) => self.apply_effect(&planned, &planned.args(&window.words)),
+                    (Ahead::Other(Record::Part { is_last, bytes }), Some(parts)) => {
+                        self.apply_part(is_last, bytes, parts)?;
+                    }
+                    (Ahead::Other(record), _) => self.apply_other(record),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_part(&mut self, is_last: bool, bytes: &[u8], parts: &mut Vec<u8>) -> Result<(), ReplicateError> {
+        if parts.len() + bytes.len() > RECORD_LEN_MAX {
+            return Err(ReplicateError::CutShort);
+        }
+        parts.extend_from_slice(bytes);
+        if is_last {
+            let whole = std::mem::take(parts);
+            self.apply_all(Records::new(&whole), None)?;
+        }
+        Ok(())
+    }
+
+    fn apply_other(&mut self, record: Record<'_>) {
+        match record {
+            // The effect's words are malformed.
+            Record::Effect(effect) => self.refuse(effect.head.slot, effect.head.at.epoch, Refusal::Diverged),
+            Record::Entry(entry) => {
+                let result = self.put_entry(&entry);
+                self.refuse_on_error(entry.slot, entry.epoch, result);
+            }
+            Record::Wrote { slot, epoch, write } => {
+                let retention = self.executor.ks.retention;
+                self.control(slot, |control| control.note_write(epoch, retention, &write));
+            }
+            Record::FillBegin { slot, at } => {
+                let routing = &self.replication.node.cluster.routing;
+                let begun = self.control(slot, |control| {
+                    routing.forget_replica(slot);
+                    control.fill_begins(at)
+                });
+                if begun.is_ok() {
+                    self.inbound.begins(slot, at.epoch);
+                    self.scratch.refused.retain(|refused| *refused != slot);
+                }
+                self.refuse_on_error(slot, at.epoch, begun);
+            }
+            Record::FillEnd { slot, at } => self.try_control(slot, at.epoch, |control| control.fill_ends(at)),
+            Record::Lead { slot, epoch, before } => {
+                self.try_control(slot, epoch, |control| control.lead(epoch, before));
+            }
+            Record::Digest { slot, at, digest } => {
+                self.try_control(slot, at.epoch, |control| control.matches(at, digest));
+            }
+            Record::Handoff(row) => {
+                let (slot, epoch) = (row.slot, row.epoch);
+                let accepted = self.control(slot, |control| control.accept_handoff(epoch));
+                if accepted.is_ok() {
+                    self.replication.tell(PlaneEvent::HandoffArrived { row: row_from_wire(row) });
+                }
+                self.refuse_on_error(slot, epoch, accepted);
+            }
+            Record::Drop { slot, epoch } => {
+                // A sender that does not own the slot may only drop a replica that the slot table does not list.
+                let is_owners = self.is_owners(slot);
+                let routing = &self.replication.node.cluster.routing;
+                self.control(slot, |control| {
+                    if control.abandon_replica(epoch, is_owners) {
+                        routing.forget_replica(slot);
+                    }
+                });
+            }
+            // These need only the frame's acknowledgement. A part within a part is ignored.
+            Record::Heartbeat { .. } | Record::CaughtUp { .. } | Record::Part { .. } => {}
+        }
+    }
+
+    fn control<R>(&mut self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
+        self.executor.ks.release();
+        self.replication.node.store.control(slot, change)
+    }
+
+    /// Whether the stream's sender owns the slot, as far as this node knows.
+    fn is_owners(&self, slot: u16) -> bool {
+        let routing = &self.replication.node.cluster.routing;
+        routing.index_of(&self.from).is_some_and(|from| routing.route(slot) == Route::Peer(from))
+    }
+
+    fn try_control(&mut self, slot: u16, epoch: u64, change: impl FnOnce(&mut SlotControl<'_>) -> Result<(), Refusal>) {
+        let result = self.control(slot, change);
+        self.refuse_on_error(slot, epoch, result);
+    }
+
+    fn refuse_on_error(&mut self, slot: u16, epoch: u64, result: Result<(), Refusal>) {
+        if let Err(reason) = result {
+            self.refuse(slot, epoch, reason);
+        }
+    }
+
+    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. A late record of a former
+    /// owner does not harm the replica of a later one.
+    #[cold]
+    fn refuse(&mut self, slot: u16, epoch: u64, reason: Refusal) {
+        if self.scratch.refused.contains(&slot) {
+            return;
+        }
+        self.scratch.refused.push(slot);
+        let is_owners = self.is_owners(slot);
+        let routing = &self.replication.node.cluster.routing;
+        let at = self.control(slot, |control| {
+            if !is_owners && control.is_past(epoch) {
+                return control.position();
+            }
+            let (at, was_replica) = control.abandon(reason == Refusal::Diverged);
+            if was_replica {
+                routing.forget_replica(slot);
+            }
+            at
+        });
+        self.replication.stats.refused.fetch_add(1, Relaxed);
+        if reason == Refusal::Diverged {
+            self.replication.stats.diverged.fetch_add(1, Relaxed);
+            tracing::warn!(slot, ?at, "a copy differs from its owner; it is made anew");
+        }
+        let position = self.position;
+        self.inbound.refusals.insert(slot, Refused { position, at, reason });
+        put_ack(self.acks, &Ack::Refused { slot, position, at, reason });
+    }
+
+    fn apply_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) {
+        let result = self.run_effect(planned, args);
+        let head = &planned.effect.head;
+        self.refuse_on_error(head.slot, head.at.epoch, result);
+    }
+
+    #[inline]
+    fn run_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) -> Result<(), Refusal> {
+        let head = &planned.effect.head;
+        let command = planned.command.ok_or(Refusal::Diverged)?;
+        let spec = command.spec;
+        if spec.is_flush() {
+            let db = spec.uses_selected_database().then_some(usize::from(head.db));
+            let retention = self.executor.ks.retention;
+            return self.control(head.slot, |control| {
+                control.flushed(head.at, db)?;
+                head.write.iter().for_each(|write| control.note_write(head.at.epoch, retention, write));
+                Ok(())
+            });
+        }
+        let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts(args.len());
+        let db = self.replication.node.store.database(usize::from(head.db));
+        if !is_write || usize::from(head.db) >= DATABASES || !keys_are_of(head.slot, db, spec, args, planned.key) {
+            return Err(Refusal::Diverged);
+        }
+        let shard = usize::from(head.slot) % SHARDS;
+        let ks = &mut *self.executor.ks;
+        ks.hold_one(shard);
+        let retention = ks.retention;
+        ks.shard_mut(shard).accept_effect(head.slot, head.at, retention, head.write.as_ref())?;
+        ks.circumstances.now_ms = head.now_ms;
+        self.scratch.deleted += usize::from(args.get(0) == EVICTION_EFFECT);
+        self.session.db = usize::from(head.db);
+        let out = &mut self.scratch.out;
+        out.clear();
+        let (result, _) = self.executor.call(self.session, command, args, planned.hashed(), Waiting::Never, out);
+        self.replication.stats.applied.fetch_add(1, Relaxed);
+        result.map_err(|error| {
+            tracing::error!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
+            Refusal::Diverged
+        })
+    }
+
+    /// Stores a key of a replica that is being made, even if its deadline has passed: the owner decides when a key
+    /// expires.
+    fn put_entry(&mut self, entry: &Entry<'_>) -> Result<(), Refusal> {
+        let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
+        if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
+            return Err(Refusal::Diverged);
+        }
+        let limits = &self.executor.settings.encoding;
+        let value = rdb::restore(entry.payload, limits, 0).map_err(|error| {
+            tracing::error!(slot = entry.slot, %error, "a value of a copy can't be read");
+            Refusal::Diverged
+        })?;
+        let ks = &mut *self.executor.ks;
+        ks.hold_one(key.shard());
+        ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
+        (ks.circumstances.now_ms, ks.circumstances.db) = (0, usize::from(entry.db));
+        let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
+        match value {
+            Restored::String(bytes) => ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), ttl),
+            Restored::Object(object) => ks.put_object(&key, object, ttl),
+        }
+        ks.set_history(&key, entry.access);
+        Ok(())
+    }
+}
+
+/// Whether all keys of an effect belong to its slot. This must hold because only the slot's shard is locked.
+#[inline]
+fn keys_are_of(
+    slot: u16,
+    db: Database,
+    spec: &'static command::CommandSpec,
+    args: &Args<'_>,
+    first: Option<HashedKey>,
+) -> bool {
+    if spec.single_key {
+        return first.is_some_and(|key| key.slot == slot);
+    }
+    slots_of(db, spec, args, |_| {}) == Slots::One(slot)
+}

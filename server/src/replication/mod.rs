@@ -1,0 +1,353 @@
+//! Replication: how an owner's writes reach its replicas, how replicas are made, and how slots change hands.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`plane`] | carries out the coordinator's orders on the store and the routes |
+//! | [`apply`] | the replica's side: applies a stream's records |
+//! | `inbound` | the state of a peer's stream, kept between two connections |
+//! | `ahead` | prefetches memory for the next records |
+//! | [`mover`] | makes replicas, slot by slot |
+//! | [`link`] | carries a stream over a connection |
+//! | `shedding` | eviction for a replica that is short of memory |
+//! | [`awaited`] | slots whose writes wait for replicas |
+//! | `withheld` | replies that wait for acknowledgements: `write-acks` |
+//!
+//! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] and the mover's thread do I/O
+//! or read a clock.
+
+mod ahead;
+pub mod apply;
+mod inbound;
+pub mod link;
+pub mod mover;
+pub mod plane;
+mod shedding;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use parking_lot::{Condvar, Mutex, RwLock};
+use rondache_cluster::plane::PlaneEvent;
+use rondache_protocol::bus::{
+    identity::Identity,
+    replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
+};
+use rondache_store::{
+    SHARDS,
+    replicate::outgoing::{Outgoing, StreamEvent, StreamLag},
+};
+use tokio::sync::mpsc;
+
+use self::inbound::Inbound;
+use crate::{cluster::status::ReplicationStats, node::Node, system::clock};
+
+/// The state of each incoming stream, by its owner and its number.
+type InboundStreams = BTreeMap<(Identity, u16), Arc<Mutex<Inbound>>>;
+
+/// A node's replicas: those on other nodes that it feeds, and those that it holds.
+pub struct Replication {
+    pub(crate) node: Arc<Node>,
+    /// How many streams this node opens to each peer. A slot's stream number is its shard modulo this count.
+    stream_count: u16,
+    /// One list of streams per peer that holds a replica. The order is deterministic, so that a simulation can be
+    /// repeated. Bound: the number of peers.
+    outgoing: RwLock<BTreeMap<Identity, Arc<[Arc<Outgoing>]>>>,
+    /// New streams, for the task that connects them. One message per stream and peer.
+    opened: mpsc::UnboundedSender<Arc<Outgoing>>,
+    /// A few messages per slot and replica.
+    events: mpsc::UnboundedSender<PlaneEvent>,
+    /// The state of the streams from other nodes. Bound: the peers and their streams.
+    inbound: Mutex<InboundStreams>,
+    /// Replicas that are to be made, in order. At most one per slot and peer.
+    fills: Mutex<VecDeque<(u16, Identity)>>,
+    fills_changed: Condvar,
+    reach: Mutex<Reach>,
+    /// Losses that the store has not handled yet: it still counts the replicas concerned.
+    losses: Mutex<Losses>,
+    /// The node's counters.
+    pub stats: Arc<ReplicationStats>,
+}
+
+/// See [`Replication::forget_lost_replicas`].
+#[derive(Debug, Default)]
+struct Losses {
+    has_overflowed: bool,
+    /// Peers that have died. Bound: the number of peers.
+    peers: Vec<Identity>,
+}
+
+/// The outputs of a [`Replication`].
+pub struct Outlets {
+    /// Events for the coordinator.
+    pub events: mpsc::UnboundedReceiver<PlaneEvent>,
+    /// New streams that need a connection: see [`link::send`].
+    pub opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
+}
+
+impl Replication {
+    /// A node without replicas. `stream_count`: how many streams it opens to each peer. The caller passes the number of
+    /// workers.
+    #[must_use]
+    pub fn new(node: Arc<Node>, stream_count: u16) -> (Arc<Self>, Outlets) {
+        let (events, events_out) = mpsc::unbounded_channel();
+        let (opened, opened_out) = mpsc::unbounded_channel();
+        let stats = node.cluster.replication_stats.clone();
+        let replication = Self {
+            node,
+            stream_count: stream_count.max(1),
+            outgoing: RwLock::default(),
+            opened,
+            events,
+            inbound: Mutex::default(),
+            fills: Mutex::default(),
+            fills_changed: Condvar::new(),
+            reach: Mutex::default(),
+            losses: Mutex::default(),
+            stats,
+        };
+        (Arc::new(replication), Outlets { events: events_out, opened: opened_out })
+    }
+
+    /// Returns the stream to a peer that carries a slot. The first call for a peer creates its streams.
+    pub(crate) fn outgoing(&self, to: Identity, slot: u16) -> Arc<Outgoing> {
+        let index = usize::from(slot) % SHARDS % usize::from(self.stream_count);
+        if let Some(streams) = self.outgoing.read().get(&to) {
+            return streams[index].clone();
+        }
+        let mut outgoing = self.outgoing.write();
+        let streams = outgoing.entry(to).or_insert_with(|| {
+            let streams: Arc<[Arc<Outgoing>]> =
+                (0..self.stream_count).map(|stream| Outgoing::new(to, stream)).collect();
+            for stream in streams.iter() {
+                // This fails only while the node shuts down.
+                let _ = self.opened.send(stream.clone());
+            }
+            streams
+        });
+        streams[index].clone()
+    }
+
+    /// How many streams this node opens to each peer.
+    #[must_use]
+    pub fn stream_count(&self) -> u16 {
+        self.stream_count
+    }
+
+    /// All streams to other nodes.
+    #[must_use]
+    pub fn streams(&self) -> Vec<Arc<Outgoing>> {
+        self.outgoing.read().values().flat_map(|streams| streams.iter().cloned()).collect()
+    }
+
+    /// The records and bytes in all streams that are not acknowledged, and the longest delay of any stream.
+    #[must_use]
+    pub fn lag(&self, now_ms: u64) -> StreamLag {
+        let lags = self.streams().into_iter().map(|stream| stream.lag(now_ms));
+        lags.fold(StreamLag::default(), |worst, lag| StreamLag {
+            records: worst.records + lag.records,
+            bytes: worst.bytes + lag.bytes,
+            ms: worst.ms.max(lag.ms),
+        })
+    }
+
+    /// Forgets a dead peer: its replicas are lost, and the state of its own streams is dropped.
+    pub fn close_peer(&self, peer: &Identity) {
+        let streams = self.outgoing.write().remove(peer);
+        for (_, inbound) in self.inbound.lock().iter_mut().filter(|((from, _), _)| from == peer) {
+            let gone = inbound.lock().renew(0);
+            *inbound = Arc::new(Mutex::new(gone));
+        }
+        for stream in streams.iter().flat_map(|streams| streams.iter()) {
+            stream.close();
+        }
+        if streams.is_some() {
+            self.losses.lock().peers.push(*peer);
+            self.fills_changed.notify_one();
+        }
+    }
+
+    /// Sends a stream's events to the coordinator.
+    pub(crate) fn forward_events(&self, outgoing: &Outgoing) {
+        let to = outgoing.to;
+        for event in outgoing.take_events() {
+            self.tell(match event {
+                StreamEvent::Synced { slot, epoch } => PlaneEvent::ReplicaSynced { slot, epoch, to },
+                StreamEvent::CaughtUp { slot, epoch } => PlaneEvent::CaughtUp { slot, epoch, replica: to },
+                StreamEvent::Lost { slot, epoch } => PlaneEvent::ReplicaLost { slot, epoch, to },
+            });
+        }
+    }
+
+    pub(crate) fn tell(&self, event: PlaneEvent) {
+        match event {
+            PlaneEvent::ReplicaSynced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
+            PlaneEvent::ReplicaLost { .. } => self.stats.copies_lost.fetch_add(1, Relaxed),
+            _ => 0,
+        };
+        // This fails only while the node shuts down.
+        let _ = self.events.send(event);
+    }
+
+    /// Forwards the events of streams that have no connection. Call it some times a second.
+    pub fn tick(&self) {
+        let streams = self.streams();
+        self.node.memory.set_has_full_replica(streams.iter().any(|stream| stream.is_replica_full()));
+        for stream in streams {
+            if stream.take_overflow() {
+                self.losses.lock().has_overflowed = true;
+            }
+            self.forward_events(&stream);
+        }
+    }
+
+    /// Sends heartbeats on idle streams, so that both ends see that the other is alive. Call it about once a second.
+    pub fn beat(&self, now_ms: u64) {
+        self.look_at_reach();
+        self.streams().iter().for_each(|stream| stream.beat(now_ms));
+    }
+
+    /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
+    /// Like the methods below, it may wait for a shard's lock.
+    pub fn forget_lost_replicas(&self, slots: u16) {
+        let losses = std::mem::take(&mut *self.losses.lock());
+        if losses.has_overflowed || !losses.peers.is_empty() {
+            self.forget_lost(slots, |identity| losses.peers.contains(identity));
+        }
+    }
+
+    /// Drops replicas that were started but never listed in the slot table, and whose owner no longer feeds them. Call
+    /// it about once a second.
+    pub fn drop_abandoned(&self) {
+        let mut abandoned = Vec::new();
+        self.inbound.lock().retain(|_, stream| {
+            // If the lock is taken, a frame is being applied, so the stream is connected.
+            let Some(mut stream) = stream.try_lock() else { return true };
+            abandoned.append(&mut stream.look());
+            !stream.is_over()
+        });
+        let routing = &self.node.cluster.routing;
+        for (slot, epoch) in abandoned {
+            self.node.store.control(slot, |control| {
+                if control.abandon_replica(epoch, false) {
+                    routing.forget_replica(slot);
+                    tracing::debug!(
+                        slot,
+                        epoch,
+                        "a copy that was begun and never listed is dropped: its owner did not come back"
+                    );
+                }
+            });
+        }
+    }
+
+    fn forget_lost(&self, slots: u16, is_gone: impl Fn(&Identity) -> bool) {
+        let mut lost = Vec::new();
+        for slot in 0..slots {
+            self.node.store.control(slot, |control| control.forget_lost(&is_gone, &mut lost));
+            for (epoch, to) in lost.drain(..) {
+                self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
+            }
+        }
+    }
+
+    /// Handles acknowledgements and refusals of a replica.
+    ///
+    /// # Errors
+    /// The frame is malformed. The caller must close the connection.
+    pub fn on_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<(), ReplicateError> {
+        for ack in Acks::new(frame) {
+            match ack? {
+                Ack::Applied { position } => outgoing.acknowledge(position),
+                Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
+                Ack::Shed { share, is_full } => self.shed(outgoing, share, is_full),
+            }
+        }
+        self.forward_events(outgoing);
+        Ok(())
+    }
+
+    /// Handles a replica's first frame on a connection: its earlier refusals, and the position of the last frame that
+    /// it has applied. Returns whether the frame contained that position. If so, all later frames are sent again.
+    ///
+    /// # Errors
+    /// As [`Self::on_acks`].
+    pub fn on_first_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
+        let mut has_resumed = false;
+        for ack in Acks::new(frame) {
+            match ack? {
+                Ack::Applied { position } => {
+                    outgoing.resume(position);
+                    outgoing.set_replica_full(false);
+                    has_resumed = true;
+                }
+                Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
+                // The replica asks again if it stays short of memory.
+                Ack::Shed { .. } => {}
+            }
+        }
+        self.forward_events(outgoing);
+        Ok(has_resumed)
+    }
+
+    /// Handles a refusal. This must happen before the frame is acknowledged. Otherwise the acknowledgement would
+    /// confirm the refused write.
+    fn on_refused(&self, outgoing: &Outgoing, slot: u16, position: u64, (at, reason): (SlotPosition, Refusal)) {
+        outgoing.note_refused(slot, position);
+        let lost = self.node.store.control(slot, |control| control.refused(outgoing.to, position, clock::unix_ms()));
+        if let Some((epoch, to)) = lost {
+            tracing::info!(slot, epoch, ?to, ?reason, ?at, "a copy refused what it was sent");
+            self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
+        }
+    }
+
+    /// Sends digests of these slots to their replicas, which compare them with their own data.
+    pub fn compare(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
+        for slot in slots {
+            self.node.store.control(slot, |control| control.compare(now_ms));
+        }
+    }
+}
+
+/// A peer counts as unreachable after this many beats, about as many seconds, without an acknowledgement. Every stream
+/// carries a heartbeat each second, so there is always something to acknowledge.
+const SILENT_BEATS: u8 = 4;
+
+/// The acknowledgements of each peer that has streams. Bound: the number of peers.
+#[derive(Debug, Default)]
+struct Reach(BTreeMap<Identity, Heard>);
+
+#[derive(Debug, Default)]
+struct Heard {
+    /// The sum of the acknowledged positions of all streams to the peer, at the last beat.
+    acked: u64,
+    /// For how many beats this sum has not changed although records were waiting.
+    silent_beats: u8,
+}
+
+impl Replication {
+    /// Checks which peers have acknowledged something since the last beat.
+    fn look_at_reach(&self) {
+        let mut reach = self.reach.lock();
+        let peers = self.outgoing.read();
+        reach.0.retain(|peer, _| peers.contains_key(peer));
+        for (peer, streams) in peers.iter() {
+            let acked = streams.iter().map(|stream| stream.acked()).sum();
+            let is_waiting = streams.iter().any(|stream| stream.lag(0).records > 0);
+            let heard = reach.0.entry(*peer).or_default();
+            let is_silent = is_waiting && heard.acked == acked;
+            heard.silent_beats = if is_silent { heard.silent_beats.saturating_add(1) } else { 0 };
+            heard.acked = acked;
+        }
+    }
+
+    /// The peers that have acknowledged nothing for some seconds.
+    #[must_use]
+    pub fn unreachable(&self) -> Vec<Identity> {
+        let reach = self.reach.lock();
+        reach.0.iter().filter(|(_, heard)| heard.silent_beats >= SILENT_BEATS).map(|(peer, _)| *peer).collect()
+    }
+}

@@ -1,0 +1,317 @@
+//! Makes replicas on other nodes: slot by slot, in chunks between commands, as fast as `rebalance-bandwidth` and the
+//! streams allow. The mover's thread also checks existing replicas. All work that waits for shards is done here, so
+//! that the coordinator never waits for one.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_store::replicate::filling::FillStep;
+
+use super::Replication;
+use crate::system::clock;
+
+/// No chunk is sent while the replica's stream has more unacknowledged bytes than this, because live effects come
+/// first.
+const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// After this many bytes a slot goes to the end of the queue, so that a whole database does not delay the others.
+const TURN_BYTES_MAX: usize = 1024 * 1024;
+
+/// The mover works for this long at a time. Then it rests for a multiple of the time that the work took, because
+/// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
+/// rest.
+const WORK_MAX: Duration = Duration::from_micros(500);
+/// The multiple on an idle node.
+const REST_FACTOR_MIN: u32 = 2;
+/// How many commands per second raise the multiple by one.
+const COMMANDS_PER_FACTOR: u64 = 500;
+/// The largest multiple.
+const REST_FACTOR_MAX: u32 = 20;
+/// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+/// How long to rest if all streams have a backlog, in ms.
+const BACKLOG_REST_MS: u64 = 5;
+
+/// How often existing replicas are checked, in ms.
+const CARE_MS: u64 = 100;
+/// Abandoned replicas are dropped once in this many checks: about once a second.
+const ABANDONED_EVERY: u64 = 10;
+/// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
+/// hour.
+const COMPARED_SLOTS: u16 = 2;
+
+/// The result of a step of the mover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// There is nothing to replicate.
+    Idle,
+    /// Something was sent.
+    Sent,
+    /// Nothing may be sent for this many ms.
+    Wait(u64),
+}
+
+/// Makes replicas. See the [module](self).
+pub struct Mover {
+    replication: Arc<Replication>,
+    pace: Pace,
+    /// The replica that is being made.
+    current: Option<(u16, Identity)>,
+    /// The bytes that it was sent since it was taken from the queue.
+    turn_bytes: usize,
+    /// How many checks of existing replicas there were. The next field is the time of the next one.
+    cares: u64,
+    care_due_ms: u64,
+    /// The next slot to be compared with its replicas.
+    compared: u16,
+}
+
+impl Mover {
+    /// A mover with nothing under way.
+    #[must_use]
+    pub const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
+        Self {
+            replication,
+            pace: Pace::new(now_ms),
+            current: None,
+            turn_bytes: 0,
+            cares: 0,
+            care_due_ms: 0,
+            compared: 0,
+        }
+    }
+
+    /// Sends chunks for up to [`WORK_MAX`]. Returns the result of the last step.
+    fn work_from(&mut self, began: Instant) -> Step {
+        let bytes_per_s = self.replication.node.settings.load().cluster.rebalance_bytes_per_s;
+        loop {
+            let step = self.step(bytes_per_s, clock::unix_ms());
+            if step != Step::Sent || began.elapsed() >= WORK_MAX {
+                return step;
+            }
+        }
+    }
+
+    /// Checks existing replicas if that is due. `slots`: the number of slots; `boot_ms`: a clock that never goes back.
+    pub fn care(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
+        if boot_ms < self.care_due_ms {
+            return;
+        }
+        (self.care_due_ms, self.cares) = (boot_ms + CARE_MS, self.cares + 1);
+        self.replication.forget_lost_replicas(slots);
+        if self.cares.is_multiple_of(ABANDONED_EVERY) {
+            self.replication.drop_abandoned();
+        }
+        let first = self.compared;
+        self.replication.compare((first..slots).take(usize::from(COMPARED_SLOTS)), now_ms);
+        self.compared = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
+    }
+
+    /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
+    pub fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
+        let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else { return Step::Idle };
+        let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
+        if wait_ms > 0 {
+            self.current = Some((slot, to));
+            return Step::Wait(wait_ms);
+        }
+        if self.replication.outgoing(to, slot).lag(now_ms).bytes > BACKLOG_BYTES_MAX {
+            // Put this replica at the end of the queue: the stream of another one may have room.
+            let mut fills = self.replication.fills.lock();
+            let others = fills.len();
+            fills.push_back((slot, to));
+            return if others > 0 { Step::Wait(1) } else { Step::Wait(BACKLOG_REST_MS) };
+        }
+        let step = self.replication.node.store.control(slot, |control| control.fill(to, now_ms));
+        let bytes = match step {
+            FillStep::More(bytes) => {
+                self.turn_bytes += bytes;
+                if self.turn_bytes < TURN_BYTES_MAX {
+                    self.current = Some((slot, to));
+                } else {
+                    self.replication.enqueue_fill(slot, to);
+                }
+                bytes
+            }
+            FillStep::Done(bytes) => bytes,
+            FillStep::Gone => 0,
+        };
+        if self.current.is_none() {
+            self.turn_bytes = 0;
+        }
+        self.pace.spend(bytes);
+        self.replication.stats.copied_bytes.fetch_add(bytes as u64, Relaxed);
+        Step::Sent
+    }
+
+    /// Returns the next replica in the queue. Starts it if it is new.
+    fn next_fill(&self, now_ms: u64) -> Option<(u16, Identity)> {
+        loop {
+            let (slot, to) = self.pop_fill()?;
+            let outgoing = self.replication.outgoing(to, slot);
+            let began = self.replication.node.store.control(slot, |control| control.begin_fill(&outgoing, now_ms));
+            match began {
+                Some(true) => {
+                    self.replication.stats.copies_begun.fetch_add(1, Relaxed);
+                    return Some((slot, to));
+                }
+                // It was started earlier, and was put back into the queue.
+                Some(false) => return Some((slot, to)),
+                None => self.replication.lost_before_it_began(slot, to),
+            }
+        }
+    }
+
+    /// Prefers the first replica in the queue for which writes wait (`write-acks`).
+    fn pop_fill(&self) -> Option<(u16, Identity)> {
+        let awaited = &self.replication.node.cluster.awaited;
+        let mut fills = self.replication.fills.lock();
+        if awaited.is_empty() {
+            return fills.pop_front();
+        }
+        let first = fills.iter().position(|(slot, _)| awaited.contains(*slot)).unwrap_or(0);
+        fills.remove(first)
+    }
+
+    /// Starts the mover's thread, which ends with the node.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn spawn(replication: Arc<Replication>) -> std::io::Result<thread::JoinHandle<()>> {
+        let memory = replication.node.memory.clone();
+        memory.spawn("mover", move || {
+            let mut mover = Self::new(replication.clone(), clock::unix_ms());
+            while !replication.node.shutdown.is_cancelled() {
+                mover.care(SLOTS, clock::boot_ms(), clock::unix_ms());
+                let began = Instant::now();
+                let step = mover.work_from(began);
+                replication.node.memory.publish();
+                match step {
+                    Step::Sent => {
+                        let commands_per_s = replication.node.rates.commands.load(Relaxed);
+                        thread::sleep(rest_after(began.elapsed(), commands_per_s));
+                    }
+                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms)),
+                    Step::Idle => replication.await_fills(Duration::from_millis(CARE_MS)),
+                }
+            }
+        })
+    }
+}
+
+/// How long to rest after work that took `worked`, on a node that executes this many commands per second.
+fn rest_after(worked: Duration, commands_per_s: u64) -> Duration {
+    let busy = u32::try_from(commands_per_s / COMMANDS_PER_FACTOR).unwrap_or(u32::MAX);
+    let factor = busy.saturating_add(REST_FACTOR_MIN).min(REST_FACTOR_MAX);
+    worked.saturating_mul(factor).min(REST_MAX)
+}
+
+impl Replication {
+    /// Adds a replica to the queue.
+    pub(super) fn enqueue_fill(&self, slot: u16, to: Identity) {
+        let mut fills = self.fills.lock();
+        if !fills.contains(&(slot, to)) {
+            fills.push_back((slot, to));
+            self.fills_changed.notify_one();
+        }
+    }
+
+    /// Removes a replica from the queue.
+    pub(super) fn cancel_fill(&self, slot: u16, to: &Identity) {
+        self.fills.lock().retain(|(of, node)| *of != slot || node != to);
+    }
+
+    /// The length of the queue.
+    #[must_use]
+    pub fn fills_waiting(&self) -> usize {
+        self.fills.lock().len()
+    }
+
+    fn await_fills(&self, timeout: Duration) {
+        let mut fills = self.fills.lock();
+        if fills.is_empty() {
+            self.fills_changed.wait_for(&mut fills, timeout);
+        }
+    }
+}
+
+/// A token bucket. Tokens are bytes. The balance may become negative, because a chunk's size is known only after it was
+/// sent.
+#[derive(Debug)]
+pub struct Pace {
+    tokens: i64,
+    filled_ms: u64,
+}
+
+/// The bucket holds the bytes of this many ms.
+const BURST_MS: u64 = 100;
+
+impl Pace {
+    /// An empty bucket that fills from `now_ms` on.
+    #[must_use]
+    pub const fn new(now_ms: u64) -> Self {
+        Self { tokens: 0, filled_ms: now_ms }
+    }
+
+    /// How many ms to wait before the next bytes may be sent. 0: they may be sent now. A rate of 0 means no limit.
+    pub fn wait_ms(&mut self, bytes_per_s: u64, now_ms: u64) -> u64 {
+        if bytes_per_s == 0 {
+            return 0;
+        }
+        let rate = i64::try_from(bytes_per_s).unwrap_or(i64::MAX);
+        let elapsed_ms = i64::try_from(now_ms.saturating_sub(self.filled_ms)).unwrap_or(i64::MAX);
+        let burst = (rate / 1000).saturating_mul(BURST_MS as i64).max(1);
+        self.tokens = self.tokens.saturating_add(rate.saturating_mul(elapsed_ms) / 1000).min(burst);
+        self.filled_ms = now_ms;
+        if self.tokens > 0 {
+            return 0;
+        }
+        (self.tokens.unsigned_abs().saturating_mul(1000) / bytes_per_s).max(1)
+    }
+
+    /// Records that this many bytes were sent.
+    pub fn spend(&mut self, bytes: usize) {
+        self.tokens = self.tokens.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_grows_with_the_work_and_the_load_but_not_without_end() {
+        assert_eq!(rest_after(Duration::from_millis(1), 0), Duration::from_millis(2));
+        assert_eq!(rest_after(Duration::from_millis(1), 1_000), Duration::from_millis(4));
+        assert_eq!(rest_after(Duration::from_millis(1), u64::MAX), Duration::from_millis(20));
+        assert_eq!(rest_after(Duration::from_secs(3600), 0), REST_MAX);
+    }
+
+    #[test]
+    fn no_more_is_sent_than_the_rate_allows() {
+        let mut pace = Pace::new(0);
+        let (mut now_ms, mut sent) = (1, 0_usize);
+        while now_ms < 10_000 {
+            match pace.wait_ms(1_000_000, now_ms) {
+                0 => {
+                    pace.spend(64_000);
+                    sent += 64_000;
+                }
+                wait_ms => now_ms += wait_ms,
+            }
+        }
+        assert!((9_900_000..10_200_000).contains(&sent), "{sent}");
+    }
+
+    #[test]
+    fn without_a_limit_there_is_no_wait() {
+        let mut pace = Pace::new(0);
+        pace.spend(usize::MAX);
+        assert_eq!(pace.wait_ms(0, 1), 0);
+    }
+}

@@ -1,0 +1,65 @@
+//! Carries a replica's need for memory to the owners. `node/memory/pressure.rs` decides how much is evicted.
+
+use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
+use rondache_store::replicate::outgoing::Outgoing;
+use tokio::sync::watch;
+
+use super::Replication;
+use crate::{
+    memory::pressure::{self, Demand},
+    node::Node,
+    session::blocking,
+};
+
+/// The replica's side, for one connection of a stream.
+pub(super) struct ShedRequests {
+    demand: watch::Receiver<Demand>,
+    /// [`Demand::shares`] at the last request.
+    sent_shares: u64,
+}
+
+impl ShedRequests {
+    pub(super) fn new(node: &Node) -> Self {
+        let demand = node.memory.demand();
+        let sent_shares = demand.borrow().shares;
+        Self { demand, sent_shares }
+    }
+
+    /// Waits until there is a request to send.
+    pub(super) async fn due(&mut self) {
+        // The sender lives as long as the node.
+        let _ = self.demand.changed().await;
+        self.demand.mark_changed();
+    }
+
+    /// Makes room if the node is short of memory, and appends a request if one is due.
+    pub(super) fn put(&mut self, node: &Node, acks: &mut Vec<u8>) {
+        if node.memory.needs_relief() {
+            blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve(ks, settings, rng));
+        }
+        let demand = self.demand.borrow_and_update();
+        if demand.has_changed() {
+            let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
+            put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full });
+        }
+    }
+}
+
+impl Replication {
+    /// The owner's side. Every stream to the replica carries the same request, so each evicts its part of the share.
+    pub(super) fn shed(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
+        let share = f64::from(share) / f64::from(SHARE_ALL) / f64::from(self.stream_count);
+        let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {
+            if share > 0.0 {
+                self.node.memory.shed(ks, settings, outgoing.to, share, rng);
+            }
+            is_full && !pressure::can_shed(ks, settings, outgoing.to)
+        });
+        // After a pause of the clients, a replica that is still full repeats its request.
+        let stays_full = stays_full.unwrap_or(false);
+        outgoing.set_replica_full(stays_full);
+        if stays_full {
+            self.node.memory.set_has_full_replica(true);
+        }
+    }
+}

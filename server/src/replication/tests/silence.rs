@@ -1,0 +1,54 @@
+//! Unconfirmed writes of clients that have switched replies off (CLIENT REPLY).
+
+use std::time::Instant;
+
+use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+
+use super::*;
+use crate::{
+    remote::{entry::Entry, worker::Worker},
+    request::encode::write_request,
+};
+
+const KEY: &str = "{t}k";
+
+/// The replies to this pipeline if the replica of `{t}k` confirms no write.
+fn unconfirmed(lines: &[&str]) -> String {
+    let slot = slot_of(KEY.as_bytes());
+    let mut world = World::new(2, 1);
+    world.begin(slot);
+    world.replicate(slot, 0, 1);
+    let node = world.0[0].node.clone();
+    let changed = node.settings.update(|settings| {
+        settings.cluster.write_acks = 1;
+        Ok::<_, ()>(())
+    });
+    changed.unwrap();
+    let (mut worker, mut requests, mut out) = (Worker::without_sockets(&node), Vec::new(), Vec::new());
+    for line in lines {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        write_request(words.into_iter(), &mut requests);
+    }
+    let mut parser = RequestParser::new(RequestLimits::default());
+    let mut entry = Entry::new(&node, &mut world.0[0].session, &mut worker);
+    let (_, remote) = entry.collect(&mut parser, &requests, &mut 0, &mut out, Instant::now);
+    let mut remote = worker.links.remove(remote.expect("its writes wait for the copy")).unwrap();
+    remote.local = out;
+    let withheld = std::mem::take(&mut remote.withheld);
+    remote.reject_unconfirmed(&withheld);
+    let mut replies = Vec::new();
+    remote.assemble(&mut replies);
+    show_reply(&replies)
+}
+
+#[test]
+fn a_transaction_without_a_reply_leaves_the_replies_behind_it_alone() {
+    let off = ["CLIENT REPLY OFF", "MULTI", "INCR {t}k", "EXEC", "CLIENT REPLY ON", "ECHO after"];
+    assert_eq!(unconfirmed(&off), "+OK|$5|after|");
+    assert_eq!(unconfirmed(&off[..4]), "");
+}
+
+#[test]
+fn a_write_without_a_reply_leaves_the_replies_behind_it_alone() {
+    assert_eq!(unconfirmed(&["CLIENT REPLY SKIP", "INCR {t}k", "ECHO after"]), "$5|after|");
+}

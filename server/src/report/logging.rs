@@ -1,0 +1,186 @@
+//! The log: its output, its level, and limits for lines that clients can cause.
+
+use std::{
+    collections::HashMap,
+    hash::Hash,
+    io::{self, IsTerminal},
+    net::{IpAddr, SocketAddr},
+    sync::OnceLock,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
+
+use crate::{
+    config::{parameters::Parameter, settings::LogFormat},
+    system::clock,
+};
+
+/// The level in force. Global, because the process has only one subscriber.
+static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
+
+/// Writes log lines to standard error. `level` is an index into [`LOG_LEVELS`](crate::config::settings::LOG_LEVELS).
+/// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
+pub fn install(format: LogFormat, level: usize) {
+    let (filter, handle) = reload::Layer::new(filter_of(level));
+    let registry = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal())
+        // A line that cannot be written is lost, for example on a full disk. Reporting it would panic for the same
+        // reason.
+        .log_internal_errors(false)
+        .with_target(false);
+    let installed = match format {
+        LogFormat::Text => registry.with(lines).try_init(),
+        LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
+    };
+    if installed.is_ok() {
+        // Cannot fail, because only the first installation succeeds.
+        let _ = LEVEL.set(handle);
+    }
+}
+
+/// Warns that a setting has no effect, although a user who knows Redis may rely on it.
+pub(crate) fn warn_without_effect(parameter: &Parameter) {
+    tracing::warn!("'{}' is known for the sake of compatibility and has no effect here", parameter.name);
+}
+
+/// Changes the level. Does nothing if [`install`] was not called.
+pub(crate) fn set_level(level: usize) {
+    if let Some(handle) = LEVEL.get() {
+        let wanted = filter_of(level);
+        if handle.with_current(|current| *current != wanted).unwrap_or(false) {
+            let _ = handle.reload(wanted);
+        }
+    }
+}
+
+fn filter_of(level: usize) -> LevelFilter {
+    match level {
+        0 => LevelFilter::TRACE,
+        1 => LevelFilter::DEBUG,
+        2 => LevelFilter::INFO,
+        3 => LevelFilter::WARN,
+        _ => LevelFilter::OFF,
+    }
+}
+
+/// The kinds of incidents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Incident {
+    ForeignRequest,
+    WrongPassword,
+    FailedHandshake,
+}
+
+/// Logs each kind at most once a minute per address.
+#[derive(Debug, Default)]
+pub struct Incidents {
+    quiet: Mutex<Quiet<Incident>>,
+}
+
+impl Incidents {
+    /// A client has sent a request of another protocol, as browsers and programs for other servers do.
+    pub(crate) fn foreign_request(&self, client: SocketAddr) {
+        if self.is_due(client.ip(), Incident::ForeignRequest) {
+            tracing::warn!(
+                %client,
+                "possible attack: an HTTP or other foreign request came in on a port for clients, and its connection was \
+                 closed. Web pages can make browsers send such requests"
+            );
+        }
+    }
+
+    /// A client has failed to authenticate.
+    pub(crate) fn wrong_password(&self, client: SocketAddr) {
+        if self.is_due(client.ip(), Incident::WrongPassword) {
+            tracing::warn!(%client, "a client gave a wrong user name or password; further attempts are not logged for a minute");
+        }
+    }
+
+    /// A client has connected to a port with TLS, and could not be served there.
+    pub(crate) fn failed_handshake(&self, client: SocketAddr, error: &io::Error) {
+        if self.is_due(client.ip(), Incident::FailedHandshake) {
+            tracing::info!(%client, "a TLS handshake failed: {error}; further ones are not logged for a minute");
+        }
+    }
+
+    fn is_due(&self, from: IpAddr, incident: Incident) -> bool {
+        self.quiet.lock().may_mention(from.to_canonical(), incident, clock::boot_ms())
+    }
+}
+
+// Limits log lines about misbehaving peers: one a minute for each source and kind of problem. So a peer cannot fill
+// the disk with log lines.
+
+/// The time during which a source is not logged again.
+pub const SILENCE: Duration = Duration::from_secs(60);
+
+/// The number of sources and kinds that are remembered. Further ones are not logged.
+pub const SOURCES_MAX: usize = 1024;
+
+/// Decides which problems are logged. `K` is the kind of problem. There must be few kinds.
+#[derive(Debug)]
+pub struct Quiet<K> {
+    mentioned_ms: HashMap<(IpAddr, K), u64>,
+}
+
+impl<K> Default for Quiet<K> {
+    fn default() -> Self {
+        Self { mentioned_ms: HashMap::new() }
+    }
+}
+
+impl<K: Copy + Eq + Hash> Quiet<K> {
+    /// Whether to log a problem of `source`. `now_ms` may come from any monotonic clock.
+    pub fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
+        let source = (source, kind);
+        let silence_ms = SILENCE.as_millis() as u64;
+        if self.mentioned_ms.len() >= SOURCES_MAX {
+            self.mentioned_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < silence_ms);
+        }
+        let known = self.mentioned_ms.get(&source).copied();
+        let is_due = known.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= silence_ms);
+        let may = is_due && (known.is_some() || self.mentioned_ms.len() < SOURCES_MAX);
+        if may {
+            self.mentioned_ms.insert(source, now_ms);
+        }
+        may
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn source_is_logged_once_a_minute() {
+        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_mention(source, (), 1000));
+        assert!(!quiet.may_mention(source, (), 60_999));
+        assert!(quiet.may_mention(source, (), 61_000));
+    }
+
+    #[test]
+    fn other_kinds_of_the_same_source_are_logged() {
+        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_mention(source, "garbage", 0));
+        assert!(quiet.may_mention(source, "another secret", 1));
+        assert!(!quiet.may_mention(source, "garbage", 2));
+    }
+
+    #[test]
+    fn sources_beyond_the_limit_are_not_logged_until_others_expire() {
+        let mut quiet = Quiet::default();
+        let source = |index: u32| IpAddr::V4(Ipv4Addr::from_bits(index));
+        for index in 0..SOURCES_MAX as u32 {
+            assert!(quiet.may_mention(source(index), (), 0));
+        }
+        assert!(!quiet.may_mention(source(5000), (), 1));
+        assert!(quiet.may_mention(source(5000), (), 60_000));
+    }
+}

@@ -1,0 +1,91 @@
+//! Keys, memory, lag and clocks that members report to each other, so that every member can show the status of all.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::member::View;
+use rondache_protocol::bus::identity::Identity;
+
+use crate::{
+    cluster::status::{MemberStatus, Report},
+    node::Node,
+    replication::Replication,
+    system::clock,
+};
+
+/// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. In larger ones the interval grows with the
+/// size, so that the number of reports that a node receives per second stays the same.
+const INTERVAL: Duration = Duration::from_secs(1);
+const EAGER_MEMBERS_MAX: usize = 64;
+
+fn own_report(node: &Node, replication: &Replication) -> Report {
+    let now_ms = clock::unix_ms();
+    Report {
+        keys: node.count_keys().owned,
+        memory_bytes: node.memory.used_bytes(),
+        memory_bytes_max: node.settings.load().maxmemory_bytes,
+        lag_ms: replication.lag(now_ms).ms,
+        now_ms,
+    }
+}
+
+/// The latest reports. Bound: one per live member.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// Each report, and by how many ms the member's clock was ahead of this node's when it arrived.
+    latest: HashMap<Identity, (Report, i64)>,
+    made: Option<Instant>,
+}
+
+impl Reports {
+    /// This node's own report, if one is due.
+    pub(super) fn due(&mut self, node: &Node, replication: &Replication, view: &View) -> Option<Report> {
+        let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).max(1.0));
+        if self.made.is_some_and(|made| made.elapsed() < interval) {
+            return None;
+        }
+        self.made = Some(Instant::now());
+        self.latest.retain(|identity, _| view.is_alive(identity));
+        let report = own_report(node, replication);
+        self.latest.insert(node.cluster.identity, (report, 0));
+        Some(report)
+    }
+
+    /// Stores another member's report.
+    pub(super) fn note(&mut self, from: Identity, report: Report, view: &View) {
+        if view.is_alive(&from) {
+            let skew_ms = report.now_ms.cast_signed().saturating_sub(clock::unix_ms().cast_signed());
+            self.latest.insert(from, (report, skew_ms));
+        }
+    }
+
+    /// Adds the reported values to a member's status.
+    pub(super) fn complete(&self, identity: &Identity, member: &mut MemberStatus) {
+        if let Some((report, skew_ms)) = self.latest.get(identity) {
+            member.keys = Some(report.keys);
+            member.memory_bytes = Some(report.memory_bytes);
+            member.memory_bytes_max = Some(report.memory_bytes_max);
+            member.lag_ms = Some(report.lag_ms);
+            member.clock_skew_ms = Some(*skew_ms);
+        }
+    }
+
+    /// Free bytes that the other members would have left if the fullest member died. `None` if a member has no limit,
+    /// or its report is missing.
+    pub(super) fn headroom_bytes(&self, view: &View) -> Option<i64> {
+        let mut free = 0;
+        let mut fullest: Option<(u64, u64)> = None;
+        for member in view.live() {
+            let (report, _) = self.latest.get(&member.info.identity)?;
+            if report.memory_bytes_max == 0 {
+                return None;
+            }
+            let left = report.memory_bytes_max.saturating_sub(report.memory_bytes);
+            free += left.cast_signed();
+            fullest = fullest.max(Some((report.memory_bytes, left)));
+        }
+        fullest.filter(|_| view.live().count() > 1).map(|(used, left)| free - left.cast_signed() - used.cast_signed())
+    }
+}

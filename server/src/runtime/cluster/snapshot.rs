@@ -1,0 +1,311 @@
+//! Builds the status for users and operators from the coordinator's table and placement.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use hashbrown::HashMap;
+use rondache_cluster::{
+    coordinator::{Coordinator, placement::Placement, progress::Progress},
+    member::{Health, Member, View},
+};
+use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+
+use super::reports::Reports;
+use crate::{
+    cluster::status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
+    node::Node,
+    replication::Replication,
+    system::clock,
+};
+
+/// The shortest time between two snapshots …
+const INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// … and the longest, so that the lag stays current.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// When snapshots are made, and what is remembered between them.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    made: Option<Instant>,
+    /// The digest of the table, version of the view and number of the placement that the last snapshot shows.
+    shows: (u64, u64, u64),
+    slots: Slots,
+    rebalancing: Option<Begun>,
+    /// When each member was first seen (Unix time in ms).
+    met_ms: HashMap<Identity, u64>,
+}
+
+/// A running rebalancing.
+#[derive(Clone, Copy, Debug)]
+struct Begun {
+    at: Instant,
+    slots: u32,
+}
+
+/// The result of a walk over all slots.
+#[derive(Debug, Default)]
+struct Slots {
+    ranges: Vec<SlotRange>,
+    /// In the order of the view's members.
+    shares: Vec<Share>,
+    epoch_max: u64,
+    /// Slots whose owner or replicas are not the planned ones.
+    left: u32,
+    progress: Progress,
+    /// Nothing is missing or under way. Then the next walk would find the same, until the table or the members change.
+    are_settled: bool,
+}
+
+/// Slots of one member.
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    owned: u32,
+    planned: u32,
+    copied: u32,
+}
+
+impl Snapshots {
+    /// Makes a snapshot if one is due.
+    pub(super) fn publish(
+        &mut self,
+        node: &Arc<Node>,
+        view: &View,
+        coordinator: &Coordinator,
+        (replication, reports): (&Replication, &Reports),
+        cluster_id: String,
+    ) {
+        let age = self.made.map_or(INTERVAL_MAX, |made| made.elapsed());
+        if age < INTERVAL_MIN {
+            return;
+        }
+        let shows = (coordinator.table().digest(), view.version, coordinator.placement().map_or(0, Placement::number));
+        if shows == self.shows && age < INTERVAL_MAX {
+            return;
+        }
+        let is_known = shows == self.shows && self.slots.are_settled;
+        (self.shows, self.made) = (shows, Some(Instant::now()));
+        if !is_known {
+            self.slots = Slots::walk(view, coordinator);
+        }
+        let status = self.make(node, view, (replication, reports), cluster_id);
+        // Limits that apply to the whole cluster are shared by the owners.
+        node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
+        node.cluster.status.publish(status);
+    }
+
+    fn make(
+        &mut self,
+        node: &Arc<Node>,
+        view: &View,
+        (replication, reports): (&Replication, &Reports),
+        cluster_id: String,
+    ) -> ClusterStatus {
+        let now_ms = clock::unix_ms();
+        let settings = node.settings.load();
+        let alone = node.cluster.alone(&settings);
+        if view.members.is_empty() {
+            // The node is still looking for its cluster.
+            return ClusterStatus { is_warm: false, is_settled: false, ..alone };
+        }
+        let progress = self.slots.progress;
+        let rebalancing = self.rebalancing(node, progress.copying, progress.owned + progress.copied);
+        let places = places(view);
+        self.met_ms.retain(|identity, _| places.contains_key(identity));
+        let mut members: Vec<MemberStatus> = Vec::new();
+        let taken = view.places_taken();
+        for (member, share) in view.members.values().zip(&self.slots.shares) {
+            self.met_ms.entry(member.info.identity).or_insert(now_ms);
+            let is_replaced = taken.contains(&member.info.addrs.bus);
+            let mut shown = MemberStatus {
+                id: member.info.identity.id.to_string(),
+                generation: member.info.identity.generation,
+                name: member.info.name.clone(),
+                addrs: member.info.addrs,
+                state: state(member, is_replaced, *share),
+                weight: member.info.weight,
+                zone: member.info.zone.clone(),
+                slots_owned: share.owned,
+                slots_planned: share.planned,
+                slots_copied: share.copied,
+                keys: None,
+                memory_bytes: None,
+                memory_bytes_max: None,
+                lag_ms: None,
+                clock_skew_ms: None,
+            };
+            reports.complete(&member.info.identity, &mut shown);
+            members.push(shown);
+        }
+        let takeovers = progress.failovers;
+        ClusterStatus {
+            cluster_id,
+            myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
+            is_clustered: node.cluster.routing.is_clustered(),
+            has_majority: view.has_quorum(),
+            is_warm: progress.is_warm,
+            is_settled: self.slots.are_settled,
+            live_members: view.live().count() as u32,
+            epoch: self.slots.epoch_max,
+            view_version: view.version,
+            plan_version: progress.placement,
+            members,
+            ranges: self.slots.ranges.clone(),
+            rebalancing,
+            takeovers: Takeovers { firm: takeovers.firm, provisional: takeovers.provisional, cold: takeovers.cold },
+            headroom_bytes: reports.headroom_bytes(view),
+            links: self.links(replication, node.cluster.identity, view, now_ms),
+            ..alone
+        }
+    }
+
+    /// The amount that is left to move, and the speed so far.
+    fn rebalancing(&mut self, node: &Node, copying: usize, held: usize) -> Rebalancing {
+        let slots_left = self.slots.left;
+        if slots_left == 0 {
+            if let Some(begun) = self.rebalancing.take() {
+                let took_ms = begun.at.elapsed().as_millis() as u64;
+                tracing::info!(slots = begun.slots, took_ms, "rebalancing is complete");
+            }
+            return Rebalancing::default();
+        }
+        let begun = self.rebalancing.get_or_insert(Begun { at: Instant::now(), slots: slots_left });
+        begun.slots = begun.slots.max(slots_left);
+        let slots_done = begun.slots - slots_left;
+        // Slots are assumed to have about the same size.
+        let slot_bytes = node.memory.used_bytes() / (held.max(1) as u64);
+        let bytes_done = slot_bytes * u64::from(slots_done);
+        Rebalancing {
+            slots_left,
+            slots_moving: copying as u32,
+            slots_done,
+            bytes_done,
+            bytes_left: slot_bytes * u64::from(slots_left),
+            bytes_per_s: (bytes_done as f64 / begun.at.elapsed().as_secs_f64().max(0.1)) as u64,
+        }
+    }
+
+    fn links(&self, replication: &Replication, me: Identity, view: &View, now_ms: u64) -> Vec<LinkStatus> {
+        let mut waiting: HashMap<Identity, u64> = HashMap::new();
+        for stream in replication.streams() {
+            *waiting.entry(stream.to).or_default() += stream.lag(now_ms).bytes as u64;
+        }
+        let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
+        let link = |identity: Identity| LinkStatus {
+            node: identity.id.to_string(),
+            is_outgoing: true,
+            since_ms: self.met_ms.get(&identity).copied().unwrap_or(now_ms),
+            waiting_bytes: waiting.get(&identity).copied().unwrap_or(0),
+        };
+        others.map(link).collect()
+    }
+}
+
+impl Slots {
+    fn walk(view: &View, coordinator: &Coordinator) -> Self {
+        let places = places(view);
+        let mut shares = vec![Share::default(); places.len()];
+        let ranges = ranges(coordinator, &places, &mut shares);
+        let left = slots_left(coordinator, view);
+        let progress = coordinator.progress();
+        // With a quorum, a claim does not stay provisional for long: either another node still has to agree, or one of
+        // two claims has to yield.
+        let is_contested = progress.provisional > 0 && view.has_quorum();
+        Self {
+            ranges,
+            shares,
+            epoch_max: (0..SLOTS).map(|slot| coordinator.table().epoch(slot)).max().unwrap_or(0),
+            left,
+            are_settled: progress.is_warm && left == 0 && progress.orphans == 0 && !is_contested,
+            progress,
+        }
+    }
+}
+
+/// The members' places in the status.
+fn places(view: &View) -> HashMap<Identity, u16> {
+    view.members.values().map(|member| member.info.identity).zip(0..).collect()
+}
+
+/// Which members own and replicate each range of slots. Also counts the slots of each member.
+fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &mut [Share]) -> Vec<SlotRange> {
+    let survey = coordinator.survey();
+    let places: Vec<Option<u16>> = survey.nodes().iter().map(|node| places.get(node).copied()).collect();
+    let place_of = |node: u32| places.get(node as usize).copied().flatten();
+    let mut ranges: Vec<SlotRange> = Vec::new();
+    let mut copies: Vec<u16> = Vec::new();
+    for slot in 0..SLOTS {
+        let mut nodes = survey.holders(slot);
+        let owner = nodes.next().and_then(place_of);
+        copies.clear();
+        copies.extend(nodes.filter_map(place_of));
+        if let Some(owner) = owner {
+            shares[usize::from(owner)].owned += 1;
+        }
+        copies.iter().for_each(|copy| shares[usize::from(*copy)].copied += 1);
+        match ranges.last_mut() {
+            Some(range) if range.owner == owner && range.copies == copies => range.last = slot,
+            _ => ranges.push(SlotRange { first: slot, last: slot, owner, copies: copies.clone() }),
+        }
+        let planned = survey.planned(slot).chain(survey.holders(slot)).next();
+        if let Some(place) = planned.and_then(place_of) {
+            shares[usize::from(place)].planned += 1;
+        }
+    }
+    ranges
+}
+
+/// Slots whose owner or replicas differ from those in a placement for the current members.
+fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
+    let table = coordinator.table();
+    let Some(placement) = coordinator.placement() else {
+        let unowned = (0..SLOTS).filter(|slot| table.owner(*slot).is_none()).count() as u32;
+        return if view.live().count() > 1 { u32::from(SLOTS) } else { unowned };
+    };
+    let counts = |info: &rondache_cluster::member::MemberInfo| !info.is_leaving && info.weight > 0;
+    if view.live().any(|member| counts(&member.info) && !placement.names(&member.info.identity)) {
+        // The placement that assigns slots to this member does not exist yet.
+        return u32::from(SLOTS);
+    }
+    coordinator.survey().slots_left() as u32
+}
+
+/// `is_replaced`: a live member has the address of this dead one.
+fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
+    let is_leaving = member.info.is_leaving;
+    match member.health {
+        Health::Dead if (is_leaving || is_replaced) && share.owned == 0 => MemberState::Left,
+        Health::Dead => MemberState::Dead,
+        _ if is_leaving => MemberState::Leaving,
+        Health::Suspect => MemberState::Suspect,
+        Health::Alive if share.owned < share.planned && share.owned == 0 => MemberState::Joining,
+        Health::Alive => MemberState::Active,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_cluster::{member::MemberInfo, simulation::info};
+
+    use super::*;
+
+    const OWNER: Share = Share { owned: 1, planned: 0, copied: 0 };
+
+    fn dead(is_leaving: bool) -> Member {
+        Member { info: MemberInfo { is_leaving, ..info(1, 1) }, health: Health::Dead }
+    }
+
+    #[test]
+    fn member_that_handed_over_all_slots_before_it_ended_has_left() {
+        assert_eq!(state(&dead(true), false, Share::default()), MemberState::Left);
+        assert_eq!(state(&dead(true), false, OWNER), MemberState::Dead);
+        assert_eq!(state(&dead(false), false, Share::default()), MemberState::Dead);
+    }
+
+    #[test]
+    fn replaced_dead_member_is_shown_as_dead_while_it_owns_slots() {
+        assert_eq!(state(&dead(false), true, OWNER), MemberState::Dead);
+        assert_eq!(state(&dead(false), true, Share::default()), MemberState::Left);
+    }
+}

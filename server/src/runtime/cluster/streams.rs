@@ -1,0 +1,121 @@
+//! Replication streams and forward links on the workers. Each stream's socket is served by one worker at both ends.
+
+use std::sync::Arc;
+
+use rondache_protocol::bus::{
+    hello::{Peer, Purpose},
+    identity::Identity,
+};
+use rondache_store::replicate::outgoing::Outgoing;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::{
+    cluster::bus::{
+        credentials::Credentials,
+        dial::DialError,
+        listener::OnStream,
+        relay,
+        stream::{BusStream, DetachedStream},
+    },
+    net::worker::Workers,
+    replication::{Replication, link},
+};
+
+/// How many connections of other nodes this node passes on at once.
+const PASSED_ON_MAX: usize = 256;
+
+/// Passes the streams that arrive at the bus port to the workers.
+pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> OnStream {
+    let (replication, workers) = (replication.clone(), workers.clone());
+    let passed_on = Arc::new(Semaphore::new(PASSED_ON_MAX));
+    Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
+        Purpose::Replicate { stream: number, session, .. } => {
+            let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
+            let workers = workers.clone();
+            tokio::spawn(async move { workers.spawn(usize::from(number), receiving).await });
+        }
+        Purpose::Relay { to } => {
+            let Ok(permit) = passed_on.clone().try_acquire_owned() else {
+                return tracing::debug!(peer = ?peer.identity, "this node passes on too many connections already");
+            };
+            let passing_on = pass_on(replication.clone(), stream, to, credentials.clone());
+            let workers = workers.clone();
+            let with_permit = async move {
+                passing_on.await;
+                drop(permit);
+            };
+            tokio::spawn(async move { workers.spawn(fastrand::usize(..), with_permit).await });
+        }
+        _ => {
+            if !workers.serve_peer(stream) {
+                tracing::debug!(peer = ?peer.identity, "no worker has room for another node's requests");
+            }
+        }
+    })
+}
+
+/// Passes a connection on to a member that the node at its other end cannot reach.
+async fn pass_on(replication: Arc<Replication>, stream: DetachedStream, to: Identity, credentials: Arc<Credentials>) {
+    let (routing, shutdown) = (&replication.node.cluster.routing, replication.node.shutdown.clone());
+    let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);
+    let Some(member) = member else { return };
+    let passing_on = async { relay::pass_on(stream.attach_bare()?, member.addrs.bus, &credentials).await };
+    tokio::select! {
+        ended = passing_on => if let Err(error) = ended {
+            tracing::debug!(?to, %error, "a connection that was passed on ended");
+        },
+        () = shutdown.cancelled() => {}
+    }
+}
+
+async fn receive(replication: Arc<Replication>, from: Identity, (number, session): (u16, u64), stream: DetachedStream) {
+    let shutdown = replication.node.shutdown.clone();
+    let receiving = async { link::receive(&replication, from, (number, session), stream.attach()?).await };
+    tokio::select! {
+        ended = receiving => if let Err(error) = ended {
+            tracing::debug!(?from, stream = number, %error, "a replication stream's connection ended");
+        },
+        () = shutdown.cancelled() => {}
+    }
+}
+
+/// Assigns each new stream to a worker, until the node shuts down.
+pub(super) async fn carry(
+    replication: Arc<Replication>,
+    credentials: Arc<Credentials>,
+    workers: Workers,
+    mut opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
+) {
+    while let Some(outgoing) = opened.recv().await {
+        let turn = usize::from(outgoing.stream);
+        let (replication, credentials) = (replication.clone(), credentials.clone());
+        workers
+            .spawn(
+                turn,
+                link::keep_sending(replication.clone(), outgoing, move |outgoing| {
+                    connect(replication.clone(), credentials.clone(), outgoing)
+                }),
+            )
+            .await;
+    }
+}
+
+/// Connects a stream to its replica.
+async fn connect(
+    replication: Arc<Replication>,
+    credentials: Arc<Credentials>,
+    outgoing: Arc<Outgoing>,
+) -> Result<BusStream, DialError> {
+    let routing = &replication.node.cluster.routing;
+    let peer = routing.index_of(&outgoing.to).and_then(|index| routing.peer(index));
+    let Some(peer) = peer else { return Err(DialError::Timeout) };
+    let purpose = Purpose::Replicate {
+        stream: outgoing.stream,
+        streams: replication.stream_count(),
+        session: outgoing.session,
+        first: 0,
+    };
+    let others = routing.bus_addrs_but(&outgoing.to);
+    let dialled = relay::dial_member(peer.addrs.bus, &credentials, purpose, outgoing.to, others);
+    dialled.await.map(|(stream, _)| stream)
+}

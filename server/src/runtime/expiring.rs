@@ -1,0 +1,167 @@
+//! Deletes expired keys in the background, on the control runtime.
+//!
+//! The sweep runs in slices of a fraction of a millisecond, with pauses between them. So even on a single core, it
+//! delays a request no more than another client's request does. If a million keys expire in one second, deleting them
+//! takes some hundred milliseconds of work, spread over a few seconds. If a round takes much longer, its slices become
+//! longer.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use crossbeam_utils::CachePadded;
+use rondache_store::{
+    expire::Sweeper,
+    keyspace::{Circumstances, Keyspace},
+};
+use tokio::time::MissedTickBehavior;
+
+use crate::{node::Node, report::stats::WorkerStats, session::blocking, system::clock};
+
+/// The interval between the starts of two rounds. A round visits all shards.
+const TICK: Duration = Duration::from_millis(100);
+/// The length of a slice at the beginning of a round.
+const SLICE: Duration = Duration::from_micros(100);
+/// The maximum length of a slice.
+const SLICE_MAX: Duration = Duration::from_millis(2);
+/// Each time that a round has lasted this much longer, its slices become twice as long.
+const ROUND_PATIENCE: Duration = Duration::from_secs(2);
+/// The pause after a slice in which enough keys had expired.
+const REST: Duration = Duration::from_millis(1);
+/// The pause after a slice in which most keys had not expired. The sweep then uses 1 % of a core.
+const LONG_REST: Duration = Duration::from_millis(10);
+
+/// Runs the sweep until the node shuts down.
+pub async fn run(node: Arc<Node>) {
+    let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            () = node.shutdown.cancelled() => return,
+            _ = ticks.tick() => {
+                if !node.housekeeping.is_paused.load(Relaxed) {
+                    rounds.run(&node).await;
+                }
+            },
+        }
+    }
+}
+
+struct ExpiryRounds {
+    sweeper: Sweeper,
+    stats: Arc<CachePadded<WorkerStats>>,
+}
+
+/// The result of a slice.
+struct Slice {
+    visited: usize,
+    expired: usize,
+    ends_round: bool,
+}
+
+impl ExpiryRounds {
+    /// Visits every shard once.
+    async fn run(&mut self, node: &Node) {
+        let started = Instant::now();
+        let mut slice_len = SLICE;
+        let mut patience = ROUND_PATIENCE;
+        while node.housekeeping.expires_actively.load(Relaxed)
+            && !node.pause.holds_writes(clock::unix_ms())
+            && !node.shutdown.is_cancelled()
+        {
+            let slice = self.slice(node, slice_len);
+            if let Some(permille) = (slice.expired * 1000).checked_div(slice.visited) {
+                // A moving average over about eight slices.
+                let before = node.housekeeping.stale_permille.load(Relaxed);
+                node.housekeeping.stale_permille.store((before * 7 + permille as u64) / 8, Relaxed);
+            }
+            if slice.ends_round {
+                break;
+            }
+            let round = started.elapsed();
+            if round > patience && slice_len < SLICE_MAX {
+                patience += ROUND_PATIENCE;
+                slice_len *= 2;
+            }
+            let is_worthwhile = slice.expired * 10 >= slice.visited;
+            tokio::time::sleep(if is_worthwhile { REST } else { LONG_REST }).await;
+        }
+        if started.elapsed() > TICK {
+            node.housekeeping.long_rounds.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn slice(&mut self, node: &Node, slice_len: Duration) -> Slice {
+        let started = Instant::now();
+        let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
+        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        ks.retention = node.settings.load().cluster.retention(clock::boot_ms());
+        let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
+        loop {
+            let swept = self.sweeper.step(&mut ks);
+            slice.visited += swept.visited;
+            slice.expired += swept.expired;
+            slice.ends_round = swept.ends_round;
+            // For a shard without expired keys, reading the clock would take longer than the visit.
+            if slice.ends_round || (swept.visited > 0 && started.elapsed() >= slice_len) {
+                break;
+            }
+        }
+        blocking::serve_removed(node, &mut ks);
+        self.stats.add_keyspace(&ks.take_counts());
+        let us = started.elapsed().as_micros() as u64;
+        node.housekeeping.busy_us.fetch_add(us, Relaxed);
+        if (1..=us / 1000).contains(&node.settings.load().latency_threshold_ms) {
+            node.latency.add("expire-cycle", ks.now_ms() / 1000, us / 1000);
+        }
+        slice
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_store::keyspace::Ttl;
+
+    use super::*;
+    use crate::config::settings::Settings;
+
+    fn keys(node: &Node) -> usize {
+        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false };
+        Keyspace::new(&node.store, &node.hub, circumstances).len()
+    }
+
+    fn node_with_expired_keys(count: u32) -> Arc<Node> {
+        let node = Node::new(Settings::default());
+        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false };
+        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        for index in 0..count {
+            let name = index.to_string();
+            let key = ks.key(name.as_bytes());
+            ks.hold_one(key.shard());
+            ks.put_string(&key, b"v", Ttl::At(1));
+        }
+        ks.release();
+        drop(ks);
+        node
+    }
+
+    #[tokio::test]
+    async fn a_round_removes_expired_keys_and_counts_them() {
+        let node = node_with_expired_keys(3000);
+        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+        rounds.run(&node).await;
+        assert_eq!((keys(&node), node.stats.sum(|worker| worker.expired.get())), (0, 3000));
+    }
+
+    #[tokio::test]
+    async fn a_switched_off_sweep_removes_nothing() {
+        let node = node_with_expired_keys(10);
+        node.housekeeping.expires_actively.store(false, Relaxed);
+        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+        rounds.run(&node).await;
+        assert_eq!(keys(&node), 10);
+    }
+}

@@ -1,0 +1,21 @@
+//! Puts the rooms together: starts a node, runs its background work, and ends it.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`start`] | start and end |
+//! | `sockets`, `advertise` | the node's ports, and the address by which others reach it |
+//! | [`cluster`] | connects the cluster's state machines with store and sockets |
+//! | [`expiring`], `evicting` | remove keys in the background |
+//! | [`topology_push`] | notifies clients of new routes |
+//! | [`periodic`] | samples rates, and checks the certificates' files |
+//! | [`local`] | requests of a service that embeds the node |
+
+mod advertise;
+pub mod cluster;
+pub(crate) mod evicting;
+pub mod expiring;
+pub mod local;
+pub mod periodic;
+mod sockets;
+pub mod start;
+pub mod topology_push;

@@ -1,0 +1,63 @@
+//! Small tasks that the control thread repeats.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::node::Node;
+
+/// The time between two checks of the files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks the files until the node shuts down.
+pub(crate) async fn watch_certificates(node: Arc<Node>) {
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while node.settings.load().needs_certificate() {
+        ticks.tick().await;
+        node.tls.refresh(&node.settings.load());
+    }
+}
+
+// Measures commands and bytes per second. As in Redis, it takes ten samples a second and returns the average of the
+// last ones.
+
+/// The interval between two samples.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The number of samples in the average.
+const SAMPLES: usize = 16;
+
+/// Takes samples until the node shuts down.
+pub(super) async fn sample_rates(node: Arc<Node>) {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut before = (Instant::now(), [0; 3]);
+    let mut samples = [[0; 3]; SAMPLES];
+    let mut turn = 0;
+    loop {
+        tokio::select! {
+            biased;
+            () = node.shutdown.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        let now = Instant::now();
+        let totals = [
+            node.stats.sum(|worker| worker.executed.get()),
+            node.stats.sum(|worker| worker.bytes_in.get()),
+            node.stats.sum(|worker| worker.bytes_out.get()),
+        ];
+        let elapsed_us = now.duration_since(before.0).as_micros().max(1) as u64;
+        // After a reset of the counters the difference would be negative. The rate is unknown then, and counts as 0.
+        samples[turn % SAMPLES] =
+            std::array::from_fn(|index| totals[index].saturating_sub(before.1[index]) * 1_000_000 / elapsed_us);
+        before = (now, totals);
+        turn += 1;
+        for (index, rate) in [&node.rates.commands, &node.rates.bytes_in, &node.rates.bytes_out].iter().enumerate() {
+            rate.store(samples.iter().map(|sample| sample[index]).sum::<u64>() / SAMPLES as u64, Relaxed);
+        }
+    }
+}

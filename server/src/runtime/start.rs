@@ -1,0 +1,469 @@
+//! Start and end of a node.
+//!
+//! ```text
+//! start: bind ─► workers (data plane) ─► control thread: accepts, keeps house, applies settings, admin HTTP, certificates
+//! end:   shutdown ─► control stops accepting; the workers' connections send their remaining replies, and end
+//! ```
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use rondache_protocol::bus::hello::Refusal;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::task::JoinSet;
+
+use super::{
+    advertise,
+    cluster::{self, saved_users::UsersFile},
+    evicting, expiring,
+    local::LocalNode,
+    periodic,
+    sockets::Sockets,
+    topology_push,
+};
+use crate::{
+    acl::file as acl_file,
+    cluster::{
+        saved::{self, SavedAt, SavedCluster, SavedError},
+        thread::seeds::{Seed, SeedError},
+    },
+    config::{parameters, ports::ClientPorts, settings::Settings},
+    net::{admin, housekeeping as net_housekeeping, listener, worker::Workers},
+    node::Node,
+    report::{audit::Event, logging},
+    tls::{certificates::TlsError, current::Loaded},
+};
+
+/// Why a node could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The node cannot listen on the address for clients.
+    #[error("cannot listen on {addr}: {source}")]
+    Bind {
+        /// The address.
+        addr: SocketAddr,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The node cannot listen on another address.
+    #[error("cannot listen on {addr} for {purpose}: {source}; --{flag} names another address")]
+    BindBeside {
+        /// The address.
+        addr: SocketAddr,
+        /// Its purpose.
+        purpose: &'static str,
+        /// The parameter that changes the address.
+        flag: &'static str,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The Unix socket cannot be made.
+    #[error("cannot listen on {path}: {source}")]
+    BindUnix {
+        /// Its path.
+        path: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// There is no port for clients.
+    #[error("Configured to not listen anywhere, exiting: without --port there must be a --tls-port or a --unixsocket")]
+    Nowhere,
+    /// The certificate or the key cannot be used.
+    #[error("Failed to configure TLS: {0}")]
+    Tls(#[from] TlsError),
+    /// A seed in `join` is invalid.
+    #[error("cannot join: {0}")]
+    Join(#[from] SeedError),
+    /// The node could never join: see [`Settings::admits_node`].
+    #[error("cannot join: {0}")]
+    JoinWithoutSecret(Refusal),
+    /// The host name in `advertise` has no address.
+    #[error("--advertise {host}: {source}")]
+    Advertise {
+        /// The name.
+        host: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The file with the node's cluster cannot be read.
+    #[error(
+        "cannot read {}, which names the cluster of this node: {source}; --join HOST:PORT leads back to it, and --new-cluster \
+         begins another one",
+        path.display()
+    )]
+    Saved {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: SavedError,
+    },
+    /// The users in the ACL file, or the saved ones, cannot be used.
+    #[error("{0}")]
+    Users(String),
+    /// The system refuses a thread or a runtime.
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+}
+
+/// How long the end of a node waits for the last lines of the audit log, and for the file with its users.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The time between two checks of `cluster-secret-file`.
+const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node that serves clients. It continues when this value is dropped: see [`RunningNode::shutdown`].
+pub struct RunningNode {
+    node: Arc<Node>,
+    plain: ClientPorts,
+    tls: ClientPorts,
+    admin_addrs: Vec<SocketAddr>,
+    workers: Workers,
+    threads: Vec<thread::JoinHandle<()>>,
+}
+
+impl Node {
+    /// Starts a node with its own threads. Returns as soon as clients can connect.
+    ///
+    /// # Errors
+    /// An address is in use or does not belong to this machine, or the system refuses a thread.
+    pub fn start(mut settings: Settings) -> Result<RunningNode, StartError> {
+        load_users(&mut settings)?;
+        let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
+        if !seeds.is_empty() {
+            // With a password a node needs a cluster secret, even if all seeds are on its own machine.
+            settings.admits_node(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
+        }
+        settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
+            .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
+        let saved = find_saved(&settings)?;
+        let users = saved.as_ref().map(|saved| UsersFile::open(saved, &mut settings));
+        let users = users.transpose().map_err(StartError::Users)?;
+        // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
+        settings.cluster.is_new = false;
+        let (sockets, bus) = Sockets::bind(&mut settings)?;
+        let tls = Loaded::load(&settings)?;
+        settings.clients_max = clients_allowed(settings.clients_max, settings.threads);
+        log_differences_from_redis(&settings);
+        let node = Self::new(settings);
+        node.tls.set(tls);
+        if let Some(remembered) = users.as_ref().and_then(UsersFile::remembered) {
+            node.cluster.control.remember(remembered);
+        }
+        let memory = node.memory.clone();
+        let _visit = memory.visit();
+        node.apply_settings();
+        let settings = node.settings.load();
+        let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
+        threads.extend(cluster::start(&node, &workers, bus, seeds, saved).map_err(|error| {
+            // The workers are already running.
+            node.shutdown.cancel();
+            StartError::Thread(error)
+        })?);
+        node.store.prepare_slots();
+        node.memory.note_empty();
+        node.startup_bytes.get_or_init(|| node.memory.used_bytes());
+        threads.push(start_control(&node, sockets, workers.clone(), users).map_err(StartError::Thread)?);
+        log_addresses(&settings);
+        let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+        Ok(RunningNode { node, plain, tls, admin_addrs: settings.admin_addrs(), workers, threads })
+    }
+}
+
+impl RunningNode {
+    /// The state that the node's threads share.
+    #[must_use]
+    pub fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// Access to the node's keys without a socket, for a service that embeds the node.
+    #[must_use]
+    pub fn local(&self) -> LocalNode {
+        LocalNode::new(&self.node)
+    }
+
+    /// The threads that serve clients and other nodes.
+    #[must_use]
+    pub fn workers(&self) -> &Workers {
+        &self.workers
+    }
+
+    /// The first address for clients without TLS, with its real port.
+    ///
+    /// # Panics
+    /// If the settings have no such port.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.plain.main[0]
+    }
+
+    /// All addresses for clients without TLS.
+    #[must_use]
+    pub fn addrs(&self) -> &[SocketAddr] {
+        &self.plain.main
+    }
+
+    /// All addresses for cluster clients without TLS.
+    #[must_use]
+    pub fn redirect_addrs(&self) -> &[SocketAddr] {
+        &self.plain.redirect
+    }
+
+    /// All addresses at which cluster clients without TLS read from replicas.
+    #[must_use]
+    pub fn replica_addrs(&self) -> &[SocketAddr] {
+        &self.plain.replica
+    }
+
+    /// All addresses for clients with TLS.
+    #[must_use]
+    pub fn tls_ports(&self) -> &ClientPorts {
+        &self.tls
+    }
+
+    /// All addresses of the admin HTTP server.
+    #[must_use]
+    pub fn admin_addrs(&self) -> &[SocketAddr] {
+        &self.admin_addrs
+    }
+
+    /// Stops the node. It first hands its slots to other nodes, if there are any. Then it accepts no more connections,
+    /// completes running commands, and sends their replies.
+    pub fn shutdown(&self) {
+        self.node.stop();
+    }
+
+    /// Waits until the node has stopped. This takes at most `shutdown-timeout` after [`RunningNode::shutdown`], unless
+    /// a command runs longer.
+    pub fn wait(self) {
+        for thread in self.threads {
+            if thread.join().is_err() {
+                tracing::error!("a thread of the node had panicked");
+            }
+        }
+        tracing::info!("stopped");
+    }
+}
+
+/// Reads the ACL file, if there is one.
+fn load_users(settings: &mut Settings) -> Result<(), StartError> {
+    if settings.acl_file.is_empty() {
+        return Ok(());
+    }
+    if !settings.users.lines().is_empty() {
+        return Err(StartError::Users(
+            "'user' and 'aclfile' are both set, but only one of them can name the users".to_owned(),
+        ));
+    }
+    let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
+    settings.users = Arc::new(users.map_err(StartError::Users)?);
+    Ok(())
+}
+
+/// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free
+/// bus port, at which other members could not find it again.
+fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
+    let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
+    if !settings.cluster.is_saved || port == 0 {
+        return Ok(None);
+    }
+    let path = saved::file_name(port);
+    let before = match SavedCluster::read(&path) {
+        _ if settings.cluster.is_new => None,
+        Ok(before) => before.filter(|before| before.name == settings.cluster.name),
+        Err(source) if settings.cluster.join.is_empty() => return Err(StartError::Saved { path, source }),
+        Err(error) => {
+            tracing::warn!("cannot read {}: {error}; looking for the cluster only by --join", path.display());
+            None
+        }
+    };
+    Ok(Some(SavedAt { path, before }))
+}
+
+/// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
+fn start_control(
+    node: &Arc<Node>,
+    sockets: Sockets,
+    workers: Workers,
+    users: Option<UsersFile>,
+) -> io::Result<thread::JoinHandle<()>> {
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
+    memory.spawn("control", move || {
+        runtime.block_on(control(node, sockets, workers, users));
+        // Does not wait for a disk that hangs.
+        runtime.shutdown_background();
+    })
+}
+
+async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers, users: Option<UsersFile>) {
+    let mut writers = JoinSet::new();
+    writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
+    if let Some(users) = users {
+        writers.spawn(users.keep(node.clone()));
+    }
+    let mut tasks = JoinSet::new();
+    for port in sockets.clients {
+        let (node, workers) = (node.clone(), workers.clone());
+        tasks.spawn(async move {
+            if let Err(error) = listener::accept(port, node.clone(), workers).await {
+                tracing::error!(%error, "cannot accept connections any more");
+                node.shutdown.cancel();
+            }
+        });
+    }
+    for socket in sockets.admin {
+        let node = node.clone();
+        tasks.spawn(async move {
+            // If the admin port fails, the node still serves clients.
+            if let Err(error) = admin::serve(socket, node).await {
+                tracing::error!(%error, "the admin port is closed");
+            }
+        });
+    }
+    tasks.spawn(net_housekeeping::run(node.clone()));
+    tasks.spawn(apply_settings(node.clone()));
+    tasks.spawn(periodic::watch_certificates(node.clone()));
+    tasks.spawn(watch_secret_file(node.clone()));
+    tasks.spawn(periodic::sample_rates(node.clone()));
+    tasks.spawn(topology_push::run(node.clone()));
+    tasks.spawn(expiring::run(node.clone()));
+    tasks.spawn(evicting::run(node.clone()));
+    node.shutdown.cancelled().await;
+    tracing::info!("stopping: no more connections are accepted, running commands finish");
+    tasks.shutdown().await;
+    let unix_socket = &node.settings.load().unix_socket;
+    if !unix_socket.is_empty() {
+        // If it stays, the next start replaces it.
+        let _ = std::fs::remove_file(unix_socket);
+    }
+    let _ = tokio::time::timeout(DISK_WAIT_MAX, writers.join_all()).await;
+}
+
+async fn apply_settings(node: Arc<Node>) {
+    loop {
+        node.settings_changed.notified().await;
+        node.apply_settings();
+    }
+}
+
+/// Applies changes of `cluster-secret-file`. If the file cannot be used, the secrets stay as they are.
+async fn watch_secret_file(node: Arc<Node>) {
+    let mut seen = node.settings.load().cluster.secret_file.clone();
+    while !seen.path().is_empty() {
+        tokio::time::sleep(SECRET_CHECK_INTERVAL).await;
+        // A file that is missing or empty is probably being replaced.
+        let Some(file) = seen.read_again().ok().filter(|file| file.secret() != seen.secret()) else { continue };
+        seen = file.clone();
+        let changed = node.settings.update(|settings| {
+            let before = settings.cluster.clone();
+            settings.cluster.take_secrets(file)?;
+            settings.cluster.check_secrets_after(&before).map_err(str::to_owned)
+        });
+        match changed {
+            Ok(()) => {
+                tracing::info!("cluster-secret-file has changed: its secrets are in force");
+                node.records.audit.add(&Event::SecretsChanged { file: seen.path() });
+            }
+            Err(error) => tracing::warn!("the changed cluster-secret-file cannot be used: {error}"),
+        }
+    }
+}
+
+/// The last line says that the node is ready.
+fn log_addresses(settings: &Settings) {
+    let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+    for (ports, with) in [(&plain, ""), (&tls, " with TLS")] {
+        for addr in &ports.redirect {
+            tracing::info!("cluster clients{with} are redirected on {addr}");
+        }
+        for addr in &ports.replica {
+            tracing::info!("cluster clients{with} read from replicas on {addr}");
+        }
+    }
+    let scheme = if settings.tls.is_for_admin { "https" } else { "http" };
+    for addr in settings.admin_addrs() {
+        tracing::info!("metrics on {scheme}://{addr}/metrics");
+    }
+    for addr in &tls.main {
+        tracing::info!("clients with TLS are served on {addr}");
+    }
+    let (threads, pid) = (settings.threads, std::process::id());
+    if !settings.unix_socket.is_empty() {
+        tracing::info!(threads, pid, "ready to accept connections on {}", settings.unix_socket);
+    }
+    for addr in settings.main_addrs() {
+        tracing::info!(threads, pid, "ready to accept connections on {addr}");
+    }
+}
+
+/// Logs differences from Redis that may surprise users.
+fn log_differences_from_redis(settings: &Settings) {
+    if settings.ttl_jitter_percent > 0 {
+        tracing::info!(
+            "relative TTLs are shortened at random by up to {} %, so that keys do not expire all at once; \
+             '--ttl-jitter 0' turns that off",
+            settings.ttl_jitter_percent
+        );
+    }
+    let ports = [settings.plain_ports().main, settings.tls_ports().main];
+    let is_open = ports.iter().flatten().any(|addr| !addr.ip().is_loopback());
+    if is_open && settings.is_protected() {
+        tracing::warn!(
+            "protected mode: there is no password, so clients on other machines are refused; set --requirepass, or \
+             --protected-mode no"
+        );
+    }
+    parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).for_each(logging::warn_without_effect);
+}
+
+/// Files that the node needs in addition to its clients' sockets.
+const RESERVED: usize = 32;
+/// Files that each worker's runtime needs.
+const RESERVED_PER_THREAD: usize = 4;
+
+/// Raises the limit to what `clients_max` clients need. If that is not possible, logs a warning and returns the
+/// possible number of clients.
+pub(crate) fn clients_allowed(clients_max: usize, threads: usize) -> usize {
+    let reserved = RESERVED + RESERVED_PER_THREAD * threads;
+    let needed = clients_max.saturating_add(reserved) as u64;
+    let limit = getrlimit(Resource::Nofile);
+    // `None`: no limit.
+    let Some(current) = limit.current.filter(|current| *current < needed) else { return clients_max };
+    let raised = limit.maximum.map_or(needed, |maximum| maximum.min(needed));
+    let granted = match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum: limit.maximum }) {
+        Ok(()) => raised,
+        Err(_) => current,
+    };
+    if granted >= needed {
+        return clients_max;
+    }
+    let allowed = usize::try_from(granted).unwrap_or(usize::MAX).saturating_sub(reserved).max(1);
+    tracing::warn!(
+        open_files = granted,
+        needed,
+        "the system allows too few open files: maxclients is lowered from {clients_max} to {allowed}; 'ulimit -n {needed}' \
+         before the start would allow all"
+    );
+    allowed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_clients_are_allowed_as_they_are() {
+        assert_eq!(clients_allowed(1, 1), 1);
+    }
+
+    #[test]
+    fn more_clients_than_files_are_lowered() {
+        assert!(clients_allowed(usize::MAX, 1) >= 1);
+    }
+}

@@ -1,0 +1,68 @@
+//! Notifies clients that have asked for it (`CLIENT CAPA topology`) when slots get other owners, so that they can
+//! update their slot table before they are redirected.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use crate::{clients::client::CAPABILITY, node::Node};
+
+/// Changes within this time cause only one message, because hundreds of slots may move at once.
+const GATHERED_FOR: Duration = Duration::from_millis(250);
+
+/// Runs until the node ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    let routing = &node.cluster.routing;
+    let mut seen = routing.changes();
+    loop {
+        routing.wait_beyond(seen).await;
+        tokio::time::sleep(GATHERED_FOR).await;
+        // Changes from here on are part of the next message.
+        seen = routing.changes();
+        push_to_clients(&node, seen);
+    }
+}
+
+/// Sends the message to all clients that want it. It contains its name, and a number that grows with every change that
+/// this node has seen.
+fn push_to_clients(node: &Node, version: u64) {
+    let message = Bytes::from(format!(">2\r\n${}\r\n{CAPABILITY}\r\n:{version}\r\n", CAPABILITY.len()));
+    let settings = node.settings.load();
+    for client in node.clients.all() {
+        // RESP2 clients cannot distinguish messages from replies.
+        if client.wants_topology.load(Ordering::Relaxed) && client.is_resp3() {
+            client.mailbox.push(message.clone(), client.output_limit(&settings.output_limits));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    use super::*;
+    use crate::{clients::client::Client, config::settings::Settings};
+
+    fn client(node: &Node, wants: bool, is_resp3: bool) -> Arc<Client> {
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let client = node.clients.admit(addr, addr, -1, 0);
+        client.wants_topology.store(wants, Ordering::Relaxed);
+        client.is_resp3.store(is_resp3, Ordering::Relaxed);
+        client
+    }
+
+    #[test]
+    fn only_resp3_clients_with_the_capability_are_notified() {
+        let node = Node::new(Settings::default());
+        let told = client(&node, true, true);
+        let others = [client(&node, false, true), client(&node, true, false), client(&node, false, false)];
+        push_to_clients(&node, 7);
+        let mut message = Vec::new();
+        assert!(told.mailbox.take(&mut message).is_none());
+        assert_eq!(message, b">2\r\n$8\r\ntopology\r\n:7\r\n");
+        assert!(others.iter().all(|client| client.mailbox.is_empty()));
+    }
+}

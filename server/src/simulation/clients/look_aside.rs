@@ -1,0 +1,91 @@
+//! An application in front of an origin, under a rule of the shield with its defaults.
+//!
+//! Readers GET a key; after nil they read the origin, and SET the value some time later. Writers change the origin, and then
+//! DEL or SET the key. Each reply is checked:
+//!
+//! - It is no error, and a GET takes no longer than its bound.
+//! - While loads are shorter than `WAIT`, a key has one load at a time, and one more when its owner changes.
+//! - `LEASE` + 2 × `DOUBT` after a key's last write, its value is the origin's.
+
+use std::collections::BTreeMap;
+
+use rondache_protocol::resp::value::Value;
+
+use super::{
+    Application, Now, Options,
+    ask::{Ask, Call, number_of, replies_of},
+};
+
+pub(in crate::simulation) const WAIT_MS: u64 = 500;
+pub(in crate::simulation) const CONVERGED_MS: u64 = 3000 + 2 * 1000;
+/// One key in each of these slots.
+const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
+/// The first clients write. Each has its own keys.
+const WRITERS: usize = 2;
+
+/// A row of the origin.
+#[derive(Default)]
+struct Row {
+    version: i64,
+    /// When the cache acknowledged its last write. `None`: a write is under way, or there was none.
+    written_ms: Option<u64>,
+    loads: usize,
+}
+
+/// The origin, and the state of the application's clients.
+#[derive(Default)]
+pub(in crate::simulation) struct LookAside {
+    pub(in crate::simulation) is_writing: bool,
+    /// Whether loads may take longer than `WAIT`, and writers may SET. Both allow several loads of a key at a time.
+    pub(in crate::simulation) is_unruly: bool,
+    /// The longest time that a GET may take.
+    pub(in crate::simulation) read_ms_max: u64,
+    /// The values that were compared with the origin.
+    pub(in crate::simulation) compared: u64,
+    rows: BTreeMap<u16, Row>,
+    /// For each client that loads: when it is done, and its SET.
+    loading: BTreeMap<usize, (u64, Ask)>,
+}
+
+impl Application for LookAside {
+    fn next(&mut self, client: usize, random: &mut fastrand::Rng, _: &Options, host: usize, now: Now) -> Option<Call> {
+        let ask = match self.loading.get(&client) {
+            Some((done_ms, _)) if now.ms < *done_ms => return None,
+            Some(_) => self.loading.remove(&client)?.1,
+            None if client >= WRITERS => Ask::Get(random.choice(SLOTS)?),
+            None if self.is_writing && random.u8(..12) == 0 => {
+                let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
+                let row = self.rows.entry(slot).or_default();
+                (row.version, row.written_ms) = (row.version + 1, None);
+                if self.is_unruly && random.bool() { Ask::Set(slot, row.version) } else { Ask::Delete(slot) }
+            }
+            None => return None,
+        };
+        Some(Call { client, asks: vec![ask], host, called_ms: now.ms })
+    }
+
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        let (ask, reply) = (&call.asks[0], &replies_of(replies)[0]);
+        let slot = ask.slots()[0];
+        let row = self.rows.entry(slot).or_default();
+        let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_ms, now.ms);
+        assert!(reply.as_error().is_none(), "{}", told());
+        assert!(ask.is_write() || now.ms - call.called_ms <= self.read_ms_max, "too late: {}", told());
+        match reply {
+            Value::Null => {
+                row.loads += 1;
+                assert!(self.is_unruly || row.loads <= 2, "a third load at a time: {}", told());
+                let load_ms = fastrand::u64(20..if self.is_unruly { 3 * WAIT_MS } else { WAIT_MS / 4 });
+                self.loading.insert(call.client, (now.ms + load_ms, Ask::Set(slot, row.version)));
+            }
+            Value::Bulk(text) => {
+                if row.written_ms.is_some_and(|written_ms| call.called_ms > written_ms + CONVERGED_MS) {
+                    assert_eq!(number_of(text), row.version, "written at {:?}: {}", row.written_ms, told());
+                    self.compared += 1;
+                }
+            }
+            _ if call.client < WRITERS => row.written_ms = Some(now.ms),
+            _ => row.loads -= 1,
+        }
+    }
+}

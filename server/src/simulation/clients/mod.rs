@@ -1,0 +1,248 @@
+//! Clients of simulated nodes. Each client runs one command, transaction or pipeline at a time, through the real
+//! session and the real remote requests, and records the replies.
+
+mod ask;
+mod history;
+pub(super) mod look_aside;
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use rondache_protocol::{
+    bus::identity::Identity,
+    resp::request::{RequestLimits, RequestParser},
+};
+
+use self::ask::Call;
+pub(super) use self::{
+    ask::{Subject, tag_of},
+    history::{History, SeenError, Timed, Told},
+};
+use super::{
+    node::{Now, SimNode, bus_addr},
+    world::Options,
+};
+use crate::{
+    clients::session::Session,
+    node::{
+        blocked::Blocked,
+        withheld::{self, Withheld},
+    },
+    remote::{
+        entry::{Entry, Progress},
+        links::RemoteBatchKey,
+    },
+    session::batch::BatchEnd,
+    system::clock,
+};
+
+/// The pause between two commands of a client.
+const PAUSE_MS: u64 = 20;
+
+type Confirming = Pin<Box<dyn Future<Output = Vec<Withheld>>>>;
+
+/// Decides what clients send, and checks or records the replies.
+pub(super) trait Application {
+    /// The next requests of an idle client, if it has any.
+    fn next(
+        &mut self,
+        client: usize,
+        random: &mut fastrand::Rng,
+        options: &Options,
+        host: usize,
+        now: Now,
+    ) -> Option<Call>;
+
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now);
+}
+
+impl Application for History {
+    fn next(&mut self, _: usize, random: &mut fastrand::Rng, options: &Options, host: usize, now: Now) -> Option<Call> {
+        Some(self.draw(random, options, host, now))
+    }
+
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        self.note_answer(call, replies, now);
+    }
+}
+
+enum State {
+    Idle {
+        until_ms: u64,
+    },
+    /// The guard of a frozen node holds the command back.
+    Held(Call),
+    /// A read waits at its entry node for another client's load, since this time.
+    Blocked(Call, Blocked, u64),
+    Waiting(Call, RemoteBatchKey),
+    Confirming(Call, RemoteBatchKey, Confirming),
+}
+
+/// A connection to a node.
+struct Connection {
+    host: usize,
+    life: Identity,
+    session: Session,
+}
+
+pub(super) struct Client {
+    number: usize,
+    connection: Option<Connection>,
+    state: State,
+}
+
+impl Client {
+    pub(super) fn new(number: usize, now: Now) -> Self {
+        Self { number, connection: None, state: State::Idle { until_ms: now.ms } }
+    }
+
+    /// The host that the client is connected to.
+    pub(super) fn host(&self) -> Option<usize> {
+        self.connection.as_ref().map(|connection| connection.host)
+    }
+
+    /// Whether it waits for no reply, and may connect to another node.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle { .. })
+    }
+
+    pub(super) fn connect(&mut self, host: usize, node: &SimNode) {
+        let client = node.node.clients.admit(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
+        let session = Session::logged_in(client);
+        self.connection = Some(Connection { host, life: node.identity, session });
+    }
+
+    /// The client's node has ended.
+    pub(super) fn disconnect(&mut self, history: &mut History, now: Now) {
+        self.connection = None;
+        let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms + PAUSE_MS });
+        match state {
+            State::Waiting(call, _) | State::Confirming(call, ..) => history.note_lost(&call, now),
+            // The node has not executed it.
+            State::Idle { .. } | State::Held(_) | State::Blocked(..) => {}
+        }
+    }
+
+    /// Continues the client's command, or sends a new one.
+    pub(super) fn go_on(
+        &mut self,
+        node: &mut SimNode,
+        application: &mut dyn Application,
+        now: Now,
+        random: &mut fastrand::Rng,
+        options: &Options,
+    ) {
+        let Some(mut connection) = self.connection.take() else { return };
+        assert_eq!(connection.life, node.identity, "clients of a life end with it");
+        let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
+        self.state = match state {
+            State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
+            State::Idle { .. } => match application.next(self.number, random, options, connection.host, now) {
+                Some(call) => self.ask(call, &mut connection, node, application, now),
+                None => State::Idle { until_ms: now.ms },
+            },
+            // As in `net/connection/waiting.rs`.
+            State::Blocked(call, mut blocked, since_ms) => {
+                if blocked.timeout_ms.is_some_and(|timeout_ms| now.ms >= since_ms + timeout_ms) {
+                    blocked.time_out(&node.node);
+                }
+                if let Ok(answer) = blocked.reply.try_recv() {
+                    blocked.leave(&node.node);
+                    application.take_replies(&call, &answer.reply, now);
+                    State::Idle { until_ms: now.ms + PAUSE_MS }
+                } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
+                    State::Held(call)
+                } else {
+                    State::Blocked(call, blocked, since_ms)
+                }
+            }
+            State::Held(call) => self.ask(call, &mut connection, node, application, now),
+            State::Waiting(call, key) => self.go_on_with(call, key, &mut connection, node, application, now),
+            State::Confirming(call, key, mut confirming) => {
+                match confirming.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Pending => State::Confirming(call, key, confirming),
+                    Poll::Ready(unconfirmed) => {
+                        if let Some(remote) = node.worker.links.remote(key) {
+                            remote.reject_unconfirmed(&unconfirmed);
+                        }
+                        self.go_on_with(call, key, &mut connection, node, application, now)
+                    }
+                }
+            }
+        };
+        self.connection = Some(connection);
+    }
+
+    /// Runs a command in the same way as a real connection.
+    fn ask(
+        &mut self,
+        call: Call,
+        connection: &mut Connection,
+        node: &mut SimNode,
+        application: &mut dyn Application,
+        now: Now,
+    ) -> State {
+        if !node.node.cluster.guard.may_run(clock::boot_ms()) {
+            return State::Held(call);
+        }
+        let mut out = Vec::new();
+        let mut parser = RequestParser::new(RequestLimits::default());
+        let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
+        let (end, remote) = entry.collect(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
+        if let BatchEnd::Blocked(blocked) = end.expect("no command panics") {
+            return State::Blocked(call, blocked, now.ms);
+        }
+        match remote {
+            None => {
+                application.take_replies(&call, &out, now);
+                State::Idle { until_ms: now.ms + PAUSE_MS }
+            }
+            Some(key) => {
+                node.worker
+                    .links
+                    .remote(key)
+                    .into_iter()
+                    .for_each(|remote| std::mem::swap(&mut remote.local, &mut out));
+                self.go_on_with(call, key, connection, node, application, now)
+            }
+        }
+    }
+
+    fn go_on_with(
+        &mut self,
+        call: Call,
+        key: RemoteBatchKey,
+        connection: &mut Connection,
+        node: &mut SimNode,
+        application: &mut dyn Application,
+        now: Now,
+    ) -> State {
+        let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
+        let (progress, came_home) = (entry.go_on(key, now.instant), entry.came_home);
+        match progress {
+            Progress::Waiting => State::Waiting(call, key),
+            Progress::Written(mut withheld) => {
+                let of = Arc::clone(&node.node);
+                let confirming = async move {
+                    withheld::wait(&of, &mut withheld, withheld::patience(&of)).await;
+                    withheld
+                };
+                State::Confirming(call, key, Box::pin(confirming))
+            }
+            Progress::Through | Progress::Gone => {
+                let remote = node.worker.links.remove(key).expect("nobody else ends it");
+                let mut out = Vec::new();
+                remote.assemble(&mut out);
+                node.worker.links.give_back(remote);
+                if let Some(blocked) = came_home {
+                    return State::Blocked(call, blocked, now.ms);
+                }
+                application.take_replies(&call, &out, now);
+                State::Idle { until_ms: now.ms + PAUSE_MS }
+            }
+        }
+    }
+}

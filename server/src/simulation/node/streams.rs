@@ -1,0 +1,133 @@
+//! Replication streams on wires. Replaces `replication/link.rs`, but without bus frames around the payloads.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    task::{Context, Waker},
+};
+
+use rondache_protocol::bus::{
+    identity::Identity,
+    replicate::{Ack, SHARE_ALL, put_ack},
+};
+use rondache_store::replicate::outgoing::Outgoing;
+
+use super::{Now, SimNode};
+use crate::replication::apply::Applier;
+
+/// As in `replication/link.rs`.
+const REDIAL_DELAY_MS: u64 = 200;
+const WRITE_LEN_MAX: usize = 512 * 1024;
+
+/// A stream from this node to a replica.
+struct Feeding {
+    outgoing: Arc<Outgoing>,
+    wire: Option<u64>,
+    /// Whether the replica has reported its position over the present wire.
+    has_resumed: bool,
+    redial_ms: u64,
+}
+
+#[derive(Default)]
+pub(in crate::simulation) struct Streams {
+    feeding: Vec<Feeding>,
+    /// Streams from other nodes, by wire.
+    applying: BTreeMap<u64, Applier>,
+}
+
+/// A stream that needs a wire: its index, the node to connect to, its number and its session.
+pub(in crate::simulation) struct Dialled {
+    pub(in crate::simulation) at: usize,
+    pub(in crate::simulation) to: Identity,
+    pub(in crate::simulation) stream: u16,
+    pub(in crate::simulation) session: u64,
+}
+
+impl SimNode {
+    /// Returns the streams that must connect now.
+    pub(in crate::simulation) fn streams_to_dial(&mut self, now: Now) -> Vec<Dialled> {
+        while let Ok(outgoing) = self.outlets.opened.try_recv() {
+            self.streams.feeding.push(Feeding { outgoing, wire: None, has_resumed: false, redial_ms: now.ms });
+        }
+        self.streams.feeding.retain(|feeding| feeding.wire.is_some() || !feeding.outgoing.is_closed());
+        let wants = |feeding: &Feeding| feeding.wire.is_none() && now.ms >= feeding.redial_ms;
+        let dialled = |(at, feeding): (usize, &Feeding)| {
+            let Outgoing { to, stream, session, .. } = *feeding.outgoing;
+            wants(feeding).then_some(Dialled { at, to, stream, session })
+        };
+        self.streams.feeding.iter().enumerate().filter_map(dialled).collect()
+    }
+
+    pub(in crate::simulation) fn note_dialled(&mut self, at: usize, wire: u64) {
+        (self.streams.feeding[at].wire, self.streams.feeding[at].has_resumed) = (Some(wire), false);
+    }
+
+    /// Accepts another node's stream on a wire, and returns the bytes to send first.
+    pub(in crate::simulation) fn accept_stream(
+        &mut self,
+        wire: u64,
+        from: Identity,
+        (stream, session): (u16, u64),
+    ) -> Vec<u8> {
+        let applier = Applier::new(&self.replication, from, stream, session);
+        let mut acks = Vec::new();
+        applier.put_refusals(&mut acks);
+        put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
+        self.streams.applying.insert(wire, applier);
+        acks
+    }
+
+    /// Handles bytes that have arrived for a stream, and returns the bytes to send back. Returns `None` if the wire is
+    /// not a stream.
+    pub(in crate::simulation) fn on_stream_bytes(&mut self, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+        if let Some(applier) = self.streams.applying.get_mut(&wire) {
+            let mut acks = Vec::new();
+            applier.apply(bytes, &mut acks).expect("members make sense");
+            // All simulated nodes share one allocator, so chance takes the place of a measurement.
+            if self.lacks_memory && fastrand::u8(..16) == 0 {
+                put_ack(&mut acks, &Ack::Shed { share: fastrand::u32(..SHARE_ALL / 2), is_full: fastrand::bool() });
+            }
+            put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
+            return Some(acks);
+        }
+        let feeding = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire))?;
+        if feeding.has_resumed {
+            self.replication.on_acks(&feeding.outgoing, bytes).expect("members make sense");
+        } else {
+            feeding.has_resumed = self.replication.on_first_acks(&feeding.outgoing, bytes).expect("members make sense");
+        }
+        Some(Vec::new())
+    }
+
+    pub(in crate::simulation) fn on_stream_broken(&mut self, now: Now, wire: u64) {
+        self.streams.applying.remove(&wire);
+        if let Some(feeding) = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire)) {
+            (feeding.wire, feeding.redial_ms) = (None, now.ms + REDIAL_DELAY_MS);
+        }
+    }
+
+    /// Returns the frames that the streams have to send, by wire, and the wires of streams that have ended.
+    pub(in crate::simulation) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
+        let (mut out, mut ended) = (Vec::new(), Vec::new());
+        let cx = Context::from_waker(Waker::noop());
+        for feeding in &self.streams.feeding {
+            let Some(wire) = feeding.wire.filter(|_| feeding.has_resumed) else { continue };
+            while feeding.outgoing.poll_work(&cx).is_ready() {
+                self.replication.forward_events(&feeding.outgoing);
+                if feeding.outgoing.is_closed() {
+                    ended.push(wire);
+                    break;
+                }
+                let mut frames = Vec::new();
+                feeding.outgoing.take_frames(&mut frames, WRITE_LEN_MAX);
+                out.extend(frames.iter().map(|frame| (wire, frame.bytes.clone())));
+            }
+        }
+        (out, ended)
+    }
+
+    /// Whether all records of its streams have been acknowledged.
+    pub(in crate::simulation) fn has_quiet_streams(&self) -> bool {
+        self.streams.feeding.iter().all(|feeding| feeding.outgoing.lag(0).records == 0)
+    }
+}

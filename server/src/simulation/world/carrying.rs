@@ -1,0 +1,251 @@
+//! Carries messages and bytes between the hosts.
+
+use rondache_cluster::{member::MemberInfo, simulation::Kind};
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Event, What, World};
+use crate::{
+    cluster::thread::seeds::Found,
+    simulation::{
+        node::{Parcel, SimNode, bus_addr, host_at},
+        wires::{End, Signal, Use},
+    },
+};
+
+/// The time limit for a handshake.
+const DIAL_DEADLINE_MS: u64 = 1_000;
+/// As in `bus/relay.rs`: a direct connection has this long before another node is asked to pass it on.
+const HEAD_START_MS: u64 = 250;
+
+impl World {
+    pub(super) fn post(&mut self, at_ms: u64, host: usize, life: Option<Identity>, what: What) {
+        self.sent += 1;
+        self.queue.insert((at_ms, self.sent), Event { host, life, what });
+    }
+
+    /// Sends a control message. Messages between the same two hosts stay in order.
+    fn send(&mut self, from: usize, to: usize, life: Option<Identity>, what: What) {
+        let via = self.relay_for(from, to);
+        let first_hop = via.map_or(to, |(via, _)| via);
+        if let Some(at_ms) = self.network.arrival_ms(&mut self.random, Kind::Control, (from, first_hop), self.now_ms) {
+            self.post(at_ms, to, life, what);
+        }
+    }
+
+    /// Returns a node that can relay between two hosts, if they cannot reach each other.
+    fn relay_for(&self, from: usize, to: usize) -> Option<End> {
+        if self.network.is_joined(from, to) {
+            return None;
+        }
+        let reaches_both = |via: &usize| self.network.is_joined(from, *via) && self.network.is_joined(*via, to);
+        let via = (0..self.hosts.len()).find(|via| self.is_running(*via) && reaches_both(via))?;
+        self.hosts[via].node.as_ref().filter(|node| node.is_joined).map(|node| (via, node.identity))
+    }
+
+    pub(super) fn send_parcels(&mut self, host: usize, node: &mut SimNode) {
+        for parcel in std::mem::take(&mut node.outbox) {
+            match parcel {
+                Parcel::Datagram(to, payload) => {
+                    let to = host_at(&to);
+                    for at_ms in self.network.datagram_ms(&mut self.random, (host, to), self.now_ms) {
+                        self.post(at_ms, to, None, What::Datagram(payload.clone()));
+                    }
+                }
+                Parcel::Control(to, message) => {
+                    self.send(host, self.places[&to], Some(to), What::Control(node.identity, message));
+                }
+                Parcel::AskAlive(to, round) => {
+                    self.send(host, self.places[&to], Some(to), What::AskAlive(node.identity, round));
+                }
+                Parcel::Join(info) if node.founding.is_some() => self.ask_saved_members(host, node, &info),
+                Parcel::Join(info) => {
+                    let to = self.random.usize(..self.hosts.len());
+                    if to != host {
+                        self.send(host, to, None, What::Join(info));
+                    }
+                }
+                Parcel::Probe(of) => {
+                    let place = self.places[&of];
+                    let is_there = self.hosts[place].node.as_ref().is_some_and(|node| node.identity == of);
+                    if !is_there && place != host && self.network.is_joined(host, place) {
+                        let at_ms = self.now_ms + 2 * self.network.delay_ms(&mut self.random, (host, place));
+                        self.post(at_ms, host, Some(node.identity), What::Absent(of));
+                    }
+                }
+            }
+        }
+    }
+
+    /// One round of a node that looks for its former cluster, as in `thread/joining.rs`.
+    fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+        let (saved, mut found) = (self.hosts[host].saved.clone(), Vec::new());
+        for to in saved.iter().map(|info| host_at(&info.addrs.bus)) {
+            match &self.hosts[to].node {
+                _ if !self.network.is_joined(host, to) => found.push(Found::Silence),
+                None => found.push(Found::Nobody),
+                Some(other) if !other.is_joined => found.push(Found::Seeker(other.identity)),
+                Some(_) => self.send(host, to, None, What::Join(Box::new(me.clone()))),
+            }
+        }
+        let is_alone = !node.is_joined && found.len() == saved.len();
+        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.may_found(me.identity, &found)) {
+            self.note(&("starts the cluster again", host));
+            node.found_again(self.now(), saved);
+        }
+    }
+
+    pub(super) fn handle(&mut self, host: usize, node: &mut SimNode, what: What) {
+        let now = self.now();
+        match what {
+            What::Datagram(payload) => node.on_datagram(now, &payload),
+            What::Control(from, message) => node.on_control(now, from, message),
+            What::Join(info) if node.is_joined => {
+                let joiner = info.identity;
+                let members = node.on_joiner(now, *info);
+                self.send(host, self.places[&joiner], Some(joiner), What::Welcome(members));
+            }
+            What::Join(_) => {}
+            What::Welcome(members) => node.enter(now, members),
+            What::AskAlive(who, round) => {
+                let is_alive = node.answer_alive(&who);
+                self.send(host, self.places[&who], Some(who), What::Alive(round, is_alive));
+            }
+            What::Alive(round, is_alive) => node.on_alive(now, round, is_alive),
+            What::Absent(of) => node.on_absent(now, of),
+            What::Wire(wire, signal) => self.handle_signal(host, node, wire, signal),
+        }
+    }
+
+    fn handle_signal(&mut self, host: usize, node: &mut SimNode, wire: u64, signal: Signal) {
+        let now = self.now();
+        match signal {
+            Signal::Accept(used_for, from) => self.accept(host, node, wire, used_for, from),
+            Signal::Opened => {
+                if let Some(open) = self.wires.get_mut(wire) {
+                    open.is_open = true;
+                    node.on_link_open(wire);
+                }
+            }
+            Signal::TimedOut => {
+                if self.wires.get(wire).is_some_and(|wire| !wire.is_open) {
+                    self.break_wire(wire);
+                }
+            }
+            Signal::Broken => {
+                node.on_stream_broken(now, wire);
+                node.on_link_broken(now, wire);
+            }
+            // Bytes that were on their way when the wire broke are lost.
+            Signal::Bytes(_) if self.wires.get(wire).is_none() => {}
+            Signal::Bytes(bytes) => {
+                let answer = node.on_stream_bytes(wire, &bytes);
+                let answer = answer.or_else(|| node.on_link_bytes(now, wire, &bytes)).unwrap_or_default();
+                self.send_bytes(wire, &node.identity, answer);
+            }
+        }
+    }
+
+    /// Accepts a connection if it comes from a live member. The real check is in `bus/listener.rs`.
+    fn accept(&mut self, host: usize, node: &mut SimNode, wire: u64, used_for: Use, from: Identity) {
+        let Some(dialled) = self.wires.get(wire) else { return };
+        if !node.view.is_alive(&from) {
+            return self.break_wire(wire);
+        }
+        let (dialler, life) = dialled.ends[0];
+        let at_ms = self.now_ms + self.network.delay_ms(&mut self.random, (host, dialler));
+        self.post(at_ms, dialler, Some(life), What::Wire(wire, Signal::Opened));
+        match used_for {
+            Use::Forward => node.accept_link(dialler, wire),
+            Use::Stream(stream, session) => {
+                let hello = node.accept_stream(wire, from, (stream, session));
+                self.send_bytes(wire, &node.identity, hello);
+            }
+        }
+    }
+
+    /// Connects the wires that a node's streams and links need.
+    pub(super) fn dial(&mut self, host: usize, node: &mut SimNode) {
+        let now = self.now();
+        for dialled in node.streams_to_dial(now) {
+            let used_for = Use::Stream(dialled.stream, dialled.session);
+            let wire = self.dial_one(host, node.identity, dialled.to, used_for);
+            node.note_dialled(dialled.at, wire);
+        }
+        for (peer, to) in node.links_to_dial(now) {
+            let wire = self.dial_one(host, node.identity, to, Use::Forward);
+            node.note_link(peer, wire);
+        }
+    }
+
+    fn dial_one(&mut self, from: usize, me: Identity, to: Identity, used_for: Use) -> u64 {
+        let place = self.places[&to];
+        let via = self.relay_for(from, place);
+        let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via);
+        if via.is_some() || self.network.is_joined(from, place) {
+            let head_start_ms = if via.is_some() { HEAD_START_MS } else { 0 };
+            let at_ms = self.now_ms + head_start_ms + self.network.delay_ms(&mut self.random, (from, place));
+            self.post(at_ms, place, Some(to), What::Wire(wire, Signal::Accept(used_for, me)));
+        }
+        self.post(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), What::Wire(wire, Signal::TimedOut));
+        wire
+    }
+
+    /// Sends the waiting bytes of a node's streams and links.
+    pub(super) fn send_frames(&mut self, host: usize, node: &mut SimNode) {
+        debug_assert_eq!(bus_addr(host), node.membership.me().addrs.bus);
+        let (frames, ended) = node.take_stream_frames();
+        let (more, more_ended) = node.take_link_frames();
+        for (wire, bytes) in frames.into_iter().chain(more) {
+            self.send_bytes(wire, &node.identity, bytes);
+        }
+        ended.into_iter().chain(more_ended).for_each(|wire| self.break_wire(wire));
+    }
+
+    fn send_bytes(&mut self, wire: u64, from: &Identity, mut bytes: Vec<u8>) {
+        let Some(used) = self.wires.get_mut(wire).filter(|_| !bytes.is_empty()) else { return };
+        let side = used.side_of(from);
+        let (place, life) = used.ends[1 - side];
+        let arrival_ms = used.arrival_ms(side, &mut bytes, &self.network, &mut self.random, self.now_ms);
+        if let Some(at_ms) = arrival_ms {
+            self.post(at_ms, place, Some(life), What::Wire(wire, Signal::Bytes(bytes)));
+        }
+    }
+
+    /// Breaks a wire. Both ends are notified.
+    pub(super) fn break_wire(&mut self, id: u64) {
+        let Some(wire) = self.wires.remove(id) else { return };
+        for (place, life) in wire.ends {
+            self.post(self.now_ms + 1, place, Some(life), What::Wire(id, Signal::Broken));
+        }
+    }
+
+    /// Delivers bytes that were held during a cut, and breaks wires whose senders have given up.
+    pub(super) fn look_at_wires(&mut self) {
+        let (given_up, goes_on) = self.wires.look(&self.network, self.now_ms);
+        given_up.into_iter().for_each(|wire| self.break_wire(wire));
+        for (wire, side, bytes) in goes_on {
+            if let Some((_, from)) = self.wires.get(wire).map(|wire| wire.ends[side]) {
+                self.send_bytes(wire, &from, bytes);
+            }
+        }
+    }
+
+    /// Breaks the wires of a node that has ended. If the network is cut, the other end cannot notice yet.
+    pub(super) fn end_wires_of(&mut self, life: &Identity) {
+        for id in self.wires.of(life) {
+            let Some(wire) = self.wires.get(id) else { continue };
+            let was_passed_on = wire.via.is_some_and(|(_, via)| via == *life);
+            if was_passed_on || self.network.is_joined(wire.ends[0].0, wire.ends[1].0) {
+                self.break_wire(id);
+            }
+        }
+    }
+
+    /// Breaks a random open wire.
+    pub(in crate::simulation) fn break_some_wire(&mut self) {
+        if let Some(wire) = self.wires.any(&mut self.random) {
+            self.note(&("break", wire));
+            self.break_wire(wire);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The TLS configuration for new connections. It changes with the settings, and with the files that they name.
+
+use std::{fs, os::unix::fs::MetadataExt, sync::Arc};
+
+use parking_lot::Mutex;
+use tokio_rustls::rustls::ServerConfig;
+
+use super::certificates::{self, TlsError};
+use crate::config::{settings::Settings, tls::TlsSettings};
+
+/// The configuration in force. It is empty if no port uses TLS.
+#[derive(Debug, Default)]
+pub struct CurrentTls(Mutex<Option<Loaded>>);
+
+/// A configuration, and what it was made from.
+#[derive(Debug)]
+pub struct Loaded {
+    config: Arc<ServerConfig>,
+    source: Source,
+}
+
+/// Settings, and the state of the files that they name.
+#[derive(Debug, PartialEq, Eq)]
+struct Source {
+    settings: TlsSettings,
+    files: Vec<Option<FileState>>,
+}
+
+/// Differs after every change of a file, and if another file has taken its place.
+#[derive(Debug, PartialEq, Eq)]
+struct FileState {
+    inode: u64,
+    bytes: u64,
+    changed: (i64, i64),
+}
+
+impl Source {
+    fn look(settings: &TlsSettings) -> Self {
+        let named = [&settings.cert_file, &settings.key_file, &settings.ca_cert_file, &settings.ca_cert_dir];
+        let in_dir = certificates::files_in(&settings.ca_cert_dir).unwrap_or_default();
+        let files = named.into_iter().chain(&in_dir).map(|path| FileState::of(path)).collect();
+        Self { settings: settings.clone(), files }
+    }
+}
+
+impl FileState {
+    /// `None`: there is no such file.
+    fn of(path: &str) -> Option<Self> {
+        let metadata = fs::metadata(path).ok()?;
+        let changed = (metadata.ctime(), metadata.ctime_nsec());
+        Some(Self { inode: metadata.ino(), bytes: metadata.len(), changed })
+    }
+}
+
+impl Loaded {
+    /// Reads the files that the settings name. `None`: no port uses TLS.
+    ///
+    /// # Errors
+    /// A file is missing or invalid.
+    pub fn load(settings: &Settings) -> Result<Option<Self>, TlsError> {
+        if !settings.needs_certificate() {
+            return Ok(None);
+        }
+        // Before the files are read: if one changes in between, it is read again at the next check.
+        let source = Source::look(&settings.tls);
+        let config = Arc::new(certificates::configure(&settings.tls)?);
+        Ok(Some(Self { config, source }))
+    }
+}
+
+impl CurrentTls {
+    /// Replaces the configuration. Present connections keep theirs.
+    pub fn set(&self, loaded: Option<Loaded>) {
+        *self.0.lock() = loaded;
+    }
+
+    /// The configuration for a new connection.
+    pub(crate) fn config(&self) -> Option<Arc<ServerConfig>> {
+        self.0.lock().as_ref().map(|loaded| loaded.config.clone())
+    }
+
+    /// Loads the configuration again if the settings or the files have changed. If they cannot be used, the previous
+    /// configuration stays until the next change.
+    pub(crate) fn refresh(&self, settings: &Settings) {
+        let source = Source::look(&settings.tls);
+        if self.0.lock().as_ref().is_none_or(|loaded| loaded.source == source) {
+            return;
+        }
+        match Loaded::load(settings) {
+            Ok(loaded) => {
+                self.set(loaded);
+                tracing::info!("the files for TLS have changed: new connections use them");
+            }
+            Err(error) => {
+                tracing::warn!("the changed files for TLS cannot be used, so the previous ones stay in force: {error}");
+                if let Some(loaded) = &mut *self.0.lock() {
+                    loaded.source = source;
+                }
+            }
+        }
+    }
+}
