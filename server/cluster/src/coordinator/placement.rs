@@ -208,6 +208,10 @@ impl Coordinator {
             if placement.publisher() != self.me {
                 self.publishing.put_off(now_ms + self.settings.placement_debounce_ms);
             }
+            if !placement.names(&self.me) {
+                // The publisher may have been cut off so briefly that this node's view has not changed.
+                self.publishing.await_another(now_ms + self.settings.placement_wait_ms);
+            }
             self.placement = Some(placement);
             self.reconsider_all();
         }

@@ -57,7 +57,12 @@ impl Coordinator {
             Some(mine) if self.owns(slot) && row.owner != self.me && mine.claim.firm_epoch == row.claim.firm_epoch => {
                 self.conflict(io, mine, row);
             }
-            Some(known) if from != known.owner && self.is_disputed(known, &row) => {}
+            Some(known) if from != known.owner && self.is_disputed(known, &row) => {
+                if row.replicas.contains(&self.me) {
+                    // The claimant's stream has moved this replica to its epoch, and the owner may never see the claim.
+                    self.superseded.note(&row);
+                }
+            }
             Some(known) if from != known.owner && self.is_given_back(known, &row) => {}
             _ => self.accept(io, before.as_ref(), row),
         }
@@ -274,7 +279,10 @@ impl Coordinator {
         let is_named = row.replicas.contains(&self.me);
         let is_as_planned =
             || !is_named && self.placement.as_ref().is_some_and(|placement| placement.nodes(row.slot).eq(holders()));
-        let is_enough = is_copied || (is_as_planned() && !self.awaits_placement(now_ms));
+        // A node that was cut off plans no replicas. Its placement may win for a moment after the partition.
+        let could_replicate = self.settings.replicas > 0
+            && self.view.get(&self.me).is_some_and(|me| !me.info.is_leaving && me.info.weight > 0);
+        let is_enough = is_copied || (!could_replicate && is_as_planned() && !self.awaits_placement(now_ms));
         !is_enough || row.owner == self.me || self.owner_state(&row.owner) != OwnerState::Serving
     }
 

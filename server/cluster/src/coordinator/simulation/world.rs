@@ -428,7 +428,7 @@ impl World {
     fn check_left(&mut self, host: usize) {
         if self.nodes[host].is_leaving && self.nodes[host].coordinator.has_left() {
             self.note(&("has left", host));
-            self.nodes[host].is_up = false;
+            self.end(host);
             self.nodes[host].has_left = true;
         }
     }
