@@ -243,10 +243,8 @@ impl Frame<'_, '_, '_> {
             }
             Record::FillBegin { slot, at } => {
                 let routing = &self.replication.node.cluster.routing;
-                let begun = self.control(slot, |control| {
-                    routing.forget_replica(slot);
-                    control.fill_begins(at)
-                });
+                let begun =
+                    self.control(slot, |control| control.fill_begins(at).map(|()| routing.forget_replica(slot)));
                 if begun.is_ok() {
                     self.inbound.begins(slot, at.epoch);
                     self.scratch.refused.retain(|refused| *refused != slot);

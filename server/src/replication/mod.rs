@@ -76,8 +76,8 @@ pub struct Replication {
 #[derive(Debug, Default)]
 struct Losses {
     has_overflowed: bool,
-    /// Peers that have died. Bound: the number of peers.
-    peers: Vec<Identity>,
+    /// The streams to peers that have died. Bound: the streams of one tick of the mover.
+    closed: Vec<Arc<Outgoing>>,
 }
 
 /// The outputs of a [`Replication`].
@@ -164,8 +164,8 @@ impl Replication {
         for stream in streams.iter().flat_map(|streams| streams.iter()) {
             stream.close();
         }
-        if streams.is_some() {
-            self.losses.lock().peers.push(*peer);
+        if let Some(streams) = streams {
+            self.losses.lock().closed.extend(streams.iter().cloned());
             self.fills_changed.notify_one();
         }
     }
@@ -214,8 +214,16 @@ impl Replication {
     /// Like the methods below, it may wait for a shard's lock.
     pub fn forget_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
-        if losses.has_overflowed || !losses.peers.is_empty() {
-            self.forget_lost(slots, |identity| losses.peers.contains(identity));
+        if losses.has_overflowed || !losses.closed.is_empty() {
+            self.forget_lost(slots);
+        }
+        // A write that met a closed stream has removed its replica already, and no connection forwards that event.
+        for stream in losses.closed {
+            for event in stream.take_events() {
+                if let StreamEvent::Lost { slot, epoch } = event {
+                    self.tell(PlaneEvent::ReplicaLost { slot, epoch, to: stream.to });
+                }
+            }
         }
     }
 
@@ -244,10 +252,10 @@ impl Replication {
         }
     }
 
-    fn forget_lost(&self, slots: u16, is_gone: impl Fn(&Identity) -> bool) {
+    fn forget_lost(&self, slots: u16) {
         let mut lost = Vec::new();
         for slot in 0..slots {
-            self.node.store.control(slot, |control| control.forget_lost(&is_gone, &mut lost));
+            self.node.store.control(slot, |control| control.forget_lost(&mut lost));
             for (epoch, to) in lost.drain(..) {
                 self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
             }

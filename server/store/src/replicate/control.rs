@@ -263,13 +263,13 @@ impl SlotControl<'_> {
         Some((epoch, to))
     }
 
-    /// Removes replicas whose streams have overflowed, or whose nodes are `gone`.
-    pub fn forget_lost(&mut self, gone: impl Fn(&Identity) -> bool, lost: &mut Vec<LostReplica>) {
+    /// Removes replicas whose streams have overflowed, or are closed.
+    pub fn forget_lost(&mut self, lost: &mut Vec<LostReplica>) {
         let Some(slots) = self.shard.slots.as_deref_mut() else { return };
         let state = slots.state_mut(self.slot);
         let epoch = state.at.epoch;
         state.replicas.retain(|link| {
-            let is_lost = link.is_lost() || gone(&link.to());
+            let is_lost = link.is_lost() || link.outgoing.is_closed();
             if is_lost {
                 lost.push((epoch, link.to()));
             }
