@@ -14,7 +14,7 @@ use super::{owner::Serving, worker::Worker};
 use crate::{
     config::settings::Settings,
     node::Node,
-    request::encode::FRAME_LEN_MAX,
+    request::encode::{FRAME_LEN_MAX, write_request},
     session::harness::show_reply,
     system::clock::{self, simulated::Times},
 };
@@ -58,11 +58,17 @@ impl Owner {
 
     /// Sends `INCR k` as another node would. `tried_ms_ago`: the age of the first attempt if this is a retry.
     fn incr(&mut self, number: u64, tried_ms_ago: Option<u32>) -> (Status, String) {
+        self.send("INCR k", number, tried_ms_ago)
+    }
+
+    fn send(&mut self, line: &str, number: u64, tried_ms_ago: Option<u32>) -> (Status, String) {
+        let mut request = Vec::new();
+        write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, ORIGIN);
         let manner =
             Manner { is_retry: tried_ms_ago.is_some(), age_ms: tried_ms_ago.unwrap_or(0), ..Manner::default() };
-        encoder.request(&mut payload, manner, number, b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n");
+        encoder.request(&mut payload, manner, number, &request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         self.serving.take_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
@@ -115,4 +121,13 @@ fn retry_after_its_write_may_be_forgotten_has_an_unknown_outcome() {
     assert_eq!(owner.incr(2, None), done(":2|"));
     assert_eq!(owner.incr(1, Some(HOUR_MS as u32)), (Status::Unknown, String::new()));
     assert_eq!(owner.incr(3, None), done(":3|"));
+}
+
+#[test]
+fn retried_pipeline_does_not_run_writes_again_that_changed_nothing() {
+    let mut owner = Owner::new(5_000);
+    let pipeline = ["DEL k", "SET k text", "INCR k", "SET k 5"];
+    let mut send = |age_ms| pipeline.iter().zip(1..).map(|(line, at)| owner.send(line, at, age_ms)).collect::<Vec<_>>();
+    assert_eq!(send(None), send(Some(0)));
+    assert_eq!(owner.incr(5, None), done(":6|"));
 }

@@ -1,7 +1,6 @@
 //! The tasks behind a worker's links: one for the socket of each link, and one timer for all waiting batches.
 
 use std::{
-    future::Future,
     io,
     os::fd::AsFd,
     pin::Pin,

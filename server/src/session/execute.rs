@@ -164,10 +164,15 @@ impl<'e, 's> Executor<'e, 's> {
         let outcome = match (result, blocked) {
             (Err(error), _) => {
                 self.take_back(reply_from, out);
-                return self.fail_executed(session, index, error, out);
+                let outcome = self.fail_executed(session, index, error, out);
+                self.remember_if_unchanged(spec, planned, reply_from, out);
+                return outcome;
             }
             (Ok(()), Some(spec)) => Outcome::Blocked(blocking::enroll(self, session, args, index, spec)),
-            (Ok(()), None) => Outcome::Done,
+            (Ok(()), None) => {
+                self.remember_if_unchanged(spec, planned, reply_from, out);
+                Outcome::Done
+            }
         };
         self.follow_up(session, spec, reply_from, out);
         outcome
@@ -236,6 +241,24 @@ impl<'e, 's> Executor<'e, 's> {
             return Ok(waits_at.map(Outcome::Remote));
         }
         Ok(None)
+    }
+
+    /// See [`Keyspace::remember_unchanged`].
+    #[inline]
+    fn remember_if_unchanged(
+        &mut self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reply_from: usize,
+        out: &[u8],
+    ) {
+        if self.caller.is_node()
+            && spec.flags.contains(Flags::WRITE)
+            && self.ks.written().is_empty()
+            && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
+        {
+            self.ks.remember_unchanged(slot, &out[reply_from..]);
+        }
     }
 
     /// Discards what a read has found at this node's replica, and lets the owner execute it.

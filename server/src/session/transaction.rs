@@ -199,6 +199,13 @@ impl Executor<'_, '_> {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
         }
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
+        if self.caller.is_node()
+            && self.ks.written().is_empty()
+            && commands.iter().any(|queued| queued.has(Flags::WRITE))
+            && let Some(slot) = first_only_slot(commands)
+        {
+            self.ks.remember_unchanged(slot, &out[reply_from..]);
+        }
         if self.is_clustered {
             self.note_written(session);
         }

@@ -117,6 +117,17 @@ impl<'s> Keyspace<'s> {
         (self.pending, self.wakes) = (pending, wakes);
     }
 
+    /// Stores the reply of a remote write that has changed nothing. Otherwise a retry would run it again, after later
+    /// writes of its pipeline: the DEL of a missing key would delete the value that the next command has set.
+    pub fn remember_unchanged(&mut self, slot: u16, reply: &[u8]) {
+        let shard = usize::from(slot) % SHARDS;
+        let Some(id) = self.forwarded.filter(|_| self.holds(shard)) else { return };
+        let (forwarded, now_ms) = (Forwarded { id, reply, retention: self.retention }, self.now_ms());
+        let mut wakes = std::mem::take(&mut self.wakes);
+        self.shard_mut(shard).append_unchanged(slot, forwarded, now_ms, &mut wakes);
+        self.wakes = wakes;
+    }
+
     fn note_written(&mut self, written: Written) {
         match self.written.last_mut() {
             Some(last) if last.slot == written.slot => *last = written,

@@ -111,6 +111,19 @@ impl Shard {
         Some(at)
     }
 
+    /// Remembers a remote write that has no effect, here and at the slot's replicas.
+    pub(crate) fn append_unchanged(&mut self, slot: u16, forwarded: Forwarded<'_>, now_ms: u64, wakes: &mut Wakes) {
+        // Without its reply a retry could only fail. To run it again is better.
+        let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
+        let write = Write { id: forwarded.id, reply: Some(forwarded.reply) };
+        slots.recent.put(slot, forwarded.retention, &write);
+        let state = slots.state_mut(slot);
+        let span = Span { slot, before: state.at.seq, at: state.at, write: None };
+        state.replicas.retain_mut(|link| {
+            link.append_or_tell(&span, now_ms, wakes, |buf| put_wrote(buf, slot, span.at.epoch, &write))
+        });
+    }
+
     /// As `append_effects`, for a slot with a replica that is still being filled, which may need other records.
     #[cold]
     fn append_as_needed(&mut self, span: &Span<'_>, pending: &PendingEffects, now_ms: u64, wakes: &mut Wakes) {
