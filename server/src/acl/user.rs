@@ -190,7 +190,7 @@ impl fmt::Debug for PasswordHash {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{acl::rules::change, command::registry, request::args::OwnedArgs};
+    use crate::{acl::rules::change, request::args::OwnedArgs};
 
     fn user(rules: &str) -> User {
         let mut user = User::new("u", false);

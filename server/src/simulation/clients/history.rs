@@ -191,8 +191,16 @@ impl History {
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
         // An event at the same time as a failover may have been before or after it. A write without a reply is either
         // undone by the next failover, or stays.
-        let is_told_at = |write: &Operation| write.returned.or_else(|| next_failover(self.ended[&write.client]));
-        let made_it = operations.iter().filter(|write| write.called <= seen && has_made_it(write.action));
-        next_failover(seen).is_some_and(|at| made_it.filter_map(is_told_at).any(|told| told >= at))
+        let told_at = |write: &Operation| {
+            let ended = self.ended[&write.client];
+            write.returned.or_else(|| next_failover(ended)).unwrap_or(ended)
+        };
+        let undoes = |at: Duration| {
+            let mut made_it =
+                operations.iter().filter(|write| write.called <= seen.min(at) && has_made_it(write.action));
+            made_it.any(|write| told_at(write) >= at)
+        };
+        // A read may run before a failover and get its reply after it: with its pipeline, or from a frozen node.
+        [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
     }
 }

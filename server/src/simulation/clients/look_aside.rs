@@ -5,7 +5,8 @@
 //!
 //! - It is no error, and a GET takes no longer than its bound.
 //! - While loads are shorter than `WAIT`, a key has one load at a time, and one more when its owner changes.
-//! - `LEASE` + 2 × `DOUBT` after a key's last write, its value is the origin's.
+//! - `LEASE` + 2 × `DOUBT` after a key's last write, its value is the origin's. If a failover delays the SET of a load
+//!   beyond `LEASE`, the time counts from that SET: 2 × `DOUBT`.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,9 @@ use super::{
 };
 
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
-pub(in crate::simulation) const CONVERGED_MS: u64 = 3000 + 2 * 1000;
+pub(in crate::simulation) const CONVERGED_MS: u64 = LEASE_MS + 2 * DOUBT_MS;
+const LEASE_MS: u64 = 3000;
+const DOUBT_MS: u64 = 1000;
 /// One key in each of these slots.
 const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
 /// The first clients write. Each has its own keys.
@@ -30,6 +33,8 @@ struct Row {
     /// When the cache acknowledged its last write. `None`: a write is under way, or there was none.
     written_ms: Option<u64>,
     loads: usize,
+    /// When the cache last acknowledged a load that was outdated.
+    outdated_ms: u64,
 }
 
 /// The origin, and the state of the application's clients.
@@ -79,13 +84,20 @@ impl Application for LookAside {
                 self.loading.insert(call.client, (now.ms + load_ms, Ask::Set(slot, row.version)));
             }
             Value::Bulk(text) => {
-                if row.written_ms.is_some_and(|written_ms| call.called_ms > written_ms + CONVERGED_MS) {
+                if row.written_ms.is_some_and(|written_ms| {
+                    call.called_ms > (written_ms + LEASE_MS).max(row.outdated_ms) + 2 * DOUBT_MS
+                }) {
                     assert_eq!(number_of(text), row.version, "written at {:?}: {}", row.written_ms, told());
                     self.compared += 1;
                 }
             }
             _ if call.client < WRITERS => row.written_ms = Some(now.ms),
-            _ => row.loads -= 1,
+            _ => {
+                row.loads -= 1;
+                if *ask != Ask::Set(slot, row.version) {
+                    row.outdated_ms = now.ms;
+                }
+            }
         }
     }
 }
