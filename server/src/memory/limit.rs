@@ -7,7 +7,7 @@
 //! ```text
 //! resident   = allocated + gaps
 //! excess     = resident − tolerated, smoothed
-//! limit      = maxmemory + memory of the empty node − 2 × excess
+//! limit      = maxmemory + allowance − 2 × excess
 //! ```
 //!
 //! Evicting scattered keys frees few pages. If the limit fell because of that, it would never stop falling. So the
@@ -21,8 +21,11 @@ const TOLERATED_PERCENT: u64 = 103;
 /// filled pages.
 const TOLERATED_BYTES: u64 = 2 * 1024 * 1024;
 
-/// The largest part of the empty node's memory that does not count against `maxmemory`.
+/// The largest part of the empty node's memory that does not count against a small `maxmemory`.
 const EMPTY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// Only a `maxmemory` below this gets that allowance: the empty node would use up too much of it.
+const SMALL_BYTES: u64 = 24 * 1024 * 1024;
 
 /// The limit never falls below this percentage of `maxmemory`.
 const PERCENT_MIN: u64 = 70;
@@ -74,7 +77,12 @@ impl Limit {
             return 0;
         }
         let least = self.maxmemory_bytes / 100 * PERCENT_MIN;
-        self.maxmemory_bytes.saturating_sub(2 * self.excess_bytes).max(least) + self.empty_bytes
+        self.maxmemory_bytes.saturating_sub(2 * self.excess_bytes).max(least) + self.allowance_bytes()
+    }
+
+    /// The allowance ends gradually, so that a higher `maxmemory` never gives a lower limit.
+    fn allowance_bytes(&self) -> u64 {
+        self.empty_bytes.min(SMALL_BYTES.saturating_sub(self.maxmemory_bytes))
     }
 
     /// The resident memory that is always tolerated.
@@ -101,7 +109,7 @@ mod tests {
         let mut limit = limit(100 * MIB);
         for resident in [20, 60, 100, 108, 109, 107] {
             limit.look(resident * MIB);
-            assert_eq!(limit.bytes(), 104 * MIB);
+            assert_eq!(limit.bytes(), 100 * MIB);
         }
     }
 
@@ -113,7 +121,7 @@ mod tests {
         // Evictions free few pages at first. New entries fill the gaps, and older pages become empty.
         for resident in (60..=110).rev() {
             limit.look(resident * MIB);
-            assert_eq!(limit.bytes(), 54 * MIB);
+            assert_eq!(limit.bytes(), 50 * MIB);
         }
         // Memory that was returned to the system is not tolerated again.
         (0..100).for_each(|_| limit.look(70 * MIB));
@@ -125,13 +133,18 @@ mod tests {
         let mut limit = limit(100 * MIB);
         // 10 MiB more than tolerated.
         limit.look(119 * MIB);
-        assert!((102 * MIB..104 * MIB).contains(&limit.bytes()));
+        assert!((98 * MIB..100 * MIB).contains(&limit.bytes()));
         (0..200).for_each(|_| limit.look(119 * MIB));
-        assert!((83 * MIB..86 * MIB).contains(&limit.bytes()), "{}", limit.bytes());
+        assert!((79 * MIB..82 * MIB).contains(&limit.bytes()), "{}", limit.bytes());
         (0..200).for_each(|_| limit.look(500 * MIB));
-        assert_eq!(limit.bytes(), 74 * MIB);
+        assert_eq!(limit.bytes(), 70 * MIB);
         (0..500).for_each(|_| limit.look(100 * MIB));
-        assert!(limit.bytes() > 103 * MIB);
+        assert!(limit.bytes() > 99 * MIB);
+    }
+
+    #[test]
+    fn empty_node_counts_only_against_large_limits() {
+        assert_eq!([1, 20, 22, 24, 32].map(|mib| limit(mib * MIB).bytes() / MIB), [5, 24, 24, 24, 32]);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //!
 //! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
 //! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
-//! the control thread evicts keys (`node/evicting.rs`).
+//! the control thread evicts keys (`runtime/evicting.rs`).
 
 mod freeing;
 mod limit;
@@ -155,7 +155,7 @@ impl Memory {
         true
     }
 
-    /// Records the present use as that of an empty node. It does not count against `maxmemory`.
+    /// Records the present use as that of an empty node. It does not count against a small `maxmemory`.
     pub fn note_empty(&self) {
         let mut limit = self.limit.lock();
         limit.set_empty(self.held().by_keys());
