@@ -27,6 +27,8 @@ pub struct CommandSpec {
     pub legacy_keys: LegacyKeys,
     /// Which of its arguments says how long it may wait.
     pub timeout: Timeout,
+    /// Which of its arguments must not appear in logs.
+    pub secrets: SecretArgs,
     /// Which of its arguments are channels.
     pub channels: ChannelArgs,
     /// Which databases it uses.
@@ -79,6 +81,19 @@ impl LegacyKeys {
     }
 }
 
+/// The arguments of a command that are passwords, or that name users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretArgs {
+    /// There are none.
+    None,
+    /// All from this index on.
+    From(u8),
+    /// The two after the option AUTH.
+    AfterAuth,
+    /// The values of those settings that are secret.
+    Settings,
+}
+
 /// Where a blocking command's timeout is, and in which unit. 0 means that it waits for ever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Timeout {
@@ -119,6 +134,7 @@ impl CommandSpec {
             single_key: false,
             legacy_keys: LegacyKeys { first: 0, last: 0, step: 0 },
             timeout: Timeout::None,
+            secrets: SecretArgs::None,
             channels: ChannelArgs::None,
             databases: DatabaseArgs::Selected,
             spread: Spread::OneSlot,
@@ -189,6 +205,12 @@ impl CommandSpec {
     /// Says that some of its subcommands write. Stands behind [`flags`](Self::flags).
     pub(crate) const fn contains_writes(mut self) -> Self {
         self.flags = self.flags.union(Flags::CONTAINS_WRITES).union(Flags::WRITE);
+        self
+    }
+
+    /// Sets the arguments that must not appear in logs.
+    pub(crate) const fn secrets(mut self, secrets: SecretArgs) -> Self {
+        self.secrets = secrets;
         self
     }
 

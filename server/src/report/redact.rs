@@ -1,6 +1,6 @@
 //! Which arguments are secrets and must not appear in logs.
 
-use rondache_protocol::command::CommandSpec;
+use rondache_protocol::command::{CommandSpec, SecretArgs};
 
 use crate::{config::parameters, request::args::Args};
 
@@ -9,12 +9,11 @@ pub(crate) const REPLACEMENT: &[u8] = b"(redacted)";
 
 /// Whether the argument at `index` is a secret.
 pub(crate) fn hides(spec: &CommandSpec, args: &Args<'_>, index: usize) -> bool {
-    match spec.name {
-        "auth" => index >= 1,
-        "acl" => index >= 2 && ["setuser", "deluser", "getuser"].iter().any(|name| args.is(1, name)),
-        "hello" => (2..index).any(|before| args.is(before, "auth") && index <= before + 2),
-        "config" => args.is(1, "set") && index >= 3 && index % 2 == 1 && is_secret_parameter(args.get(index - 1)),
-        _ => false,
+    match spec.subcommand(args.get(1)).map_or(spec.secrets, |(_, subcommand)| subcommand.secrets) {
+        SecretArgs::From(first) => index >= usize::from(first),
+        SecretArgs::AfterAuth => (2..index).any(|before| args.is(before, "auth") && index <= before + 2),
+        SecretArgs::Settings => index >= 3 && index % 2 == 1 && is_secret_parameter(args.get(index - 1)),
+        SecretArgs::None => false,
     }
 }
 

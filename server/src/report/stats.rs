@@ -55,7 +55,7 @@ pub struct CommandCounters {
 /// The counters of one worker.
 #[derive(Debug)]
 pub struct WorkerStats {
-    /// By index in the command table, followed by those of subcommands: see `registry::subcommand_counter`.
+    /// By index in the command table, followed by those of subcommands: see `table::subcommand_counter`.
     pub commands: Box<[CommandCounters]>,
     /// Executed commands.
     pub executed: Counter,

@@ -1,6 +1,6 @@
 //! The subcommands of ACL.
 
-use crate::command::{CommandSpec, Flags as F, Group};
+use crate::command::{CommandSpec, Flags as F, Group, SecretArgs};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Server, since)
@@ -19,6 +19,7 @@ pub(super) const ACL: &[CommandSpec] = &[
         .flags(FOR_ALL)
         .docs("Lists the command categories, or the commands of one.", "O(1) for a fixed number of commands"),
     command("deluser", -3, "6.0.0")
+        .secrets(SecretArgs::From(2))
         .syntax("username…")
         .flags(FOR_OPERATORS)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -29,6 +30,7 @@ pub(super) const ACL: &[CommandSpec] = &[
         .docs("Tells whether a user may run a command, without running it.", "O(1)"),
     command("genpass", -2, "6.0.0").syntax("[bits]").flags(FOR_ALL).docs("Makes a random password.", "O(1)"),
     command("getuser", 3, "6.0.0")
+        .secrets(SecretArgs::From(2))
         .syntax("username")
         .flags(FOR_OPERATORS)
         .docs("Describes a user.", "O(N) for N rules of the user"),
@@ -46,6 +48,7 @@ pub(super) const ACL: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Writes all users to the ACL file.", "O(N) for N users"),
     command("setuser", -3, "6.0.0")
+        .secrets(SecretArgs::From(2))
         .syntax("username [rule]…")
         .flags(FOR_OPERATORS)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])

@@ -1,6 +1,6 @@
 //! The connection itself.
 
-use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group};
+use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group, SecretArgs};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Connection, since)
@@ -9,6 +9,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("auth", -2, "1.0.0")
+        .secrets(SecretArgs::From(1))
         .syntax("[username] password")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
@@ -23,6 +24,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .docs("Returns the given text.", "O(1)"),
     command("hello", -1, "6.0.0")
+        .secrets(SecretArgs::AfterAuth)
         .syntax("[protover [AUTH username password] [SETNAME name]]")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])

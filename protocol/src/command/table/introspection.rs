@@ -1,6 +1,8 @@
 //! The subcommands of the commands about the server.
 
-use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread};
+use crate::command::{
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, SecretArgs, Spread,
+};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Server, since)
@@ -82,6 +84,7 @@ pub(super) const CONFIG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Writes the current settings to the configuration file.", "O(N) for N settings"),
     command("set", -4, "2.0.0")
+        .secrets(SecretArgs::Settings)
         .syntax("<parameter value>…")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::IDEMPOTENT])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
