@@ -240,11 +240,7 @@ fn sorted_by_weight<'k>(
     Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }
 
-/// Parses a number like C. An empty text is zero.
 fn parse_weight(text: &[u8]) -> Result<f64, CommandError> {
-    if text.is_empty() {
-        return Ok(0.0);
-    }
     number::parse_f64(text)
         .filter(|weight| !weight.is_nan())
         .ok_or(CommandError::coded("ERR One or more scores can't be converted into double"))
