@@ -1,6 +1,7 @@
 //! Rules of style that a program can check. What is checked here needs no reviewer.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -120,7 +121,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
     // thread.
-    let exempt = ["server/src/node/memory/", "server/src/main.rs", "server/src/cli/", "server/src/cluster/simulation/"];
+    let exempt = ["server/src/memory/", "server/src/main.rs", "server/src/cli/", "server/src/simulation/"];
     let is_node = |source: &&Source| {
         source.path.starts_with("server/src/")
             && !source.path.ends_with("tests.rs")
@@ -162,4 +163,95 @@ fn files_that_the_guides_for_engineers_name_exist() {
     let is_missing = |path: &&str| !sources.iter().any(|source| source.path.contains(path));
     let places: Vec<String> = text.split('`').filter(is_path).filter(is_missing).map(str::to_owned).collect();
     assert_none("paths that do not exist", &places);
+}
+
+/// The path of a module or an item, without `crate`.
+type RustPath = Vec<String>;
+
+/// The paths in the code of `module` that begin with `crate` or `super`. A `use` with braces gives several.
+fn paths_in(module: &[String], code: &str) -> Vec<RustPath> {
+    let code: Vec<&str> = code.lines().filter_map(|line| line.split("//").next()).collect();
+    let spaced = code.join(" ").replace("::", " § ");
+    let is_in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let spaced: String = spaced.chars().map(|c| if is_in_word(c) { c.to_string() } else { format!(" {c} ") }).collect();
+    let mut tokens = spaced.split_whitespace().peekable();
+    let mut paths = Vec::new();
+    while let Some(first) = tokens.next() {
+        let mut path = match first {
+            _ if tokens.peek() != Some(&"§") => continue,
+            "crate" => Vec::new(),
+            "super" => module[..module.len() - 1].to_vec(),
+            _ => continue,
+        };
+        // The length of the path at each open brace.
+        let mut open = Vec::new();
+        while let Some(token) = tokens.next_if(|token| !open.is_empty() || *token == "§") {
+            match if token == "§" { tokens.next().unwrap_or_default() } else { token } {
+                "{" => open.push(path.len()),
+                "super" => drop(path.pop()),
+                end @ ("," | "}") => {
+                    let len = *open.last().expect("an open brace");
+                    paths.extend((path.len() > len).then(|| path.clone()));
+                    open.pop_if(|_| end == "}");
+                    path.truncate(open.last().copied().unwrap_or(0));
+                }
+                name => path.push(name.to_owned()),
+            }
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+/// The modules that each module of a crate imports, apart from tests and from its own submodules.
+fn imports(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
+    let is_for_tests =
+        |path: &str| ["tests", "testing", "harness", "simulation"].iter().any(|name| path.contains(name));
+    let mut paths = BTreeMap::new();
+    for source in sources().iter().filter(|source| !is_for_tests(&source.path)) {
+        let Some(file) = source.path.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) else { continue };
+        let module: RustPath = file.split('/').filter(|name| *name != "mod").map(str::to_owned).collect();
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        paths.insert(module.clone(), paths_in(&module, code));
+    }
+    let module_of =
+        |path: &RustPath| (1..=path.len()).rev().map(|len| path[..len].to_vec()).find(|to| paths.contains_key(to));
+    let imports = paths.iter().map(|(module, paths)| {
+        (module.clone(), paths.iter().filter_map(module_of).filter(|to| !to.starts_with(module)).collect())
+    });
+    imports.collect()
+}
+
+#[test]
+fn rooms_of_the_server_import_only_those_below_them() {
+    let guide = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("a readable document");
+    let list = guide.lines().skip_while(|line| !line.starts_with("server/src/")).skip(1);
+    let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("  ")?.split('/').next()).collect();
+    let depth =
+        |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
+    let imports = imports("server/src/");
+    let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
+    assert!(pairs.len() > 1000, "only {} imports were found", pairs.len());
+    let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));
+    let places: Vec<String> = upwards.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect();
+    assert_none("imports from a higher room", &places);
+}
+
+#[test]
+fn circles_of_imports_have_few_files() {
+    const FILES_MAX: usize = 5;
+    for imports in ["server/src/", "server/store/src/", "server/cluster/src/"].map(imports) {
+        let reached_from = |start| {
+            let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
+            while let Some(module) = next.pop() {
+                next.extend(imports[module].iter().filter(|to| reached.insert(*to)));
+            }
+            (start, reached)
+        };
+        let reached: BTreeMap<&RustPath, BTreeSet<&RustPath>> = imports.keys().map(reached_from).collect();
+        for (module, others) in &reached {
+            let circle: Vec<_> = others.iter().filter(|other| reached[*other].contains(module)).collect();
+            assert!(circle.len() <= FILES_MAX, "these import each other: {circle:?}");
+        }
+    }
 }

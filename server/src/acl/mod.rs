@@ -1,4 +1,4 @@
-//! Users and what they may do, and the records of who did what.
+//! Users and what they may do.
 //!
 //! | module | holds |
 //! |---|---|

@@ -1,10 +1,11 @@
-//! Nodes that form one cache: what connects the state machines of [`rondache_cluster`] with sockets, threads and the store.
+//! This node as a member of its cluster: what it knows of the others, and its connections to them.
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`bus`] | connections between nodes |
+//! | [`control_requests`] | requests of operators to the control plane |
 //! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
-//! | [`saved`] | the files by which a restarted node finds its cluster and its users |
+//! | [`saved`] | the file by which a restarted node finds its cluster |
 //! | [`settings`] | settings that all nodes share |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |

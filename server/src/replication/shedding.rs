@@ -1,4 +1,4 @@
-//! Carries a replica's need for memory to the owners. `node/memory/pressure.rs` decides how much is evicted.
+//! Carries a replica's need for memory to the owners. `memory/pressure.rs` decides how much is evicted.
 
 use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;

@@ -10,16 +10,13 @@ use hashbrown::HashMap;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState, chunk::ChunkMode};
 
 use super::{
-    Scripts,
+    Scripts, api,
     convert::Names,
     functions::{Library, Registered},
-    host::{self, Failure, Step},
+    host::{self, MEMORY_MAX, Step, without_limit},
     texts::{Digest, Script, Texts},
 };
 use crate::request::{args::Args, error::CommandError};
-
-/// The memory limit of an interpreter. A script that needs more fails.
-pub(super) const MEMORY_MAX: usize = 256 * 1024 * 1024;
 
 /// If an interpreter uses more than this after a script, its garbage is collected at once.
 const MEMORY_KEPT_MAX: usize = 16 * 1024 * 1024;
@@ -84,20 +81,6 @@ pub(crate) fn with_engine<R>(scripts: &Scripts, work: impl FnOnce(&mut Engine) -
     Ok(result)
 }
 
-/// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
-/// creating most values.
-pub(super) fn without_limit<R>(lua: &Lua, work: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
-    lua.set_memory_limit(0)?;
-    let result = work();
-    lua.set_memory_limit(MEMORY_MAX)?;
-    result
-}
-
-/// Returns an error if the interpreter exceeds its memory limit. For work that runs inside [`without_limit`].
-pub(super) fn check_memory(lua: &Lua) -> Result<(), Failure> {
-    if lua.used_memory() > MEMORY_MAX { Err("not enough memory".into()) } else { Ok(()) }
-}
-
 /// Calls [`host::look`] every `instructions` instructions, and ends the script if it has to stop.
 fn look_every(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| match host::look() {
@@ -122,7 +105,7 @@ impl Engine {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS, LuaOptions::default())?;
         let names = Rc::new(Names::new(&lua)?);
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let sandbox: Table = prelude.call(host::functions(&lua, &names)?)?;
+        let sandbox: Table = prelude.call(api::functions(&lua, &names)?)?;
         // Code that a script compiles at run time gets the same globals.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
         look_every(&lua, INSTRUCTIONS_PER_LOOK)?;

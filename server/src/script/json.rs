@@ -5,8 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{
-    engine::{check_memory, without_limit},
-    host::{Failure, Returned, fallible, number, one, string_arg},
+    host::{Failure, Returned, check_memory, fallible, number, one, string_arg, without_limit},
     numbers::general,
 };
 

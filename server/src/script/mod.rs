@@ -11,6 +11,7 @@
 //! A script runs on its worker's thread, with the shards of its keys locked. Clients and replicas see it as one atomic
 //! unit. Its effects are replicated, not its text.
 
+mod api;
 pub(crate) mod busy;
 pub(crate) mod convert;
 pub(crate) mod engine;

@@ -3,8 +3,7 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{
-    engine::{check_memory, without_limit},
-    host::{Failure, Returned, fallible, number, one, string_arg},
+    host::{Failure, Returned, check_memory, fallible, number, one, string_arg, without_limit},
     numbers::number_arg,
 };
 

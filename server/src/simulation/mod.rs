@@ -13,14 +13,14 @@
 //!
 //! *Real* parts: `Membership`, the coordinator, routes, the guard, replication, the store, sessions and batches
 //! (`remote::entry`, `session::batch`), remote requests and their links, `remote::owner`, and replies that wait for
-//! acknowledgements. All of them read simulated clocks (`node::clock::simulated`).
+//! acknowledgements. All of them read simulated clocks (`system::clock::simulated`).
 //!
 //! *Modelled* parts: the network; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus
 //! port; threads, which take turns here; and placements, because the real ones need 16384 slots. Clients send GET, SET,
 //! INCR and DEL, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Only reads
 //! under a rule of the shield block.
 //!
-//! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib cluster::simulation` runs many seeds.
+//! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib simulation::` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
 mod clients;

@@ -5,7 +5,6 @@
 //! | [`certificates`] | reads certificates and keys |
 //! | `ciphers` | lists of cipher suites in OpenSSL's notation |
 //! | [`current`] | the configuration for new connections, which follows changes of the files |
-//! | `stream` | a client's connection with TLS |
 //!
 //! Connections between nodes do not use TLS: see [`bus`](crate::cluster::bus).
 

@@ -55,7 +55,7 @@ use crate::{
 const HASH_SEED: u64 = 7;
 /// The number of streams to each peer: one per worker.
 const STREAMS: u16 = 2;
-/// As in `runtime/coordination.rs` …
+/// As in `runtime/cluster/coordination.rs` …
 const COORDINATOR_TICK_MS: u64 = 20;
 const STREAMS_MS: u64 = 100;
 const BEAT_MS: u64 = 1_000;
@@ -491,7 +491,7 @@ impl SimNode {
 /// As in `thread/net.rs` …
 const WITNESSES: usize = 3;
 const WITNESS_DEADLINE_MS: u64 = 500;
-/// … and in `runtime/coordination.rs`.
+/// … and in `runtime/cluster/coordination.rs`.
 const FENCE_DEADLINE_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
