@@ -74,6 +74,8 @@ enum Held {
 #[derive(Debug, Default)]
 struct Slot {
     epoch: u64,
+    /// As in the store: no owner of an earlier epoch may start a replica here.
+    epoch_min: u64,
     held: Held,
     writes: Vec<u32>,
     owner: Option<Identity>,
@@ -203,12 +205,12 @@ impl Plane {
 
     fn receive_whole(&mut self, from: Identity, slot: u16, epoch: u64, writes: Vec<u32>) {
         let place = self.slot(slot);
-        if matches!(place.held, Held::Owned { .. }) || epoch < place.epoch {
+        if matches!(place.held, Held::Owned { .. }) || epoch < place.epoch.max(place.epoch_min) {
             self.frames.push((from, Frame::Nack { slot, epoch }));
             return;
         }
         let seq = writes.len();
-        *place = Slot { epoch, held: Held::Replica { from, is_listed: false }, writes, owner: place.owner };
+        *place = Slot { epoch, held: Held::Replica { from, is_listed: false }, writes, ..*place };
         self.frames.push((from, Frame::Ack { slot, epoch, seq }));
     }
 
@@ -271,7 +273,7 @@ impl DataPlane for Plane {
 
     fn follow(&mut self, slot: u16, epoch: u64, owner: Option<Identity>, follow: Follow) {
         let place = self.slot(slot);
-        place.owner = owner;
+        (place.owner, place.epoch_min) = (owner, place.epoch_min.max(epoch));
         let was_owned = matches!(place.held, Held::Owned { .. });
         match (&mut place.held, follow) {
             (Held::Owned { .. }, Follow::Replica) => {
