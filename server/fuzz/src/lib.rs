@@ -10,7 +10,13 @@ use rondache_protocol::{
     bus::identity::{Identity, NodeId},
     slot::SLOTS,
 };
-use rondache_server::{replication::{Outlets, Replication, plane::Plane}, cluster::routing::Peer, config::settings::Settings, node::Node, remote::owner::Wire};
+use rondache_server::{
+    cluster::routing::Peer,
+    config::settings::Settings,
+    node::Node,
+    remote::owner::Wire,
+    replication::{Outlets, Replication, plane::Plane},
+};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps

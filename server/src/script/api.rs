@@ -9,7 +9,10 @@ use rondache_store::util::number::write_f64;
 use super::{
     convert::{Names, ReplyReader},
     functions,
-    host::{self, MEMORY_MAX, Returned, answering, fallible, number, one, raise, string_arg, take_raised, with_host},
+    host::{
+        self, LEVELS_MAX, MEMORY_MAX, Returned, answering, fallible, number, one, place, raise, string_arg,
+        take_raised, with_host,
+    },
     json, msgpack, numbers, patterns, structs,
     texts::{Texts, hex},
 };
@@ -181,27 +184,6 @@ fn status_reply(lua: &Lua, args: &MultiValue) -> mlua::Result<Table> {
         _ => table.raw_set("err", "ERR wrong number or type of arguments")?,
     }
     Ok(table)
-}
-
-/// The number of stack frames that are searched for the script's position. Errors are raised near the top.
-const LEVELS_MAX: usize = 16;
-
-/// Returns the source and line of the innermost script function among the first `levels` callers.
-pub(crate) fn place(lua: &Lua, levels: usize) -> Option<(String, usize)> {
-    for level in 1..=levels {
-        let found = lua.inspect_stack(level, |frame| {
-            let source = frame.source();
-            let is_script =
-                source.what != "C" && source.source.as_deref().is_some_and(|source| source.starts_with('@'));
-            is_script.then(|| (source.source.map(|source| source.into_owned()), frame.current_line()))
-        });
-        match found {
-            Some(Some((Some(source), Some(line)))) => return Some((source, line)),
-            Some(_) => {}
-            None => break,
-        }
-    }
-    None
 }
 
 /// Creates the table from which `prelude.lua` builds the sandbox.

@@ -8,7 +8,7 @@ use mlua::{Lua, MultiValue, Value};
 use rondache_protocol::resp::writer::RespVersion;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
-use super::{api::place, convert::Names};
+use super::convert::Names;
 use crate::request::args::Args;
 
 /// Whether a script may continue.
@@ -170,4 +170,25 @@ pub(super) fn without_limit<R>(lua: &Lua, work: impl FnOnce() -> mlua::Result<R>
 /// Returns an error if the interpreter exceeds its memory limit. For work that runs inside [`without_limit`].
 pub(super) fn check_memory(lua: &Lua) -> Result<(), Failure> {
     if lua.used_memory() > MEMORY_MAX { Err("not enough memory".into()) } else { Ok(()) }
+}
+
+/// The number of stack frames that are searched for the script's position. Errors are raised near the top.
+pub(crate) const LEVELS_MAX: usize = 16;
+
+/// Returns the source and line of the innermost script function among the first `levels` callers.
+pub(super) fn place(lua: &Lua, levels: usize) -> Option<(String, usize)> {
+    for level in 1..=levels {
+        let found = lua.inspect_stack(level, |frame| {
+            let source = frame.source();
+            let is_script =
+                source.what != "C" && source.source.as_deref().is_some_and(|source| source.starts_with('@'));
+            is_script.then(|| (source.source.map(|source| source.into_owned()), frame.current_line()))
+        });
+        match found {
+            Some(Some((Some(source), Some(line)))) => return Some((source, line)),
+            Some(_) => {}
+            None => break,
+        }
+    }
+    None
 }
