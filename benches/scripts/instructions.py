@@ -32,7 +32,7 @@ CASES = [
 ]
 
 
-def call(connection, lines):
+def call(connection, lines, may_fail=False):
     """Sends commands in one write, and returns their replies."""
     encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
     connection.sendall("".join(encode(line.split()) for line in lines).encode())
@@ -40,7 +40,7 @@ def call(connection, lines):
     with connection.makefile("rb") as reader:
         for _ in lines:
             head = reader.readline()
-            assert head[:1] in (b"+", b":", b"$") and head != b"$-1\r\n", head
+            assert may_fail or head[:1] in (b"+", b":", b"$") and head != b"$-1\r\n", head
             replies.append(reader.read(int(head[1:]) + 2) if head.startswith(b"$") else head)
     return replies
 
@@ -85,7 +85,8 @@ def measure(binary):
     counted = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--fair-sched=yes", binary]
     with node(counted, PORTS[0]) as (process, folder, connection):
         for name, preparation, request in CASES:
-            call(connection, preparation)
+            if any(call(connection, [line], may_fail=True)[0].startswith(b"-") for line in preparation):
+                break  # An older build has neither rules nor users.
             yield name, count(process, folder, connection, request)
     joining = ["--join", f"127.0.0.1:{PORTS[0]}", "--weight", "0"]
     with node([binary], PORTS[0]) as (*_, owner), node(counted, PORTS[1], *joining) as entry:
