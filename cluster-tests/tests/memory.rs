@@ -6,7 +6,7 @@ use redis::{Cmd, RedisResult};
 use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
-/// The memory of an empty node, which does not count against `maxmemory`.
+/// The memory of an empty node, which does not count against a small `maxmemory`.
 const EMPTY_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
@@ -112,6 +112,21 @@ fn owner_that_cannot_evict_refuses_writes_while_its_replica_is_full() {
         write(&cluster.nodes[0], 0..7000, Cmd::del).expect("deletions need no memory");
         cluster.nodes[0].wait_until("accepts writes again", |node| write(node, 0..100, command).is_ok());
     }
+}
+
+#[test]
+fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
+    let mut cluster = ClusterProcess::start(2, &["--replicas", "0", "--maxmemory-policy", "noeviction"]);
+    write(&cluster.nodes[0], 0..16_000, set).expect("there is no limit");
+    let limit = info(&cluster.nodes[1], "used_memory") + 8 * MIB;
+    configure(&cluster.nodes[1], "maxmemory", &limit.to_string());
+    configure(&cluster.nodes[0], "replicas", "1");
+    // Both nodes copy at the same pace, so the second one would have all keys by then, too.
+    let has_all = |node: &NodeProcess| info(node, "used_memory") > 16_000 * VALUE.len() as u64;
+    cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
+    assert!(is_within(&cluster.nodes[1], limit));
+    configure(&cluster.nodes[1], "maxmemory", "0");
+    cluster.nodes[1].wait_until("has all keys", |node| has_all(node));
 }
 
 #[test]

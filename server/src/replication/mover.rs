@@ -36,6 +36,8 @@ const REST_MAX: Duration = Duration::from_millis(50);
 
 /// How long to rest if all streams have a backlog, in ms.
 const BACKLOG_REST_MS: u64 = 5;
+/// The pause while replicas wait for room on their nodes.
+const FULL_REST_MS: u64 = 20;
 
 /// How often existing replicas are checked, in ms.
 const CARE_MS: u64 = 100;
@@ -114,7 +116,9 @@ impl Mover {
 
     /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
     pub fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
-        let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else { return Step::Idle };
+        let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else {
+            return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_REST_MS) };
+        };
         let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
         if wait_ms > 0 {
             self.current = Some((slot, to));
@@ -167,15 +171,24 @@ impl Mover {
         }
     }
 
-    /// Prefers the first replica in the queue for which writes wait (`write-acks`).
-    fn pop_fill(&self) -> Option<(u16, Identity)> {
-        let awaited = &self.replication.node.cluster.awaited;
-        let mut fills = self.replication.fills.lock();
-        if awaited.is_empty() {
-            return fills.pop_front();
+    /// The peers that are at their `maxmemory`, and for which nothing may be evicted.
+    fn full_peers(&self) -> Vec<Identity> {
+        if !self.replication.node.memory.has_full_replica() {
+            return Vec::new();
         }
-        let first = fills.iter().position(|(slot, _)| awaited.contains(*slot)).unwrap_or(0);
-        fills.remove(first)
+        self.replication.streams().iter().filter(|stream| stream.is_replica_full()).map(|stream| stream.to).collect()
+    }
+
+    /// Prefers the first replica in the queue for which writes wait (`write-acks`). Those on full peers stay queued.
+    fn pop_fill(&self) -> Option<(u16, Identity)> {
+        let (awaited, full) = (&self.replication.node.cluster.awaited, self.full_peers());
+        let mut fills = self.replication.fills.lock();
+        let first = fills.iter().position(|(_, to)| !full.contains(to))?;
+        if awaited.is_empty() {
+            return fills.remove(first);
+        }
+        let urgent = fills.iter().position(|(slot, to)| awaited.contains(*slot) && !full.contains(to));
+        fills.remove(urgent.unwrap_or(first))
     }
 
     /// Starts the mover's thread, which ends with the node.
