@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `entry` | collects the remote requests of a batch, and drives them until each has a reply |
 //! | `batch` | the state of these requests, and their replies in order |
+//! | [`worker`] | the state of a worker thread |
 //! | `links` | a worker's queues to its peers: sends, takes replies, schedules retries |
 //! | `socket` | the tasks that move a link's bytes |
 //! | `merge` | the reply of a command that was split over slots or nodes |
@@ -21,8 +22,8 @@
 //! | [`broadcast`] | messages for the subscribers of other nodes |
 //! | `scripts` | fetches scripts and functions that this node has missed |
 //!
-//! 1. The entry node's worker executes a batch. Requests for slots of other nodes are collected in a
-//!    `RemoteBatch` instead. Each write gets a write id.
+//! 1. The entry node's worker executes a batch. `session::place` finds the requests for slots of other nodes, which are
+//!    collected in a `RemoteBatch` instead. Each write gets a write id.
 //! 2. One frame per peer and batch goes over the worker's own link to that peer. Many connections share the link, and
 //!    one write sends all frames that wait. Nothing is locked, and no other thread is woken.
 //! 3. The owner executes the frame's requests as a batch, on one of its workers.

@@ -9,8 +9,6 @@
 //! | [`mover`] | makes replicas, slot by slot |
 //! | [`link`] | carries a stream over a connection |
 //! | `shedding` | eviction for a replica that is short of memory |
-//! | [`awaited`] | slots whose writes wait for replicas |
-//! | `withheld` | replies that wait for acknowledgements: `write-acks` |
 //!
 //! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] and the mover's thread do I/O
 //! or read a clock.

@@ -12,7 +12,7 @@ use crate::node::Node;
 /// The time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the files until the node shuts down.
+/// Checks the certificates' files until the node shuts down.
 pub(crate) async fn watch_certificates(node: Arc<Node>) {
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -22,16 +22,13 @@ pub(crate) async fn watch_certificates(node: Arc<Node>) {
     }
 }
 
-// Measures commands and bytes per second. As in Redis, it takes ten samples a second and returns the average of the
-// last ones.
-
 /// The interval between two samples.
 const TICK: Duration = Duration::from_millis(100);
 
 /// The number of samples in the average.
 const SAMPLES: usize = 16;
 
-/// Takes samples until the node shuts down.
+/// Samples commands and bytes per second until the node shuts down. As in Redis, a rate is an average of samples.
 pub(super) async fn sample_rates(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -149,9 +149,7 @@ impl Executor<'_, '_> {
         let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
         pause.is_set() && pause.holds(writes(), self.ks.now_ms())
     }
-}
 
-impl Executor<'_, '_> {
     /// Refuses a command of a client that must log in first.
     #[inline]
     pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {

@@ -425,43 +425,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.release();
         self.node.memory.make_room(self.ks, self.settings, self.rng)
     }
-}
 
-/// Whether a command only reads keys that it names. Commands that visit all keys do not include replicas, and only
-/// owners wake clients that wait for a key.
-fn reads_only(spec: &CommandSpec) -> bool {
-    spec.flags.contains(Flags::READONLY) && !spec.flags.intersects(Flags::WHOLE_KEYSPACE | Flags::BLOCKING)
-}
-
-/// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
-/// invalidations and watches are only correct for values that were read from the owner.
-fn may_read_copies(session: &Session) -> bool {
-    session.tracking.is_none()
-        && session.watch.is_none()
-        && session.watched_elsewhere == Slots::None
-        && !session.is_redirected()
-}
-
-/// The steps after a command of a connection with special state.
-#[cold]
-fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, out: &mut Vec<u8>) {
-    let configures =
-        |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
-    // CLIENT CACHING applies to one command or transaction. A transaction that runs at another node is over here.
-    if (session.transaction.is_none() || goes_elsewhere)
-        && let Some(tracking) = &mut session.tracking
-        && !planned.index.is_some_and(configures)
-    {
-        tracking.caching = false;
-    }
-    // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
-    // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
-    if !goes_elsewhere && !session.caller.is_node() && session.client.mailbox.is_filled() {
-        session.client.mailbox.take(out);
-    }
-}
-
-impl Executor<'_, '_> {
     /// Closes the connection of a client that uses another protocol, without a reply: see
     /// [`foreign`](super::foreign).
     #[cold]
@@ -523,9 +487,7 @@ impl Executor<'_, '_> {
             of_it.for_each(|write| write.reply = reply_from..reply_from);
         }
     }
-}
 
-impl Executor<'_, '_> {
     /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
     /// `None` if the write was never executed.
     #[cold]
@@ -540,9 +502,7 @@ impl Executor<'_, '_> {
             Retried::ReplyTooLarge | Retried::Forgotten => Some(Outcome::Unknown),
         }
     }
-}
 
-impl Executor<'_, '_> {
     /// Records the keys that the client is going to read at other nodes, before the request is sent.
     #[cold]
     fn remember_elsewhere(&self, session: &Session, planned: &Planned<'_>) {
@@ -552,34 +512,7 @@ impl Executor<'_, '_> {
             remember_keys(self.node, session, spec, &args);
         }
     }
-}
 
-/// Buffers that are reused between such commands.
-pub(crate) struct Tools {
-    rng: fastrand::Rng,
-    /// These commands do not count in the node's statistics.
-    stats: WorkerStats,
-    shared_runs: SharedRuns,
-    refused: SlotSet,
-    withheld: Vec<Withheld>,
-    written: Vec<Written>,
-}
-
-impl Tools {
-    /// `seed` determines the commands' random choices.
-    pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            rng: fastrand::Rng::with_seed(seed),
-            stats: WorkerStats::default(),
-            shared_runs: SharedRuns::new(),
-            refused: SlotSet::default(),
-            withheld: Vec::new(),
-            written: Vec::new(),
-        }
-    }
-}
-
-impl<'e, 's> Executor<'e, 's> {
     /// An executor that runs every command here, and does not wait for replicas.
     pub(crate) fn alone(
         node: &'s Node,
@@ -614,9 +547,7 @@ impl<'e, 's> Executor<'e, 's> {
             observed_bytes_min: observed_bytes_min(settings),
         }
     }
-}
 
-impl Executor<'_, '_> {
     /// Locks the shards of the command's keys, if it has any.
     #[inline]
     pub(crate) fn hold_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) {
@@ -643,20 +574,10 @@ impl Executor<'_, '_> {
             self.ks.hold_many(&mut self.shards);
         }
     }
-}
 
-// Reports executed commands to the logs of large commands, and to the detection of hot keys.
-//
-// Both are behind one comparison of sizes. While hot keys are detected, the size to reach is 0.
-
-/// The size of request or reply from which [`Executor::observe`] must be called.
-pub(crate) fn observed_bytes_min(settings: &Settings) -> u64 {
-    if settings.hot_keys.top_k > 0 { 0 } else { settings.request_log.amount_min().min(settings.reply_log.amount_min()) }
-}
-
-impl Executor<'_, '_> {
+    /// Reports an executed command to the logs of large commands, and to the detection of hot keys.
     #[cold]
-    pub(super) fn observe(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
+    fn observe(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
         if self.caller == Caller::Replication {
             return;
         }
@@ -674,6 +595,71 @@ impl Executor<'_, '_> {
             });
         }
     }
+}
+
+/// Whether a command only reads keys that it names. Commands that visit all keys do not include replicas, and only
+/// owners wake clients that wait for a key.
+fn reads_only(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::READONLY) && !spec.flags.intersects(Flags::WHOLE_KEYSPACE | Flags::BLOCKING)
+}
+
+/// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
+/// invalidations and watches are only correct for values that were read from the owner.
+fn may_read_copies(session: &Session) -> bool {
+    session.tracking.is_none()
+        && session.watch.is_none()
+        && session.watched_elsewhere == Slots::None
+        && !session.is_redirected()
+}
+
+/// The steps after a command of a connection with special state.
+#[cold]
+fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, out: &mut Vec<u8>) {
+    let configures =
+        |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
+    // CLIENT CACHING applies to one command or transaction. A transaction that runs at another node is over here.
+    if (session.transaction.is_none() || goes_elsewhere)
+        && let Some(tracking) = &mut session.tracking
+        && !planned.index.is_some_and(configures)
+    {
+        tracking.caching = false;
+    }
+    // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
+    // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
+    if !goes_elsewhere && !session.caller.is_node() && session.client.mailbox.is_filled() {
+        session.client.mailbox.take(out);
+    }
+}
+
+/// The buffers of an [`Executor`] outside of a batch.
+pub(crate) struct Tools {
+    rng: fastrand::Rng,
+    /// These commands do not count in the node's statistics.
+    stats: WorkerStats,
+    shared_runs: SharedRuns,
+    refused: SlotSet,
+    withheld: Vec<Withheld>,
+    written: Vec<Written>,
+}
+
+impl Tools {
+    /// `seed` determines the commands' random choices.
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            rng: fastrand::Rng::with_seed(seed),
+            stats: WorkerStats::default(),
+            shared_runs: SharedRuns::new(),
+            refused: SlotSet::default(),
+            withheld: Vec::new(),
+            written: Vec::new(),
+        }
+    }
+}
+
+/// The size of request or reply from which [`Executor::observe`] must be called. It is 0 while hot keys are detected,
+/// so that one comparison guards both tasks.
+pub(crate) fn observed_bytes_min(settings: &Settings) -> u64 {
+    if settings.hot_keys.top_k > 0 { 0 } else { settings.request_log.amount_min().min(settings.reply_log.amount_min()) }
 }
 
 /// Requests from another node, while they are executed.

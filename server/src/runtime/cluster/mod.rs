@@ -9,7 +9,6 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`control_requests`] | requests of operators to the control plane |
 //! | [`coordination`] | the coordinator's thread |
 //! | [`reports`] | keys, memory, lag and clocks that members report to each other |
 //! | `snapshot` | the status for users and operators |
