@@ -104,7 +104,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 }
 
 /// The checksum, and whether the bytes contain a `{`, in one pass of eight bytes a step.
-#[inline]
+#[inline(always)]
 fn crc16_and_brace(bytes: &[u8]) -> (u16, bool) {
     // Leading zeros do not change a checksum that starts at zero. So the odd bytes go first, padded to a whole word.
     let odd = bytes.len() % 8;

@@ -188,7 +188,7 @@ pub type HandlerList = &'static [(&'static str, Handler)];
 impl Ctx<'_, '_> {
     /// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired,
     /// remembers the keys that a tracking client has read, and records the effects for the replicas.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
         if self.ks.has_met_expired() {
             expire_keys_of(self.ks, self.spec, args);

@@ -296,7 +296,7 @@ pub(crate) enum Ended {
 }
 
 /// Executes a request, or adds it to those for other nodes.
-#[inline]
+#[inline(always)]
 fn run_one(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,

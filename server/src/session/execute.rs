@@ -1,4 +1,6 @@
 //! Executes one command: checks, locks, the handler, and the steps after it.
+//!
+//! The steps of every command are always inlined, because each call would cost about 1 % of a GET.
 
 use rondache_protocol::{
     bus::{
@@ -103,6 +105,7 @@ pub(crate) struct Planned<'a> {
 
 impl<'e, 's> Executor<'e, 's> {
     /// Executes a command and appends its reply to `out`. Messages for the client may precede and follow it.
+    #[inline(always)]
     pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
         if !session.is_plain && !matches!(outcome, Outcome::Paused) {
@@ -115,7 +118,7 @@ impl<'e, 's> Executor<'e, 's> {
         outcome
     }
 
-    #[inline]
+    #[inline(always)]
     fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
         self.reads_copy = false;
@@ -180,7 +183,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not. If
     /// the command reads a replica, the keyspace has the role of a replica afterwards, and the caller must reset it.
-    #[inline]
+    #[inline(always)]
     fn admit(
         &mut self,
         session: &mut Session,
@@ -244,7 +247,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// See [`Keyspace::remember_unchanged`].
-    #[inline]
+    #[inline(always)]
     fn remember_if_unchanged(
         &mut self,
         spec: &'static CommandSpec,
@@ -282,7 +285,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// The steps after a command that was executed. Its reply starts at `reply_from`.
-    #[inline]
+    #[inline(always)]
     fn follow_up(&mut self, session: &mut Session, spec: &'static CommandSpec, reply_from: usize, out: &mut Vec<u8>) {
         if session.reply_mode != ReplyMode::On {
             self.apply_reply_mode(session, reply_from, out);
@@ -305,6 +308,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// Calls the handler, and records what it has changed.
+    #[inline(always)]
     pub(crate) fn call(
         &mut self,
         session: &mut Session,
@@ -549,7 +553,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// Locks the shards of the command's keys, if it has any.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn hold_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) {
         if spec.single_key
             && let Some(first) = &planned.hashed.first

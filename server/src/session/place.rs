@@ -44,7 +44,7 @@ pub(crate) enum Place {
 impl Executor<'_, '_> {
     /// Decides where a command runs. The result may change until the shards are locked, so this must be called again
     /// afterwards.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn place(&self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<Place, CommandError> {
         if spec.single_key
             && let Some(first) = &planned.hashed.first

@@ -230,7 +230,7 @@ impl RequestParser {
     ///
     /// # Errors
     /// A [`ProtocolError`] ends the stream. Send it, close the connection, and drop the parser.
-    #[inline]
+    #[inline(always)]
     pub fn next(&mut self, buf: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<Step, ProtocolError> {
         let rest = buf.get(from..).unwrap_or_default();
         if self.place.pos == 0

@@ -396,7 +396,7 @@ impl<'s> Keyspace<'s> {
         self.look(key, false)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         let place = table.find(key.hash, key.bytes)?;
