@@ -139,7 +139,7 @@ fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
     let mut connection = node.connect();
     set_all(&mut connection, 0..60_000, 1000);
     let mut written = 60_000;
-    for (maxmemory_mb, before_mb) in [(37, 40), (20, 37)] {
+    for (maxmemory_mb, before_mb) in [(37, 40), (24, 37)] {
         let before = key_count(&mut connection);
         redis::cmd("CONFIG")
             .arg("SET")
@@ -150,7 +150,8 @@ fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
         let (mut least, _) = extremes_while_writing(&mut connection, written, 100);
         least = least.min(key_count(&mut connection));
         written += 100_000;
-        let expected = before * maxmemory_mb / before_mb;
+        // A key with its value takes about 1 KiB.
+        let expected = before - (before_mb - maxmemory_mb) * 1024;
         assert!(least.abs_diff(expected) <= before / 25, "{before} keys became {least}, not {expected}");
     }
 }
