@@ -205,7 +205,10 @@ impl Coordinator {
     /// Continues as the owner after another node gave the slot back.
     fn resume(&mut self, io: &mut Io<'_>, before: Option<&Row>, row: Row) {
         let replicas = before.map(|before| before.replicas.clone()).unwrap_or_default();
-        self.own(io, Row { version: row.version + 1, replicas, ..row }, Start::Warm, None);
+        // The late handoff of a frozen owner may have an earlier epoch. Followers would refuse that epoch's effects.
+        let later = before.map(|before| before.epoch).filter(|epoch| *epoch > row.epoch);
+        let epoch = later.map_or(row.epoch, |epoch| epoch.saturating_add(1));
+        self.own(io, Row { epoch, version: row.version + 1, replicas, ..row }, Start::Warm, None);
     }
 
     /// Moves an own slot to a later epoch than that of a row that lost to this node's claim. Otherwise nodes that
