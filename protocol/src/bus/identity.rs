@@ -46,8 +46,40 @@ impl fmt::Debug for Identity {
 pub struct WriteId {
     /// The source of the numbers: a random value that each worker of an entry node draws at its start.
     pub origin: u64,
-    /// The origin's count of remote writes, from 1.
+    /// The origin's count of remote requests, from 1. The highest byte is the window: see [`WriteId::numbered`].
     pub number: u64,
+}
+
+impl WriteId {
+    const COUNT_BITS: u32 = 56;
+
+    /// The number for the first of `counts`. The numbers of the others follow it.
+    ///
+    /// The origin retries no request with a count below `settled`. The number says so in its window: a window of `w`
+    /// means that all requests are settled which are at least 2^w counts older. So owners and replicas learn
+    /// what they may forget without a message. A plain count has no window. It settles nothing, and nothing settles it.
+    pub fn numbered(counts: std::ops::Range<u64>, settled: u64) -> u64 {
+        let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
+        u64::from(window) << Self::COUNT_BITS | counts.start
+    }
+
+    /// The origin's count, without the window.
+    pub fn count(self) -> u64 {
+        self.number & ((1 << Self::COUNT_BITS) - 1)
+    }
+
+    fn window(self) -> u32 {
+        (self.number >> Self::COUNT_BITS) as u32
+    }
+
+    /// Whether this id proves that no client waits for the write `earlier` any more.
+    #[inline]
+    pub fn settles(self, earlier: Self) -> bool {
+        self.origin == earlier.origin
+            && self.window() != 0
+            && earlier.window() != 0
+            && self.count().saturating_sub(earlier.count()).unbounded_shr(self.window()) != 0
+    }
 }
 
 /// Names a cluster. The node that started the cluster drew it at random. Clusters with different ids never merge.

@@ -525,9 +525,7 @@ impl Connection {
             Hurry,
         }
         let client = self.session.client.clone();
-        let may_take_long =
-            |remote: &mut RemoteBatch| remote.is_blocking() || remote.wait.is_some() || remote.first_ready.is_some();
-        let is_blocking = with_worker(|worker| worker.links.remote(key).is_some_and(may_take_long));
+        let is_blocking = with_worker(|worker| worker.links.remote(key).is_some_and(|remote| remote.may_take_long()));
         let mut yields = with_worker(|worker| worker.links.remote(key).is_some_and(|remote| remote.yields_to_input));
         if is_blocking {
             client.begin_wait_elsewhere();

@@ -238,6 +238,11 @@ impl RemoteBatch {
         self.items.iter().any(|item| item.is_blocking)
     }
 
+    /// Whether the batch may wait for longer than `request-deadline`.
+    pub(crate) fn may_take_long(&self) -> bool {
+        self.is_blocking() || self.wait.is_some() || self.first_ready.is_some()
+    }
+
     /// Redirects a read to the slot's owner, because the replica cannot serve it.
     pub(crate) fn send_to_owner(&mut self, index: usize) {
         if let Some(item) = self.items.get_mut(index)

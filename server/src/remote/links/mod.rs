@@ -16,6 +16,7 @@ use hashbrown::HashMap;
 use rondache_protocol::bus::{
     forward::{self, ForwardEncoder, Reply, Status, kind},
     frame::{self, Begun},
+    identity::WriteId,
 };
 use rondache_store::keyspace::Written;
 use tokio::sync::Notify;
@@ -33,7 +34,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Links {
     origin: u64,
-    next_number: u64,
+    next_count: u64,
+    /// No request with a lower count is sent again, except those of batches that may wait without an end.
+    settled: u64,
     links: Vec<Link>,
     places: Vec<Place>,
     free: Vec<u32>,
@@ -60,7 +63,8 @@ impl Links {
     pub(crate) fn new(origin: u64) -> Self {
         Self {
             origin,
-            next_number: 1,
+            next_count: 1,
+            settled: 1,
             links: Vec::new(),
             places: Vec::new(),
             free: Vec::new(),
@@ -295,6 +299,9 @@ impl RemoteBatchKey {
 struct Place {
     generation: u32,
     remote: Option<Box<RemoteBatch>>,
+    /// No request of the batch has a lower count. `None` if the batch may wait without an end: it must not keep the
+    /// owners from forgetting later writes.
+    count_min: Option<u64>,
 }
 
 /// How many unused [`RemoteBatch`]s are kept for later batches.
@@ -325,6 +332,7 @@ impl Links {
             (self.places.len() - 1) as u32
         });
         let place = &mut self.places[index as usize];
+        place.count_min = (!remote.may_take_long()).then_some(self.next_count);
         place.remote = Some(remote);
         RemoteBatchKey { index, generation: place.generation }
     }
@@ -342,7 +350,7 @@ impl Links {
             return None;
         }
         let mut remote = place.remote.take()?;
-        place.generation = key.next_generation();
+        (place.generation, place.count_min) = (key.next_generation(), None);
         self.free.push(key.index);
         // Cleared, so that the bytes are subtracted only once.
         self.parked_bytes -= std::mem::take(&mut remote.parked_bytes);
@@ -461,8 +469,7 @@ impl Links {
                     // The next owner recognises a retry by its number, also if the first attempt ran here.
                     let item = &mut remote.items[index];
                     if item.number == 0 {
-                        item.number = self.next_number;
-                        self.next_number += 1;
+                        item.number = self.reserve_numbers(key, 1);
                     }
                     remote.here.push(index);
                 }
@@ -561,10 +568,19 @@ impl Links {
         frame.encoder.request(&mut self.links[usize::from(peer.0)].out, item.manner, item.number, request);
     }
 
+    /// Returns the first of `len` consecutive numbers for requests of a batch.
+    fn reserve_numbers(&mut self, key: RemoteBatchKey, len: usize) -> u64 {
+        let counts = self.next_count..self.next_count + len as u64;
+        self.next_count = counts.end;
+        match self.places[key.index as usize].count_min {
+            Some(_) => WriteId::numbered(counts, self.settled),
+            None => counts.start,
+        }
+    }
+
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
-        let (origin, next) = (self.origin, self.next_number);
         // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
-        self.next_number += remote.items.len() as u64;
+        let (origin, next) = (self.origin, self.reserve_numbers(key, remote.items.len()));
         let number = remote.frames;
         remote.frames = remote.frames.wrapping_add(1);
         remote.open += 1;
@@ -835,6 +851,7 @@ impl Links {
     /// Wakes the batches whose time has come, or whose slots have other routes, and ends links to dead peers.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
+        self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
             let is_late = remote.deadline.is_some_and(|deadline| deadline <= now);

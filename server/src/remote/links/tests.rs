@@ -45,7 +45,7 @@ fn take_frame(links: &mut Links) -> (u64, Vec<(u64, bool, String)>) {
     let forward = Forward::decode(frame.payload).unwrap();
     let groups = forward.groups().map(Result::unwrap);
     let groups = groups
-        .map(|group| (group.first.number, group.manner.is_retry, String::from_utf8_lossy(group.requests).into_owned()))
+        .map(|group| (group.first.count(), group.manner.is_retry, String::from_utf8_lossy(group.requests).into_owned()))
         .collect();
     links.sent(PEER, len);
     (forward.id, groups)
@@ -313,4 +313,23 @@ fn peer_is_asked_for_changes_again_after_the_link_was_lost() {
     assert!(!links.lose(PEER, now));
     links.follow(PEER, true);
     assert!(links.queued(PEER).is_empty(), "the peer is left alone for a while");
+}
+
+#[test]
+fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
+    let (mut links, routing, now) = (Links::new(7), routing(), Instant::now());
+    let send = |links: &mut Links| {
+        links.tick(&routing, now);
+        let key = remote(links, &[1]);
+        links.dispatch(key, &routing, now);
+        (key, WriteId { origin: 7, number: links.remote(key).unwrap().items[0].number })
+    };
+    let (waiting, first) = send(&mut links);
+    for _ in 0..100 {
+        let (key, later) = send(&mut links);
+        assert!(!later.settles(first));
+        links.remove(key);
+    }
+    links.remove(waiting);
+    assert!(send(&mut links).1.settles(first));
 }

@@ -1,4 +1,6 @@
 //! Recently executed remote writes with their replies. A retry gets the stored reply, and is not executed again.
+//!
+//! Most writes are forgotten within milliseconds, when a later one [settles](WriteId::settles) them.
 
 use std::collections::VecDeque;
 
@@ -58,6 +60,8 @@ pub(crate) struct RecentWrites {
     replies: VecDeque<u8>,
     /// Writes that were received before this time may have been removed.
     forgotten_before_ms: u64,
+    /// The number of writes that are added before settled ones are removed again.
+    puts_until_sweep: usize,
 }
 
 impl RecentWrites {
@@ -85,6 +89,35 @@ impl RecentWrites {
             reply_len: reply_len as u32,
             time_ms: now_boot_ms,
         });
+        match self.puts_until_sweep.checked_sub(1) {
+            Some(left) => self.puts_until_sweep = left,
+            None => self.drop_settled(),
+        }
+    }
+
+    /// Removes the writes that the latest write of their origin settles.
+    fn drop_settled(&mut self) {
+        let place_of = |latest: &[WriteId], id: WriteId| latest.binary_search_by_key(&id.origin, |id| id.origin);
+        let mut latest = Vec::new();
+        for write in self.writes.iter().rev() {
+            if let Err(at) = place_of(&latest, write.id) {
+                latest.insert(at, write.id);
+            }
+        }
+        let replies = self.replies.make_contiguous();
+        let (mut from, mut kept_len) = (0, 0);
+        self.writes.retain(|write| {
+            let reply = from..from + write.reply_len as usize;
+            from = reply.end;
+            let is_settled = place_of(&latest, write.id).is_ok_and(|at| latest[at].settles(write.id));
+            if !is_settled {
+                replies.copy_within(reply, kept_len);
+                kept_len += write.reply_len as usize;
+            }
+            !is_settled
+        });
+        self.replies.truncate(kept_len);
+        self.puts_until_sweep = self.writes.len() / 2 + 2;
     }
 
     /// Removes the writes that are too old, and frees the room that a past burst of writes has needed.
@@ -92,7 +125,7 @@ impl RecentWrites {
         while self.writes.front().is_some_and(|oldest| oldest.time_ms + kept_ms < now_boot_ms) {
             self.drop_oldest();
         }
-        if self.writes.len() * 3 < self.writes.capacity() {
+        if self.writes.len() * 4 < self.writes.capacity() {
             self.writes.shrink_to_fit();
             self.replies.shrink_to_fit();
         }
@@ -116,6 +149,8 @@ impl RecentWrites {
         match self.iter().find(|(remembered, _)| remembered.slot == slot && remembered.id == id) {
             Some((found, from)) => self.reply_at(found, from).map_or(Retried::ReplyTooLarge, Retried::Done),
             None if tried_ms < self.forgotten_before_ms => Retried::Forgotten,
+            // This retry was delayed, and another one has overtaken it.
+            None if self.writes.iter().any(|later| later.id.settles(id)) => Retried::Forgotten,
             None => Retried::NotExecuted,
         }
     }
@@ -179,6 +214,26 @@ mod tests {
         assert_eq!(recent.find(1, id(1), 5), Retried::NotExecuted);
         assert_eq!(recent.find(2, id(2), 5), Retried::Done(b":2\r\n".to_vec()));
         assert_eq!(recent.find(1, id(3), 5), Retried::Done(b":3\r\n".to_vec()));
+    }
+
+    #[test]
+    fn settled_writes_are_removed_from_between_the_others() {
+        let mut recent = RecentWrites::default();
+        let numbered = |origin, count| WriteId { origin, number: WriteId::numbered(count..count + 1, count) };
+        let (blocked, of_idle_origin) = (id(1), numbered(2, 1));
+        recent.put(1, at(10), &Write { id: blocked, reply: Some(b"blocked") });
+        for count in 2..=10_000 {
+            recent.put(1, at(10), &Write { id: numbered(1, count), reply: Some(count.to_string().as_bytes()) });
+            if count == 50 {
+                recent.put(1, at(10), &Write { id: of_idle_origin, reply: Some(b"idle") });
+            }
+        }
+        assert!(recent.writes.capacity() < 20);
+        assert_eq!(recent.find(1, blocked, 5), Retried::Done(b"blocked".to_vec()));
+        assert_eq!(recent.find(1, of_idle_origin, 5), Retried::Done(b"idle".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 10_000), 5), Retried::Done(b"10000".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 7), 5), Retried::Forgotten);
+        assert_eq!(recent.find(1, numbered(1, 10_001), 5), Retried::NotExecuted);
     }
 
     #[test]
