@@ -90,3 +90,13 @@ fn sismember_with_xx_reports_a_missing_set() {
     wire.call("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
     wire.call("SISMEMBER s a b", "-ERR syntax error|");
 }
+
+#[test]
+fn copy_of_a_large_set_of_any_length_can_grow() {
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    for member in 0..1100 {
+        wire.send_all(&[&format!("SADD set m{member}"), "COPY set copy REPLACE", "SADD copy more"]);
+        wire.expect(":1|:1|:1|");
+    }
+}

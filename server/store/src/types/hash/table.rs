@@ -261,6 +261,9 @@ impl Deadlines {
         self.clear(index);
         let deadline_ms = deadline_ms.min(NEVER - 1);
         if self.by_index.len() <= index {
+            if self.by_index.capacity() <= index {
+                self.by_index.reserve_exact(index + 1 + index / 2 - self.by_index.len());
+            }
             self.by_index.resize(index + 1, NEVER);
         }
         self.by_index[index] = deadline_ms;

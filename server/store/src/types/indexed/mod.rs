@@ -258,12 +258,14 @@ impl<T> Slab<T> {
         match self.pieces.last_mut() {
             Some(last) if last.len() < PIECE_LEN => {
                 if last.len() == last.capacity() {
-                    last.reserve_exact((last.len() / 2).clamp(8, PIECE_LEN - last.len()));
+                    last.reserve_exact((last.len() / 2).clamp(1, PIECE_LEN - last.len()));
                 }
                 last.push(value);
             }
             _ => {
-                let first_room = if self.pieces.is_empty() { 16 } else { PIECE_LEN / 8 };
+                // A hash with deadlines is a table from its first field on, so a table begins small.
+                let first_room = if self.pieces.is_empty() { 1 } else { PIECE_LEN / 8 };
+                self.pieces.reserve_exact(usize::from(self.pieces.is_empty()));
                 let mut piece = Vec::with_capacity(first_room);
                 piece.push(value);
                 self.pieces.push(piece);
