@@ -105,6 +105,9 @@ pub enum ProtocolError {
     /// The length of an argument isn't a number, negative, or above [`RequestLimits::bulk_len_max`].
     #[error("invalid bulk length")]
     InvalidBulkLength,
+    /// A header or an argument doesn't end in CRLF. Usually the client has announced a wrong length.
+    #[error("invalid CRLF in request")]
+    InvalidLineEnd,
     /// An argument begins with this byte instead of `$`.
     #[error("expected '$', got '{}'", printable(*.0))]
     ExpectedDollar(u8),
@@ -262,7 +265,7 @@ impl RequestParser {
             };
             let start = pos + header_len;
             let end = start + len;
-            if len > bulk_len_max || end + 2 > rest.len() {
+            if len > bulk_len_max || rest.get(end..end + 2) != Some(b"\r\n") {
                 break;
             }
             args.push(ArgRange { start: (base + start) as u32, end: (base + end) as u32 });
@@ -332,7 +335,9 @@ impl RequestParser {
                 self.bytes_wanted = end + 2 - rest.len();
                 return Ok(Step::Incomplete);
             }
-            // The two bytes after the argument are not checked, as in Redis.
+            if rest.get(end..end + 2) != Some(b"\r\n") {
+                return Err(ProtocolError::InvalidLineEnd);
+            }
             self.partial.push(ArgRange { start: start as u32, end: end as u32 });
             self.place = Place { pos: end + 2, args_left: self.place.args_left - 1, ..Place::default() };
         }
@@ -374,10 +379,11 @@ impl RequestParser {
         pos: usize,
         too_big: ProtocolError,
     ) -> Result<Option<(&'a [u8], usize)>, ProtocolError> {
-        match self.find_line_end(rest, pos, b'\r', too_big)? {
-            // The byte after `\r` must have arrived, but is not checked, as in Redis.
-            Some(end) if end + 2 <= rest.len() => Ok(Some((rest.get(pos + 1..end).unwrap_or_default(), end + 2))),
-            _ => Ok(None),
+        let Some(end) = self.find_line_end(rest, pos, b'\r', too_big)? else { return Ok(None) };
+        match rest.get(end + 1) {
+            Some(b'\n') => Ok(Some((rest.get(pos + 1..end).unwrap_or_default(), end + 2))),
+            Some(_) => Err(ProtocolError::InvalidLineEnd),
+            None => Ok(None),
         }
     }
 
@@ -423,19 +429,19 @@ impl RequestParser {
 
 /// Reads a header of one or two digits, `*3\r\n` or `$16\r\n`, and returns its number and its length. `None` means that
 /// the general path must parse it, not that it is malformed. Reading five bytes is safe, because no whole request is
-/// shorter. As in the general path, the `\n` is not checked.
+/// shorter.
 #[inline(always)]
 fn short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
-    let [first, a, b, c, _] = *rest.first_chunk::<5>()?;
+    let [first, a, b, c, d] = *rest.first_chunk::<5>()?;
     let high = a.wrapping_sub(b'0');
     if first != kind || high > 9 {
         return None;
     }
-    if b == b'\r' {
+    if [b, c] == *b"\r\n" {
         return Some((usize::from(high), 4));
     }
     let low = b.wrapping_sub(b'0');
-    if low > 9 || c != b'\r' || high == 0 {
+    if low > 9 || [c, d] != *b"\r\n" || high == 0 {
         return None;
     }
     Some((usize::from(high) * 10 + usize::from(low), 5))

@@ -195,3 +195,15 @@ proptest! {
         prop_assert!(parser.partial.capacity() * 6 <= stream.len().max(64) * 2);
     }
 }
+
+#[test]
+fn every_wrong_byte_in_a_line_end_is_refused() {
+    for len in [1, 10, 100] {
+        let request = format!("*2\r\n$3\r\nGET\r\n${len}\r\n{}\r\n", "k".repeat(len));
+        for (at, _) in request.match_indices(['\r', '\n']) {
+            let mut wrong = request.clone().into_bytes();
+            wrong[at] = b'x';
+            assert!(RequestParser::default().next(&wrong, 0, &mut Vec::new()).is_err(), "byte {at} of {request:?}");
+        }
+    }
+}
