@@ -2,7 +2,7 @@
 
 use rondache_server::cluster::routing::Route;
 
-use super::support::Cluster;
+use super::{formed::Formed, support::Cluster};
 
 #[test]
 fn every_key_is_written_and_read_through_every_node() {
@@ -129,4 +129,13 @@ fn long_replies_of_several_nodes_keep_their_order() {
         client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         order.iter().for_each(|at| client.expect(&reply(*at)));
     }
+}
+
+#[test]
+fn other_members_learn_a_new_zone() {
+    let formed = Formed::start(2, |_| {});
+    formed.connect(0).call("CONFIG SET availability-zone north", "+OK|");
+    formed.wait_until("the zone is known", |formed| {
+        formed.nodes[1].node().cluster_status().members.iter().any(|member| member.zone == "north")
+    });
 }

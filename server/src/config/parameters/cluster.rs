@@ -168,8 +168,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, text| texts::read_name(text).map(|zone| s.cluster.zone = zone),
         "The node's rack or data centre. Replicas are placed in other zones if possible.",
     )
-    .alias("availability-zone")
-    .fixed(),
+    .alias("availability-zone"),
     Parameter::number(
         "replicas",
         Form::Integer { min: 0, max: REPLICAS_MAX },

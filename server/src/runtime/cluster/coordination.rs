@@ -82,6 +82,7 @@ pub(crate) struct Coordination {
     /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
     has_entered: bool,
     weight: u32,
+    zone: String,
 }
 
 impl Coordination {
@@ -96,6 +97,7 @@ impl Coordination {
         );
         let mut this = Self {
             weight: settings.cluster.weight,
+            zone: settings.cluster.zone.clone(),
             snapshots: Snapshots::default(),
             reports: Reports::default(),
             reads_chosen_by: ChosenBy::default(),
@@ -310,9 +312,10 @@ impl Coordination {
             coordinator.set_policy(policy);
         });
         let weight = settings.cluster.weight;
-        if weight != self.weight {
-            self.weight = weight;
-            self.net.change(move |me| me.weight = weight).await;
+        if weight != self.weight || settings.cluster.zone != self.zone {
+            let zone = settings.cluster.zone.clone();
+            (self.weight, self.zone) = (weight, zone.clone());
+            self.net.change(move |me| (me.weight, me.zone) = (weight, zone)).await;
         }
     }
 
