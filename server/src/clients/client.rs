@@ -58,8 +58,12 @@ pub struct Client {
     pub is_redirecting: AtomicBool,
     /// Whether the client has to use the nodes' ports with TLS.
     pub uses_tls: AtomicBool,
-    /// Whether its commands run without special treatment: see [`Session::refresh_mode`](super::session::Session::refresh_mode).
+    /// Whether its commands run without special treatment, a transaction aside.
     pub(crate) is_plain: AtomicBool,
+    /// Whether replies to its earlier requests wait for other nodes.
+    pub(crate) awaits_replies: AtomicBool,
+    /// What has happened to its transaction while a script kept its thread busy. The stand-in defines the bits.
+    pub(crate) missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
     pub is_subscribed: AtomicBool,
     /// Whether its invalidations were redirected to a connection that has ended.
@@ -213,6 +217,8 @@ impl Clients {
             is_redirecting: AtomicBool::new(false),
             uses_tls: AtomicBool::new(false),
             is_plain: AtomicBool::new(false),
+            awaits_replies: AtomicBool::new(false),
+            missed_steps: AtomicU8::new(0),
             is_subscribed: AtomicBool::new(false),
             has_broken_redirect: AtomicBool::new(false),
             waits_elsewhere: AtomicU8::new(0),
@@ -292,6 +298,7 @@ impl Client {
     /// Whether the connection is in the plain state, has no request that was cut short, and waits for nothing.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_plain.load(Ordering::Relaxed)
+            && !self.awaits_replies.load(Ordering::Relaxed)
             && self.query.0.load(Ordering::Relaxed) == 0
             && self.mailbox.waiting_bytes() == 0
             && !self.facts.lock().is_blocked

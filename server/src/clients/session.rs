@@ -156,14 +156,14 @@ impl Session {
 
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
     pub fn refresh_mode(&mut self) {
-        self.is_plain = self.is_authenticated
-            && self.transaction.is_none()
+        let is_plain = self.is_authenticated
             && self.reply_mode == ReplyMode::On
             && self.subscriptions.is_none()
             && self.tracking.is_none();
+        self.is_plain = is_plain && self.transaction.is_none();
         // One that stands for a client only shares its facts.
         if !self.caller.is_node() {
-            self.client.is_plain.store(self.is_plain, Ordering::Relaxed);
+            self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }
     }
 

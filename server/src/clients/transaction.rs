@@ -91,6 +91,13 @@ pub(crate) fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
     }
 }
 
+/// Opens a transaction.
+pub(crate) fn begin(session: &mut Session) {
+    session.transaction = Some(Box::new(Transaction::new(session.users_version)));
+    session.refresh_mode();
+    session.client.facts.lock().queued = Some(0);
+}
+
 /// Discards the open transaction, and ends the watch.
 pub(crate) fn end(session: &mut Session, ks: &mut Keyspace<'_>) {
     end_queue(session);

@@ -6,7 +6,7 @@ use super::ctx::{Ctx, HandlerList};
 use crate::{
     clients::{
         session::Watch,
-        transaction::{Transaction, end, forget_watch},
+        transaction::{begin, end, forget_watch},
     },
     request::{
         args::Args,
@@ -25,9 +25,7 @@ fn exec(_: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `MULTI`
 fn multi(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.session.transaction = Some(Box::new(Transaction::new(ctx.session.users_version)));
-    ctx.session.refresh_mode();
-    ctx.session.client.facts.lock().queued = Some(0);
+    begin(ctx.session);
     ctx.reply.simple("OK");
     Ok(())
 }

@@ -4,30 +4,49 @@
 //! thread, and none of them could send SCRIPT KILL. The script's instruction hook calls [`look`] regularly. It executes
 //! commands that are allowed meanwhile, such as SCRIPT KILL, and rejects others with a BUSY error. Connections that are
 //! in the middle of a request have to wait.
+//!
+//! Only a connection's own task can change its session. So the steps of a transaction are recorded here, and the task
+//! [catches up](catch_up) before its next command.
 
-use std::{cell::RefCell, sync::Arc};
+use std::{
+    cell::RefCell,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use hashbrown::HashMap;
 use rondache_protocol::{
-    command::{Flags, Group},
+    command::{ConnectionEffect, Flags, Group},
     resp::{
         request::{RequestLimits, RequestParser, Step},
         writer::{ReplyWriter, RespVersion},
     },
 };
+use rondache_store::keyspace::{Circumstances, Keyspace};
 
 use super::{transport::Transport, worker::note_overdue};
 use crate::{
-    clients::{client::Client, session::Session},
+    clients::{
+        client::Client,
+        session::Session,
+        transaction::{self, Transaction},
+    },
     command::registry,
     node::Node,
     remote::worker::Worker,
     request::{args::Args, keys::named_subcommand},
     session::batch::{BatchMode, Input},
+    system::clock,
 };
 
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
+
+/// The bits of [`Client::missed_steps`], in the order in which they have happened.
+mod step {
+    pub(super) const ENDED: u8 = 1;
+    pub(super) const OPENED: u8 = 1 << 1;
+    pub(super) const BROKEN: u8 = 1 << 2;
+}
 
 /// A connection.
 type Socket = (Arc<Client>, Arc<Transport>);
@@ -47,6 +66,29 @@ pub(super) fn admit(client: &Arc<Client>, transport: &Arc<Transport>) {
 /// Removes a connection. It may end after the thread's local data has been destroyed.
 pub(super) fn forget(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
+}
+
+/// Applies the steps that the client's transaction has made here.
+#[inline]
+pub(super) fn catch_up(node: &Node, session: &mut Session) {
+    if session.client.missed_steps.load(Relaxed) != 0 {
+        apply_steps(node, session);
+    }
+}
+
+#[cold]
+fn apply_steps(node: &Node, session: &mut Session) {
+    let steps = session.client.missed_steps.swap(0, Relaxed);
+    if steps & step::ENDED != 0 {
+        let circumstances = Circumstances { db: session.db, now_ms: clock::unix_ms(), client_id: 0, touch: false };
+        transaction::end(session, &mut Keyspace::new(&node.store, &node.hub, circumstances));
+    }
+    if steps & step::OPENED != 0 {
+        transaction::begin(session);
+    }
+    if let Some(open) = &mut session.transaction {
+        open.is_broken |= steps & step::BROKEN != 0;
+    }
 }
 
 /// The result of a request.
@@ -95,21 +137,42 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     let version = if client.is_resp3() { RespVersion::V3 } else { RespVersion::V2 };
     let command = registry::by_name(args.get(0)).map(|(_, command)| command.spec);
     let flags = command.map_or(Flags::empty(), |spec| spec.flags | named_subcommand(spec, args).flags);
-    if !flags.contains(Flags::ALLOW_BUSY) {
-        ReplyWriter::new(out, version).error(node.scripts.busy.refusal_of_shard().to_string());
-        return Answer::Given;
-    }
-    if command.is_none_or(|spec| spec.group != Group::Scripting && !spec.flags.contains(Flags::ADMIN)) {
-        // The command needs the connection's state, which only the connection's own task can change.
+    let effect = command.map_or(ConnectionEffect::None, |spec| spec.connection);
+    let was_open = client.facts.lock().queued.is_some();
+    let is_for_operators =
+        command.is_some_and(|spec| spec.group == Group::Scripting || spec.flags.contains(Flags::ADMIN));
+    let refusal = node.scripts.busy.refusal_of_shard();
+    if was_open && effect == ConnectionEffect::Executes {
+        client.facts.lock().queued = None;
+        ReplyWriter::new(out, version).error(format!("EXECABORT Transaction discarded because of: {refusal}"));
+    } else if !flags.contains(Flags::ALLOW_BUSY) {
+        ReplyWriter::new(out, version).error(refusal.to_string());
+    } else if effect == ConnectionEffect::Queues || is_for_operators && !was_open {
+        let mut session = Session::beside(client.clone(), &node.settings.load().users);
+        (session.resp, session.transaction) = (version, was_open.then(Box::<Transaction>::default));
+        session.refresh_mode();
+        run(node, &mut session, request, out);
+    } else {
+        // The command needs the connection's state.
         return Answer::None;
     }
-    let mut session = Session::beside(client.clone(), &node.settings.load().users);
-    session.resp = version;
+    let before = client.missed_steps.load(Relaxed);
+    let steps = match (was_open, client.facts.lock().queued.is_some()) {
+        (false, false) => before,
+        (false, true) => before | step::OPENED,
+        // No command is queued here, so this one has failed.
+        (true, true) => before | step::BROKEN,
+        (true, false) => step::ENDED,
+    };
+    client.missed_steps.store(steps, Relaxed);
+    Answer::Given
+}
+
+fn run(node: &Node, session: &mut Session, request: &[u8], out: &mut Vec<u8>) {
     let mut parser = RequestParser::new(RequestLimits::default());
     WORKER.with_borrow_mut(|worker| {
         let worker = worker.get_or_insert_with(|| Worker::without_sockets(node));
         let input = Input { parser: &mut parser, buf: request, from: &mut 0 };
-        worker.runner.run(node, &mut session, input, out, BatchMode::Alone);
+        worker.runner.run(node, session, input, out, BatchMode::Alone);
     });
-    Answer::Given
 }

@@ -124,3 +124,24 @@ fn sort_without_an_order_sorts_a_set_for_scripts() {
     let script = "redis.call('SADD', KEYS[1], 'c', 'a', 'b') return redis.call('SORT', KEYS[1], 'BY', 'none')";
     assert_eq!(Script::new(script).key("s").invoke::<Vec<String>>(&mut node.connect()).unwrap(), ["a", "b", "c"]);
 }
+
+#[test]
+fn transaction_on_the_thread_of_an_endless_script_runs_whole_or_not_at_all() {
+    let node = NodeProcess::alone(&["--busy-reply-threshold", "10", "--threads", "1"]);
+    let [mut runner, mut killer, mut ended, mut broken, mut opened] = [(); 5].map(|()| node.wire());
+    [&mut runner, &mut killer, &mut opened].into_iter().for_each(|wire| wire.call("PING", "+PONG|"));
+    for wire in [&mut ended, &mut broken] {
+        assert_eq!([wire.ask("MULTI"), wire.ask("INCR k")], ["+OK", "+QUEUED"]);
+    }
+    runner.send(r#"EVAL "while true do end" 0"#);
+    wait_for("BUSY", || killer.ask("PING").starts_with("-BUSY").then_some(()));
+    assert!(ended.ask("EXEC").starts_with("-EXECABORT Transaction discarded because of: BUSY"));
+    assert!(broken.ask("INCR k").starts_with("-BUSY"));
+    assert_eq!(["MULTI", "DISCARD", "MULTI"].map(|line| opened.ask(line)), ["+OK"; 3]);
+    assert_eq!(killer.ask("SCRIPT KILL"), "+OK");
+    assert!(runner.line().contains("killed"));
+    assert_eq!(ended.ask("GET k"), "$-1");
+    assert!(broken.ask("EXEC").contains("previous errors"));
+    assert_eq!(opened.ask("INCR k"), "+QUEUED");
+    opened.call("EXEC", "*1|:1|");
+}

@@ -41,7 +41,6 @@ use crate::{
         withheld::{self, Withheld},
     },
     remote::{
-        batch::RemoteBatch,
         entry::{Entry, Progress},
         links::RemoteBatchKey,
         socket::start_tasks,
@@ -144,7 +143,9 @@ impl Connection {
 
     async fn serve(&mut self) {
         loop {
+            self.session.client.awaits_replies.store(false, Ordering::Relaxed);
             let mut turn = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await;
+            self.session.client.awaits_replies.store(true, Ordering::Relaxed);
             if let Turn::Elsewhere(remote) = turn {
                 if !self.wait_elsewhere(remote).await {
                     break;
@@ -322,6 +323,7 @@ impl Connection {
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
         worker.runner.settings.refresh(&self.node.settings);
         self.session.follow(&worker.runner.settings.users);
+        standin::catch_up(&self.node, &mut self.session);
         self.session.client.active_ms.store(clock::unix_ms(), Ordering::Relaxed);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
         if self.node.cluster.routing.is_clustered() {
