@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 use rondache_store::{
     entry::Value,
-    rdb::{Restored, dump, restore},
+    rdb::{Checks, Restored, dump, restore},
     string::StringRef,
     types::limits::EncodingLimits,
     util::crc64,
@@ -28,9 +28,9 @@ fuzz_target!(|input: &[u8]| {
     payload.extend_from_slice(&VERSION.to_le_bytes());
     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
     let limits = EncodingLimits::default();
-    let Ok(restored) = restore(&payload, &limits, NOW_MS) else { return };
+    let Ok(restored) = restore(&payload, &limits, Checks::ALL) else { return };
     // A hash whose fields have all expired has no payload.
     let Some(written) = dump_of(&restored) else { return };
-    let again = restore(&written, &limits, NOW_MS).expect("it was written here");
+    let again = restore(&written, &limits, Checks::ALL).expect("it was written here");
     assert_eq!(dump_of(&again), Some(written));
 });

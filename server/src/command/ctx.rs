@@ -256,6 +256,7 @@ impl Ctx<'_, '_> {
             timing::tell(self.node, self.settings, nested.session, spec, args, ns);
         }
         self.stats.count_call(counted_as);
+        crate::clients::client::Client::add(&nested.session.client.commands, 1);
         let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
         nested.conclude(args, changed, reply_from);
         if let Err(error) = &result {

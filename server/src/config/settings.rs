@@ -2,7 +2,7 @@
 //! them are fixed.
 
 use rondache_store::{
-    keyspace::AccessPolicy, observer::EventClass, shield::rules::Rules, types::limits::EncodingLimits,
+    keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules, types::limits::EncodingLimits,
 };
 use std::{
     collections::BTreeMap,
@@ -227,6 +227,8 @@ pub struct Settings {
     pub busy_reply_ms: u64,
     /// `latency-monitor-threshold` in ms; 0: off.
     pub latency_threshold_ms: u64,
+    /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
+    pub payload_checks: rdb::Checks,
     /// `hll-sparse-max-bytes`
     pub hll_sparse_bytes_max: usize,
     /// Thresholds of the compact encodings.
@@ -357,6 +359,7 @@ impl Default for Settings {
             reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
             busy_reply_ms: 5000,
             latency_threshold_ms: 0,
+            payload_checks: rdb::Checks::ALL,
             hll_sparse_bytes_max: 3000,
             encoding: EncodingLimits::default(),
             cluster: ClusterSettings::default(),

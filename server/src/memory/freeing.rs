@@ -1,80 +1,106 @@
-//! Frees flushed keys on a separate thread.
+//! Frees flushed keys and large collections on a separate thread.
 //!
 //! The keys disappear at once, but their memory is freed a little later. If a write needs memory in the meantime, it
 //! waits for this memory, and does not evict new keys instead.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rondache_store::databases::Flushed;
 
 use super::Memory;
 
-/// Up to this many keys are freed on the calling thread, which takes less time than starting another one.
-const FREED_INLINE_MAX: usize = 10_000;
+/// If this many removals wait for the thread, further ones are freed by their callers.
+const WAITING_MAX: usize = 64;
+
+/// The thread ends after this time without work.
+const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a write waits before it checks again whether there is room.
 const PROGRESS_WAIT: Duration = Duration::from_millis(1);
 
-/// The background threads that free memory.
+/// The background thread that frees memory.
 #[derive(Debug, Default)]
 pub(super) struct Freeing {
-    running: Mutex<usize>,
+    work: Mutex<Work>,
+    arrived: Condvar,
     progressed: Condvar,
 }
 
-/// Counts one such thread, from before its start to its end.
-struct Running(Arc<Memory>);
-
-impl Running {
-    fn begin(memory: &Arc<Memory>) -> Self {
-        *memory.freeing.running.lock() += 1;
-        Self(memory.clone())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        *self.0.freeing.running.lock() -= 1;
-        self.0.freeing.progressed.notify_all();
-    }
+#[derive(Debug, Default)]
+struct Work {
+    /// Bound: [`WAITING_MAX`].
+    waiting: VecDeque<Flushed>,
+    has_thread: bool,
+    /// The keys that wait, or are being freed.
+    pending_keys: usize,
+    freed_keys: usize,
 }
 
 impl Freeing {
     pub(super) fn is_running(&self) -> bool {
-        *self.running.lock() > 0
+        self.work.lock().pending_keys > 0
     }
 
     /// Waits for a moment, or until more memory was freed. Returns `false` if nothing is being freed.
     pub(super) fn await_progress(&self) -> bool {
-        let mut running = self.running.lock();
-        if *running == 0 {
+        let mut work = self.work.lock();
+        if work.pending_keys == 0 {
             return false;
         }
-        self.progressed.wait_for(&mut running, PROGRESS_WAIT);
+        self.progressed.wait_for(&mut work, PROGRESS_WAIT);
         true
     }
 }
 
 impl Memory {
-    /// Frees flushed keys on a separate thread, if there are many.
+    /// Frees keys on a separate thread, if that takes long. Otherwise frees them at once.
     pub(crate) fn free_in_background(self: &Arc<Self>, flushed: Flushed) {
-        if flushed.len() <= FREED_INLINE_MAX {
+        if !flushed.is_slow_to_free() {
             return;
         }
-        let running = Running::begin(self);
-        // If no thread can be started, the closure is dropped. That frees the keys on this thread.
-        let started = thread::Builder::new().name("free".to_owned()).spawn(move || {
-            let memory = &running.0;
-            let visit = memory.visit();
-            flushed.free(|| {
-                memory.publish();
-                memory.freeing.progressed.notify_all();
-            });
-            drop(visit);
-        });
-        if let Err(error) = started {
-            tracing::warn!(%error, "flushed keys were freed on the spot");
+        let mut work = self.freeing.work.lock();
+        if !work.has_thread {
+            let memory = self.clone();
+            match thread::Builder::new().name("free".to_owned()).spawn(move || memory.free_until_idle()) {
+                Ok(_) => work.has_thread = true,
+                Err(error) => tracing::warn!(%error, "removed keys are freed on the spot"),
+            }
         }
+        if work.has_thread && work.waiting.len() < WAITING_MAX {
+            work.pending_keys += flushed.len();
+            work.waiting.push_back(flushed);
+            self.freeing.arrived.notify_one();
+        }
+    }
+
+    fn free_until_idle(&self) {
+        let _visit = self.visit();
+        let report = || {
+            self.publish();
+            self.freeing.progressed.notify_all();
+        };
+        let mut work = self.freeing.work.lock();
+        loop {
+            self.freeing.arrived.wait_while_for(&mut work, |work| work.waiting.is_empty(), IDLE_MAX);
+            let Some(flushed) = work.waiting.pop_front() else { break };
+            let keys = flushed.len();
+            MutexGuard::unlocked(&mut work, || flushed.free(report));
+            work.pending_keys -= keys;
+            work.freed_keys += keys;
+            report();
+        }
+        work.has_thread = false;
+    }
+
+    /// The numbers of keys that the thread has yet to free, and that it has freed.
+    pub(crate) fn keys_in_background(&self) -> (usize, usize) {
+        let work = self.freeing.work.lock();
+        (work.pending_keys, work.freed_keys)
+    }
+
+    /// Resets the number of freed keys (`CONFIG RESETSTAT`).
+    pub(crate) fn reset_freed_keys(&self) {
+        self.freeing.work.lock().freed_keys = 0;
     }
 }

@@ -5,7 +5,7 @@
 //! | `meters` | how much memory the node's threads have allocated |
 //! | `limit` | how much they may allocate |
 //! | `pressure` | divides eviction between the node's own keys and its replicas |
-//! | `freeing` | frees flushed keys in the background |
+//! | `freeing` | frees flushed keys and large collections in the background |
 //!
 //! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
 //! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
@@ -69,11 +69,6 @@ impl Memory {
     #[must_use]
     pub fn peak_bytes(&self) -> u64 {
         self.peak_bytes.load(Relaxed).max(self.used_bytes())
-    }
-
-    /// Resets the peak to the present use.
-    pub fn reset_peak(&self) {
-        self.peak_bytes.store(self.used_bytes(), Relaxed);
     }
 
     /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.

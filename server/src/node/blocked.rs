@@ -28,6 +28,7 @@ use tokio::{
 use super::{Node, withheld::Withheld};
 use crate::{
     clients::client::Client,
+    report::stats::Stats,
     request::{
         args::{Args, OwnedArgs},
         encode::request_with_timeout,
@@ -142,9 +143,10 @@ impl BlockedCommands {
 
     /// Ends a client's wait (CLIENT UNBLOCK), either like its timeout or with an error. Returns `false` if the client
     /// is not blocked, or is being served at this moment.
-    pub fn unblock(&self, client_id: u64, with_error: bool) -> bool {
+    pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
         let Some((ticket, waiting)) = self.of_client(client_id) else { return false };
         self.end(ticket, &waiting, |reply| {
+            stats.in_background(|stats| stats.count_call(waiting.command));
             if with_error {
                 reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
             } else {
@@ -157,13 +159,17 @@ impl BlockedCommands {
     /// database.
     pub(crate) fn end_if_refused(
         &self,
+        stats: &Stats,
         client_id: u64,
         refusal: impl FnOnce(u16, &Args<'_>, usize) -> Option<CommandError>,
     ) {
         if let Some((ticket, waiting)) = self.of_client(client_id)
             && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.db)
         {
-            self.end(ticket, &waiting, |reply| reply.error(error.to_string()));
+            self.end(ticket, &waiting, |reply| {
+                stats.in_background(|stats| stats.count_rejection(Some(waiting.command), &error));
+                reply.error(error.to_string());
+            });
         }
     }
 
@@ -247,7 +253,10 @@ impl Blocked {
 
     /// Ends the wait with the timeout's reply, unless another reply is on its way.
     pub fn time_out(&self, node: &Node) {
-        self.end(node, |reply| self.waiting.on_timeout.write(reply));
+        self.end(node, |reply| {
+            node.stats.in_background(|stats| stats.count_call(self.waiting.command));
+            self.waiting.on_timeout.write(reply);
+        });
     }
 
     /// Ends the wait because the connection has ended.

@@ -120,7 +120,7 @@ impl Node {
     }
 
     fn end_denied_wait(&self, client: &Client, user: &User) {
-        self.blocked.end_if_refused(client.id, |command, args, db| {
+        self.blocked.end_if_refused(&self.stats, client.id, |command, args, db| {
             let call = Call::new(command, args, db);
             let denial = user.check(&call).err()?;
             Some(self.deny(client, user, &call, denial, Context::TopLevel))

@@ -224,7 +224,7 @@ impl Serving {
                     Some((_, id)) => *id,
                     None => reader_id(self.session.client.id, client),
                 };
-                self.node.blocked.unblock(id, with_error);
+                self.node.blocked.unblock(&self.node.stats, id, with_error);
                 Ok(())
             }
             // A newer peer may send frames that this version does not know.

@@ -384,7 +384,7 @@ impl Frame<'_, '_, '_> {
             return Err(Refusal::Diverged);
         }
         let limits = &self.executor.settings.encoding;
-        let value = rdb::restore(entry.payload, limits, 0).map_err(|error| {
+        let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {
             tracing::error!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
         })?;

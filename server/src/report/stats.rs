@@ -218,7 +218,7 @@ impl WorkerStats {
 #[derive(Debug, Default)]
 pub struct Stats {
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
-    /// The counters of evictions that belong to no command. The lock admits one writer at a time.
+    /// The counters of events outside of a batch. The lock admits one writer at a time.
     background: Mutex<Option<Arc<CachePadded<WorkerStats>>>>,
     /// Accepted connections.
     pub connections: AtomicU64,
@@ -238,9 +238,9 @@ impl Stats {
         stats
     }
 
-    /// Counts changes of keys that belong to no command. Any thread may call it.
-    pub(crate) fn add_background(&self, counts: &KeyspaceCounts) {
-        self.background.lock().get_or_insert_with(|| self.register()).add_keyspace(counts);
+    /// Counts an event outside of a batch. Any thread may call it.
+    pub(crate) fn in_background(&self, count: impl FnOnce(&WorkerStats)) {
+        count(self.background.lock().get_or_insert_with(|| self.register()));
     }
 
     /// The sum over all workers.

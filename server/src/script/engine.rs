@@ -1,4 +1,4 @@
-//! A Lua interpreter. Each worker thread creates its own when it runs its first script.
+//! A Lua interpreter. Each worker thread creates one for scripts and one for functions, when it first needs them.
 
 use std::{
     cell::Cell,
@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState, chunk::ChunkMode};
 
 use super::{
-    Scripts, api,
+    Interpreters, Kind, Scripts, api,
     convert::Names,
     functions::{Library, Registered},
     host::{self, MEMORY_MAX, Step, without_limit},
@@ -59,26 +59,53 @@ pub(crate) struct Engine {
     /// The libraries that this thread has loaded. Removed and replaced ones are dropped when the next library is
     /// loaded.
     libraries: HashMap<Box<str>, Loaded>,
+    /// [`Interpreters::generation`] when it was created.
+    generation: u64,
     told_bytes: i64,
     is_broken: bool,
 }
 
 thread_local! {
-    static ENGINE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
+    /// By [`Kind`].
+    static ENGINES: [Cell<Option<Box<Engine>>>; 2] = const { [Cell::new(None), Cell::new(None)] };
 }
 
 /// Runs `work` with this thread's interpreter. If `work` panics, the interpreter is dropped, and the next script gets a
 /// new one.
-pub(crate) fn with_engine<R>(scripts: &Scripts, work: impl FnOnce(&mut Engine) -> R) -> Result<R, CommandError> {
-    let mut engine = match ENGINE.take() {
+pub(crate) fn with_engine<R>(
+    scripts: &Scripts,
+    kind: Kind,
+    work: impl FnOnce(&mut Engine) -> R,
+) -> Result<R, CommandError> {
+    let all = &scripts.interpreters[kind as usize];
+    let mut engine = match take_current(all, kind) {
         Some(engine) => engine,
-        None => Box::new(Engine::new().map_err(|error| CommandError::err(format_args!("no interpreter: {error}")))?),
+        None => Engine::new(all.generation.load(Ordering::Relaxed))
+            .map(Box::new)
+            .map_err(|error| CommandError::err(format_args!("no interpreter: {error}")))?,
     };
     let result = work(&mut engine);
-    if engine.settle(scripts) {
-        ENGINE.set(Some(engine));
+    if engine.settle(all) {
+        ENGINES.with(|engines| engines[kind as usize].set(Some(engine)));
     }
     Ok(result)
+}
+
+/// Frees the compiled code after a flush: at once on this thread, and on the others before their next call.
+pub(crate) fn renew(scripts: &Scripts, kind: Kind) {
+    let all = &scripts.interpreters[kind as usize];
+    all.generation.fetch_add(1, Ordering::Relaxed);
+    take_current(all, kind);
+}
+
+/// Takes this thread's interpreter. Drops it if it is older than the last flush.
+fn take_current(all: &Interpreters, kind: Kind) -> Option<Box<Engine>> {
+    let engine = ENGINES.with(|engines| engines[kind as usize].take())?;
+    if engine.generation == all.generation.load(Ordering::Relaxed) {
+        return Some(engine);
+    }
+    all.bytes.fetch_sub(engine.told_bytes, Ordering::Relaxed);
+    None
 }
 
 /// Calls [`host::look`] every `instructions` instructions, and ends the script if it has to stop.
@@ -101,7 +128,7 @@ impl Engine {
         self.is_broken |= look_every(&self.lua, INSTRUCTIONS_PER_LOOK).is_err();
     }
 
-    fn new() -> mlua::Result<Self> {
+    fn new(generation: u64) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS, LuaOptions::default())?;
         let names = Rc::new(Names::new(&lua)?);
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
@@ -118,6 +145,7 @@ impl Engine {
             set_loading: sandbox.raw_get("set_loading")?,
             scripts: HashMap::new(),
             libraries: HashMap::new(),
+            generation,
             told_bytes: 0,
             is_broken: false,
             names,
@@ -239,7 +267,7 @@ impl Engine {
     }
 
     /// Cleans up after a script. Returns `false` if the interpreter must be dropped.
-    fn settle(&mut self, scripts: &Scripts) -> bool {
+    fn settle(&mut self, all: &Interpreters) -> bool {
         let mut used = self.lua.used_memory();
         if used > MEMORY_KEPT_MAX {
             // The arguments of the last script are still referenced, and may be large.
@@ -249,12 +277,12 @@ impl Engine {
             self.is_broken |= collected.is_err() || used > MEMORY_KEPT_MAX;
         }
         if self.is_broken {
-            scripts.interpreter_bytes.fetch_sub(self.told_bytes, Ordering::Relaxed);
+            all.bytes.fetch_sub(self.told_bytes, Ordering::Relaxed);
             return false;
         }
         let grown = used as i64 - self.told_bytes;
-        if grown.abs() >= TOLD_BYTES_MIN {
-            scripts.interpreter_bytes.fetch_add(grown, Ordering::Relaxed);
+        if grown.abs() >= TOLD_BYTES_MIN || self.told_bytes == 0 {
+            all.bytes.fetch_add(grown, Ordering::Relaxed);
             self.told_bytes = used as i64;
         }
         true

@@ -4,7 +4,7 @@
 //! EVAL, FCALL ── handler ── Run: checks each command, and runs it on the keys that the script may use
 //!                   │         ▲
 //!                   ▼         │ redis.call
-//!                Engine ── Lua interpreter, one per worker thread ── prelude.lua: the sandbox
+//!                Engine ── Lua interpreter of a worker thread ── prelude.lua: the sandbox
 //!                   ▲
 //! Texts, Libraries: scripts and functions of the node, shared by all threads; each thread compiles its own copy
 //! ```
@@ -25,7 +25,7 @@ mod patterns;
 mod structs;
 pub(crate) mod texts;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 pub(crate) use self::{
     busy::{Busy, Kind},
@@ -42,10 +42,19 @@ pub struct Scripts {
     pub(crate) libraries: Libraries,
     /// Scripts that have run longer than `busy-reply-threshold`.
     pub(crate) busy: Busy,
-    /// The memory of all interpreters.
-    interpreter_bytes: AtomicI64,
+    /// By [`Kind`].
+    interpreters: [Interpreters; 2],
     /// Whether scripts may call every command. Set by DEBUG SET-DISABLE-DENY-SCRIPTS, for tests.
     allows_all: AtomicBool,
+}
+
+/// All threads' interpreters for scripts, or those for functions.
+#[derive(Debug, Default)]
+struct Interpreters {
+    /// Their memory.
+    bytes: AtomicI64,
+    /// The number of flushes so far.
+    generation: AtomicU64,
 }
 
 impl Scripts {
@@ -59,10 +68,9 @@ impl Scripts {
         self.libraries.find(name).map(|(library, place)| library.functions[place].flags)
     }
 
-    /// The memory of all threads' interpreters, in bytes.
-    #[must_use]
-    pub fn interpreter_bytes(&self) -> i64 {
-        self.interpreter_bytes.load(Ordering::Relaxed)
+    /// The memory of all threads' interpreters of a kind, in bytes.
+    pub(crate) fn interpreter_bytes(&self, kind: Kind) -> u64 {
+        self.interpreters[kind as usize].bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
     pub(crate) fn allows_all(&self) -> bool {

@@ -274,6 +274,8 @@ impl Batch {
                 executor.audit(session, &planned);
             }
             if end.is_some() {
+                // A blocked command is counted when its reply is sent.
+                ran.count -= u64::from(matches!(end, Some(BatchEnd::Blocked(_))));
                 ran.note(session);
                 // The remaining requests will be parsed again, so the parser must forget its position.
                 parser.restart();
@@ -444,6 +446,7 @@ fn run_inline(
     if !matches!(ended, Ended::Before(_)) {
         let mut ran = Ran::default();
         ran.add(&planned);
+        ran.count -= u64::from(matches!(ended, Ended::Batch(BatchEnd::Blocked(_))));
         ran.note(session);
         executor.audit(session, &planned);
     }

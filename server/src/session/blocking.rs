@@ -115,6 +115,7 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
         }
         match run_again(executor, &waiting, bytes) {
             Served::Answered(answered) => {
+                executor.stats.count_call(waiting.command);
                 if let Some(sender) = answer.take() {
                     blocked.answer(ticket, &waiting, sender, answered, |_| {});
                 }
@@ -211,7 +212,7 @@ pub(crate) fn with_keyspace<R>(
     let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances { db: 0, now_ms, client_id: 0, touch: false });
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     serve_removed(node, &mut ks);
-    node.stats.add_background(&ks.take_counts());
+    node.stats.in_background(|stats| stats.add_keyspace(&ks.take_counts()));
     node.hub.tracking.flush();
     Some(result)
 }

@@ -163,7 +163,10 @@ impl<'e, 's> Executor<'e, 's> {
             self.ks.needs_owner = false;
             return self.send_to_owner(session, index, planned, reply_from, out);
         }
-        self.stats.count_call(table::counter_of(index, spec, args));
+        // A blocked command is counted when its wait ends.
+        if blocked.is_none() {
+            self.stats.count_call(table::counter_of(index, spec, args));
+        }
         let outcome = match (result, blocked) {
             (Err(error), _) => {
                 self.take_back(reply_from, out);
@@ -345,12 +348,11 @@ impl<'e, 's> Executor<'e, 's> {
         // A blocked command has no reply yet. So a retry of it must not find the id of what it has changed already.
         let forwarded = if blocked.is_some() { ctx.ks.forwarded.take() } else { None };
         match began {
+            // A blocked command has not been executed yet. It is reported when it is served.
+            _ if blocked.is_some() => {}
             Some(began) => {
                 let ns = self.timer.end(self.stats, slot, began);
-                // A blocked command has not been executed yet. It is reported when it is served.
-                if blocked.is_none() {
-                    timing::tell(self.node, self.settings, ctx.session, command.spec, args, ns);
-                }
+                timing::tell(self.node, self.settings, ctx.session, command.spec, args, ns);
             }
             None => self.timer.share(slot),
         }

@@ -249,7 +249,7 @@ impl Executor<'_, '_> {
         watch.keys.iter().any(|((db, bytes), was_live)| {
             self.ks.circumstances.db = *db;
             let key = self.ks.key(bytes);
-            *was_live && !self.ks.exists(&key) && self.ks.holds_entry(&key)
+            *was_live && !self.ks.exists(&key) && self.ks.stored(&key).is_some()
         })
     }
 }

@@ -13,8 +13,11 @@ use super::{
 /// [`Flushed::free`] frees this many single entries at a time.
 const ENTRIES_PER_PART: usize = 1024;
 
-/// The keys that a flush has removed. Dropping this frees them, which takes long if there were many. Do it where no
-/// client waits.
+/// Up to this many small values are freed by the thread that has removed them.
+const FREED_INLINE_MAX: usize = 10_000;
+
+/// The keys that a flush has removed, or large collections. Dropping this frees them, which may take long. Do it where
+/// no client waits.
 #[must_use = "dropping the keys takes time"]
 pub struct Flushed {
     databases: Vec<Db>,
@@ -29,7 +32,32 @@ impl From<Dropped> for Flushed {
     }
 }
 
+impl std::fmt::Debug for Flushed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Flushed({} keys)", self.len())
+    }
+}
+
 impl Flushed {
+    pub(crate) fn of_entry(entry: EntryBox) -> Self {
+        Self { databases: Vec::new(), entries: vec![entry], slots: Vec::new() }
+    }
+
+    /// Whether there are many keys, or a large collection.
+    #[must_use]
+    pub fn is_slow_to_free(&self) -> bool {
+        let has_large = |db: &Db| {
+            let (mut next, mut is_found) = (Some(0), false);
+            while let Some(position) = next {
+                next = db.table.scan(position, |entry| is_found |= entry.value().is_slow_to_free());
+            }
+            is_found
+        };
+        self.len() > FREED_INLINE_MAX
+            || self.entries.iter().any(|entry| entry.as_ref().value().is_slow_to_free())
+            || self.databases.iter().filter(|db| db.table.len() > 0).any(has_large)
+    }
+
     /// The slots whose keys were removed: one bit per slot, 16 bits per shard in the shards' order.
     #[must_use]
     pub fn slots(&self) -> &[u8] {

@@ -617,6 +617,13 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
+    /// Whether freeing the value takes longer than handing it to another thread.
+    pub(crate) fn is_slow_to_free(self) -> bool {
+        /// Collections up to this length are a single block, or a few.
+        const QUICK_LEN_MAX: usize = 512;
+        matches!(self, Self::Object(object) if object.len() > QUICK_LEN_MAX)
+    }
+
     /// The type of the value.
     #[must_use]
     pub fn kind(self) -> Kind {

@@ -128,6 +128,17 @@ impl Object {
         }
     }
 
+    /// The number of its elements, members, fields or entries.
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Object::List(value) => value.len(),
+            Object::Set(value) => value.len(),
+            Object::ZSet(value) => value.len(),
+            Object::Hash(value) => value.total_len(),
+            Object::Stream(value) => value.log.len(),
+        }
+    }
+
     /// Heap bytes of the collection, without its entry.
     #[must_use]
     pub fn memory_usage(&self) -> usize {

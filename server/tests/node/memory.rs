@@ -210,3 +210,18 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
     assert_eq!(silent.iter_mut().map(is_closed).filter(|is_closed| *is_closed).count(), 4);
     assert!(!is_closed(&mut protected));
 }
+
+#[test]
+fn large_collection_is_freed_in_the_background() {
+    let node = NodeProcess::alone(&[]);
+    let (mut connection, mut wire) = (node.connect(), node.wire());
+    for (removal, count) in ["UNLINK set", "PEXPIRE set 1", "FLUSHALL ASYNC", "SET set v"].into_iter().zip(1..) {
+        for_keys(&mut connection, 0..50_000, |member| redis::cmd("SADD").arg("set").arg(member).clone());
+        wire.ask(removal);
+        let deadline = Instant::now() + PATIENCE;
+        while info(&mut connection, ["lazyfree_pending_objects", "lazyfreed_objects"]) != [0, count] {
+            assert!(Instant::now() < deadline, "{removal}");
+        }
+    }
+    assert_used_memory_is_true(&mut connection, "the removals");
+}

@@ -7,13 +7,13 @@ use rondache_store::{
     key::Key,
     keyspace::Ttl,
     lfu,
-    object::{Object, Typed},
     observer::EventClass,
     rdb::{self, RestoreError, Restored},
     string::LongString,
 };
 
 use crate::{
+    clients::caller::Caller,
     command::ctx::Ctx,
     config::settings::EvictionPolicy,
     request::{
@@ -49,14 +49,14 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let ttl_ms =
         u64::try_from(args.integer(2)?).map_err(|_| CommandError::coded("ERR Invalid TTL value, must be >= 0"))?;
-    let value = rdb::restore(args.get(3), &ctx.settings.encoding, ctx.now_ms())?;
+    let value = rdb::restore(args.get(3), &ctx.settings.encoding, checks(ctx))?;
     let deadline_ms = match ttl_ms {
         0 => None,
         _ if options.is_absolute => Some(ttl_ms),
         _ => Some(ctx.jittered_deadline(key.bytes, ttl_ms)),
     };
     let has_passed = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms());
-    if has_passed || is_empty(&value) {
+    if has_passed {
         if ctx.ks.remove(&key) {
             ctx.changed(&key, EventClass::GENERIC, "del");
             ctx.ks.effect(&key, &[b"DEL", key.bytes]);
@@ -82,9 +82,11 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether all fields of a restored hash have expired.
-fn is_empty(value: &Restored) -> bool {
-    matches!(value, Restored::Object(Object::Hash(hash)) if Typed::is_empty(hash))
+/// A replica accepts every payload that its owner has accepted, whatever its own settings are.
+fn checks(ctx: &Ctx<'_, '_>) -> rdb::Checks {
+    let is_owner = ctx.session.caller != Caller::Replication;
+    let rdb::Checks { version, checksum } = ctx.settings.payload_checks;
+    rdb::Checks { version: is_owner && version, checksum: is_owner && checksum }
 }
 
 /// Sets the key's access time or frequency, if the eviction policy in force uses it.

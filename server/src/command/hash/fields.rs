@@ -60,11 +60,10 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `HLEN key`
+/// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So the time is constant.
 pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
-    let len = ctx.ks.read_object::<Hash>(&key)?.map_or(0, |hash| hash.len(now_ms));
+    let len = ctx.ks.read_object::<Hash>(&key)?.map_or(0, Hash::total_len);
     ctx.reply.count(len);
     Ok(())
 }

@@ -26,7 +26,7 @@ use crate::{
         error::{CommandError, CommandResult},
     },
     script::{
-        Kind, RestorePolicy,
+        Kind, RestorePolicy, engine,
         flags::{ScriptFlags, read_first_line},
         hex, parse_digest,
     },
@@ -91,6 +91,7 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "flush" => {
             check_flush(args, CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             scripts.texts.flush();
+            engine::renew(scripts, Kind::Script);
             ctx.reply.ok();
         }
         "kill" => kill(ctx, Kind::Script)?,
@@ -133,6 +134,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
             check_flush(args, CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
             known.flush();
+            engine::renew(&ctx.node.scripts, Kind::Function);
             ctx.reply.ok();
         }
         "dump" => {

@@ -111,7 +111,7 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> Comman
     show_to_monitors(ctx, args);
     let numkeys = numkeys(args, CommandError::NotInteger)?;
     let scripts = &ctx.node.scripts;
-    with_engine(scripts, |engine| {
+    with_engine(scripts, Kind::Script, |engine| {
         let script = match call.is_by_digest {
             true => find(engine, &scripts.texts, args.get(1))?,
             false => know(engine, &scripts.texts, args.get(1), false)?,
@@ -138,7 +138,7 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
     };
     let numkeys = numkeys(args, CommandError::coded("ERR Bad number of keys provided"))?;
     let info = &library.functions[place];
-    with_engine(&ctx.node.scripts, |engine| {
+    with_engine(&ctx.node.scripts, Kind::Function, |engine| {
         let key = info.name.to_ascii_lowercase();
         let function = engine.function_in(&library, &key).map_err(CommandError::err)?;
         let name = || info.name.to_string();
@@ -187,7 +187,7 @@ fn know(engine: &Engine, texts: &Texts, text: &[u8], is_loaded: bool) -> Result<
 /// It does not compile.
 pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandError> {
     let scripts = &node.scripts;
-    with_engine(scripts, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
+    with_engine(scripts, Kind::Script, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
 }
 
 /// Adds libraries of functions, and returns the name of the last one. If one of them fails, none is added.
@@ -201,7 +201,7 @@ pub(crate) fn load_libraries(
     replaces: bool,
 ) -> Result<Box<str>, CommandError> {
     let mut host = Loading { began: Instant::now(), is_late: false };
-    let libraries = with_engine(&node.scripts, |engine| {
+    let libraries = with_engine(&node.scripts, Kind::Function, |engine| {
         let read = || texts.iter().map(|text| Library::read(engine, text)).collect::<Result<Vec<_>, _>>();
         let libraries = during(&mut host, read);
         // Analyzing a library leaves compiled code behind.

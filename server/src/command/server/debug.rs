@@ -71,6 +71,12 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.node.scripts.allow_all(allows_all);
             ctx.reply.ok();
         }
+        (b"set-skip-checksum-validation", 3) => {
+            ctx.node
+                .settings
+                .update(|settings| args.integer(2).map(|skips| settings.payload_checks.checksum = skips == 0))?;
+            ctx.reply.ok();
+        }
         (b"pause-cron", 3) => {
             let pauses = args.integer(2)? != 0;
             ctx.node.housekeeping.is_paused.store(pauses, Relaxed);
@@ -116,6 +122,7 @@ fn explain(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
             ("REPLYBUFFER <option> <value>", "Accepted without effect."),
             ("SET-ACTIVE-EXPIRE <0|1>", "Whether keys expire without being asked for."),
             ("SET-DISABLE-DENY-SCRIPTS <0|1>", "Whether scripts may call every command."),
+            ("SET-SKIP-CHECKSUM-VALIDATION <0|1>", "Whether RESTORE accepts a wrong checksum."),
             ("SLEEP <seconds>", "Blocks the thread that serves this connection."),
             ("STRINGMATCH-LEN <length> <pattern>", "Matches a text of that length against a pattern."),
         ],
@@ -174,7 +181,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.ks.key(args.get(2));
     hold(ctx, &key);
-    let entry = ctx.ks.peek(&key).ok_or(CommandError::NoSuchKey)?;
+    let entry = ctx.ks.stored(&key).ok_or(CommandError::NoSuchKey)?;
     let now_ms = ctx.ks.now_ms();
     let payload_len = rdb::dump(entry.value(), now_ms).map_or(0, |payload| payload.len());
     let access = entry.access();
@@ -334,7 +341,7 @@ fn rebuild(ctx: &mut Ctx<'_, '_>, name: &[u8]) -> CommandResult {
     let Some(entry) = ctx.ks.peek(&key) else { return Ok(()) };
     let access = entry.access();
     let Some(payload) = rdb::dump(entry.value(), now_ms) else { return Ok(()) };
-    match rdb::restore(&payload, &ctx.settings.encoding, now_ms).map_err(CommandError::from)? {
+    match rdb::restore(&payload, &ctx.settings.encoding, rdb::Checks::ALL).map_err(CommandError::from)? {
         Restored::String(bytes) => ctx.ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), Ttl::Keep),
         Restored::Object(object) => ctx.ks.put_object(&key, object, Ttl::Keep),
     }

@@ -19,6 +19,7 @@ use crate::{
     node::Node,
     report::stats::WorkerStats,
     request::{REDIS_VERSION, args::Args, error::CommandResult, table},
+    script,
     system::clock,
 };
 
@@ -232,14 +233,14 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let scripts = &ctx.node.scripts;
     let (count, bytes) = scripts.texts.size();
     let libraries = scripts.libraries.all();
-    let interpreters = scripts.interpreter_bytes();
-    report.field("used_memory_lua", interpreters);
-    report.field("used_memory_lua_human", human_size(interpreters.max(0) as u64));
-    report.field("used_memory_vm_total", interpreters);
-    report.field("used_memory_vm_total_human", human_size(interpreters.max(0) as u64));
-    // Scripts and functions share the interpreters.
-    report.field("used_memory_vm_eval", interpreters);
-    report.field("used_memory_vm_functions", 0);
+    let [of_scripts, of_functions] =
+        [script::Kind::Script, script::Kind::Function].map(|kind| scripts.interpreter_bytes(kind));
+    report.field("used_memory_lua", of_scripts);
+    report.field("used_memory_lua_human", human_size(of_scripts));
+    report.field("used_memory_vm_total", of_scripts + of_functions);
+    report.field("used_memory_vm_total_human", human_size(of_scripts + of_functions));
+    report.field("used_memory_vm_eval", of_scripts);
+    report.field("used_memory_vm_functions", of_functions);
     report.field("used_memory_scripts_eval", bytes);
     let library_bytes = libraries.code_bytes();
     report.field("used_memory_functions", library_bytes);
@@ -265,7 +266,9 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.zeros("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
     report.field("active_defrag_running", 0);
-    report.field("lazyfree_pending_objects", 0);
+    let (pending, freed) = ctx.node.memory.keys_in_background();
+    report.field("lazyfree_pending_objects", pending);
+    report.field("lazyfreed_objects", freed);
 }
 
 fn total_system_bytes() -> Option<u64> {
@@ -423,7 +426,7 @@ fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 /// Clock ticks per second in /proc. It is 100 on all Linux systems in use.
 const TICKS_PER_S: u64 = 100;
 
-fn cpu(report: &mut Report, _: &mut Ctx<'_, '_>) {
+fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let (user, sys, user_children, sys_children) = ticks().unwrap_or_default();
     for (name, ticks) in [
         ("used_cpu_sys", sys),
@@ -433,6 +436,11 @@ fn cpu(report: &mut Report, _: &mut Ctx<'_, '_>) {
     ] {
         report.field(name, format_args!("{}.{:02}0000", ticks / TICKS_PER_S, ticks % TICKS_PER_S));
     }
+    // There is no main thread. The busiest worker says best how near the node is to its limit.
+    let workers = ctx.node.stats.workers();
+    let busy_ns =
+        workers.iter().map(|worker| worker.commands.iter().map(|command| command.ns.get()).sum::<u64>()).max();
+    report.field("used_active_time_main_thread", format_args!("{:.6}", busy_ns.unwrap_or(0) as f64 / 1e9));
 }
 
 /// User and system time of the process, then those of its exited children.

@@ -69,6 +69,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     integer("max-new-connections-per-cycle", 1, 1000, "10"),
     count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
     count("min-string-size-avoid-copy-reply", "16384"),
+    count("min-string-size-avoid-copy-reply-threaded", "65536"),
     switch("no-appendfsync-on-rewrite", "no"),
     text("pidfile", "").fixed(),
     switch("rdbchecksum", "yes").fixed(),

@@ -1,4 +1,4 @@
-//! The thresholds at which compact collections become indexed ones.
+//! The thresholds at which compact collections become indexed ones, and the formats that RESTORE reads.
 
 use super::{Form, Parameter};
 
@@ -83,4 +83,13 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, bytes| s.hll_sparse_bytes_max = bytes as usize,
         "The largest HyperLogLog in the sparse encoding.",
     ),
+    Parameter::number(
+        "rdb-version-check",
+        Form::Choice(&["relaxed", "strict"]),
+        |s| i64::from(s.payload_checks.version),
+        |s, is_strict| s.payload_checks.version = is_strict != 0,
+        "With `relaxed`, RESTORE also reads payloads of later versions, such as those of Redis 8, if their type \
+         exists in Redis 7.2.",
+    )
+    .of_cluster(),
 ];

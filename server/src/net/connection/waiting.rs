@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::Connection;
 use crate::{
+    clients::client::Client,
     clients::session::Session,
     net::transport::Transport,
     node::{
@@ -14,6 +15,7 @@ use crate::{
         withheld,
     },
     remote::batch::write_failure,
+    remote::worker::with_worker,
     system::clock,
 };
 
@@ -61,6 +63,7 @@ impl Connection {
 
     /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes.
     async fn send_answer(&mut self, Answer { mut reply, mut withheld, written }: Answer, is_silent: bool) -> bool {
+        Client::add(&self.session.client.commands, 1);
         self.session.note_written(&written);
         withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
         if let Some(write) = withheld.first() {
@@ -122,6 +125,7 @@ impl Connection {
         match self.transport.try_read(&mut &mut buf[..]) {
             Ok(0) => false,
             Ok(len) => {
+                with_worker(|worker| self.count_received(worker, len));
                 self.pending.extend_from_slice(&buf[..len]);
                 true
             }

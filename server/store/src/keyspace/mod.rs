@@ -308,7 +308,8 @@ impl<'s> Keyspace<'s> {
         let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.circumstances.db, db);
         let entry = self.take_at(&key, place);
-        self.discard(entry);
+        // Not in the background, because a write waits for this memory.
+        self.garbage.push(entry);
         self.counts.evicted += 1;
         self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
         self.changed_without_client(&key, EventClass::EVICTED, "evicted");
@@ -330,6 +331,8 @@ impl<'s> Keyspace<'s> {
     fn discard(&mut self, entry: EntryBox) {
         if matches!(entry.as_ref().value(), Value::String(StringRef::Whole(_) | StringRef::Split(..))) {
             drop(entry);
+        } else if let Some(dispose) = self.store.disposer.get().filter(|_| entry.as_ref().value().is_slow_to_free()) {
+            dispose(crate::databases::Flushed::of_entry(entry));
         } else {
             self.garbage.push(entry);
         }
@@ -464,10 +467,11 @@ impl<'s> Keyspace<'s> {
         self.peek(key).is_some()
     }
 
-    /// Whether the key is in the table, even if it has expired.
+    /// The key's entry, even if it has expired.
     #[must_use]
-    pub fn holds_entry(&self, key: &Key<'_>) -> bool {
-        self.db(key).is_some_and(|db| db.table.find(key.hash, key.bytes).is_some())
+    pub fn stored(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
+        let table = &self.db(key)?.table;
+        table.find(key.hash, key.bytes).map(|place| table.entry(place))
     }
 
     /// When the key expires (Unix time in ms). `None`: there is no such key. `Some(None)`: it never expires.

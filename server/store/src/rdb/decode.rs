@@ -23,15 +23,18 @@ use crate::{
 const NODE_PLAIN: usize = 1;
 const NODE_PACKED: usize = 2;
 
+/// A time at which no field has expired.
+const BEFORE_ALL_MS: u64 = 0;
+
 /// Decodes type and value, which must fill `body` completely.
-pub(super) fn value(body: &[u8], limits: &EncodingLimits, now_ms: u64) -> Result<Restored, Malformed> {
+pub(super) fn value(body: &[u8], limits: &EncodingLimits) -> Result<Restored, Malformed> {
     let mut reader = Reader::new(body);
     let kind = reader.byte()?;
     if kind == kind::STRING {
         let string = reader.string()?.into_owned();
         return if reader.is_at_end() { Ok(Restored::String(string)) } else { Err(Malformed) };
     }
-    let mut decoder = Decoder { reader, limits, now_ms };
+    let mut decoder = Decoder { reader, limits };
     let object = match kind {
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
             decoder.list(kind)?.into_object()
@@ -54,7 +57,6 @@ pub(super) fn value(body: &[u8], limits: &EncodingLimits, now_ms: u64) -> Result
 struct Decoder<'a> {
     reader: Reader<'a>,
     limits: &'a EncodingLimits,
-    now_ms: u64,
 }
 
 /// Called for each element.
@@ -156,14 +158,11 @@ impl Decoder<'_> {
             } else {
                 None
             };
-            if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.now_ms) {
-                continue;
-            }
-            if !hash.insert(&field, &value, self.now_ms, self.limits) {
+            if !hash.insert(&field, &value, BEFORE_ALL_MS, self.limits) {
                 return Err(Malformed);
             }
             if let Some(deadline_ms) = deadline_ms {
-                hash.set_deadline(&field, deadline_ms, self.now_ms);
+                hash.set_deadline(&field, deadline_ms.max(BEFORE_ALL_MS + 1), BEFORE_ALL_MS);
             }
         }
         Ok(hash)
@@ -173,7 +172,7 @@ impl Decoder<'_> {
         let packed = self.reader.string()?;
         let mut hash = Hash::default();
         for_each_pair(unpack, &packed, |field, value| {
-            let is_new = hash.insert(field, value, self.now_ms, self.limits);
+            let is_new = hash.insert(field, value, BEFORE_ALL_MS, self.limits);
             if is_new { Ok(()) } else { Err(Malformed) }
         })?;
         Ok(hash)

@@ -1,6 +1,6 @@
 //! Libraries of functions, as FUNCTION DUMP and FUNCTION RESTORE exchange them: for each an opcode and its text.
 
-use super::{RestoreError, VERSION, append_footer, checked_body, encode, reader::Reader};
+use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, reader::Reader};
 
 /// Begins a library.
 const LIBRARY: u8 = 245;
@@ -21,7 +21,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    let mut reader = Reader::new(checked_body(payload)?);
+    let mut reader = Reader::new(checked_body(payload, Checks::ALL)?);
     let mut texts = Vec::new();
     while !reader.is_at_end() {
         if reader.byte() != Ok(LIBRARY) {

@@ -57,7 +57,7 @@ mod kind {
 pub enum Restored {
     /// A string.
     String(Vec<u8>),
-    /// A collection. A hash may be empty if all of its fields have expired.
+    /// A collection. A hash includes its expired fields, so that the result does not depend on a clock.
     Object(Object),
 }
 
@@ -87,24 +87,39 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 
+/// The checks of a payload's footer. The value itself is always checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checks {
+    /// Whether a payload of an unknown version is refused. Otherwise it may have the types of Redis 7.2.
+    pub version: bool,
+    /// Whether the checksum must be right.
+    pub checksum: bool,
+}
+
+impl Checks {
+    /// All checks.
+    pub const ALL: Self = Self { version: true, checksum: true };
+}
+
 /// Decodes a DUMP payload.
 ///
 /// # Errors
 /// See [`RestoreError`].
-pub fn restore(payload: &[u8], limits: &EncodingLimits, now_ms: u64) -> Result<Restored, RestoreError> {
-    decode::value(checked_body(payload)?, limits, now_ms).map_err(|_| RestoreError::Format)
+pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Result<Restored, RestoreError> {
+    decode::value(checked_body(payload, checks)?, limits).map_err(|_| RestoreError::Format)
 }
 
 /// The bytes before a valid footer.
-fn checked_body(payload: &[u8]) -> Result<&[u8], RestoreError> {
+fn checked_body(payload: &[u8], checks: Checks) -> Result<&[u8], RestoreError> {
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let version = u16::from_le_bytes(*version);
-    // Versions in between belong to Redis 8 and later, whose types have other meanings.
-    if version > VERSION && version != VERSION_FIELD_DEADLINES {
+    // Versions in between belong to later versions of Redis. Their new types have other meanings than Valkey's.
+    let is_known = version <= VERSION || version == VERSION_FIELD_DEADLINES;
+    if !is_known && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }
-    if crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
+    if checks.checksum && crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
         return Err(RestoreError::Footer);
     }
     Ok(body)

@@ -22,7 +22,7 @@ fn bytes_of(hex: &str) -> Vec<u8> {
 }
 
 fn read(payload: &[u8]) -> Result<Restored, RestoreError> {
-    restore(payload, &EncodingLimits::default(), NOW_MS)
+    restore(payload, &EncodingLimits::default(), Checks::ALL)
 }
 
 /// The payload with a valid footer.
@@ -347,4 +347,16 @@ proptest! {
         body[at] = byte;
         let _ = read(&sealed(&body));
     }
+}
+
+#[test]
+fn relaxed_check_accepts_the_old_types_of_a_later_version() {
+    let of_redis_8 = |body: &[u8], version| {
+        let mut payload = body.to_vec();
+        append_footer(&mut payload, 12);
+        restore(&payload, &EncodingLimits::default(), Checks { version, checksum: true })
+    };
+    assert_eq!(of_redis_8(b"\0\x01v", true), Err(RestoreError::Footer));
+    assert_eq!(of_redis_8(b"\0\x01v", false), Ok(Restored::String(b"v".to_vec())));
+    assert_eq!(of_redis_8(&[kind::HASH_FIELD_DEADLINES, 0], false), Err(RestoreError::Footer));
 }
