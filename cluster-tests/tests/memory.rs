@@ -6,8 +6,6 @@ use redis::{Cmd, RedisResult};
 use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
-/// The memory of an empty node, which does not count against a small `maxmemory`.
-const EMPTY_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
 fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
@@ -50,7 +48,7 @@ fn set_by_script(key: u32) -> Cmd {
 }
 
 fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
-    info(node, "used_memory") <= maxmemory + EMPTY_BYTES + MIB
+    info(node, "used_memory") <= maxmemory + MIB
 }
 
 fn assert_even(cluster: &ClusterProcess, least: u64) {
@@ -149,4 +147,15 @@ fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
             used < before - 10 * MIB && used.abs_diff(allocated) <= allocated / 50 + 6 * MIB
         });
     }
+}
+
+#[test]
+fn burst_of_writes_without_effect_evicts_few_keys() {
+    let cluster = start(2, &["--maxmemory", "32mb"]);
+    let entry = &cluster.nodes[0];
+    write(entry, 0..10_000, set).expect("there are keys to evict");
+    let before = own_keys(entry);
+    write(entry, 10_000..400_000, Cmd::del).expect("a deletion needs no room");
+    let after = own_keys(entry);
+    assert!(after > before * 9 / 10, "{after} of {before} keys are left");
 }

@@ -31,10 +31,10 @@ pub const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
 const PAYLOAD_LEN_MAX: usize = 4 * PART_LEN_MAX + FRAME_HEAD_LEN;
 /// About how many bytes are sent in one write.
 const WRITE_LEN_MAX: usize = 512 * 1024;
-/// The size of a read.
-const READ_LEN: usize = 256 * 1024;
-/// The size of a read of acknowledgements, which are short.
-const ACKS_READ_LEN: usize = 4096;
+/// The limits of the size of a read. A node has streams from all members, and their buffers count against `maxmemory`.
+/// So only a busy stream has a large one.
+const READ_LEN_MIN: usize = 4096;
+const READ_LEN_MAX: usize = 256 * 1024;
 /// A replica that acknowledges nothing for this long counts as gone. Idle streams carry a heartbeat each second, so
 /// there is always something to acknowledge. The stream continues on the next connection.
 const ACK_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub async fn send(
     connection: impl AsyncRead + AsyncWrite + Unpin,
 ) -> Result<(), LinkError> {
     let (mut reader, mut writer) = tokio::io::split(connection);
-    let mut acks = FrameReader::new(ACKS_READ_LEN);
+    let mut acks = FrameReader::new();
     let mut has_resumed = false;
     while !has_resumed {
         timeout(SILENCE_MAX, acks.read(&mut reader)).await.map_err(|_| LinkError::Silent)??;
@@ -85,7 +85,7 @@ pub async fn send(
         })?;
     }
     let sending = async {
-        let mut out = Vec::new();
+        let (mut out, mut write_len) = (Vec::new(), 0);
         let mut frames: Vec<Arc<Frame>> = Vec::new();
         loop {
             poll_fn(|cx| outgoing.poll_work(cx)).await;
@@ -98,8 +98,11 @@ pub async fn send(
                 frame::encode(&mut out, KIND_RECORDS, 0, &taken.bytes, PAYLOAD_LEN_MAX)?;
             }
             timeout(SILENCE_MAX, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
+            write_len = out.len().max(write_len - write_len / 8).min(WRITE_LEN_MAX);
             out.clear();
-            out.shrink_to(2 * WRITE_LEN_MAX);
+            if out.capacity() > 4 * write_len {
+                out = Vec::new();
+            }
         }
     };
     let hearing = async {
@@ -130,7 +133,7 @@ pub async fn receive(
     mut connection: impl AsyncRead + AsyncWrite + Unpin,
 ) -> Result<(), LinkError> {
     let mut applier = Applier::new(replication, from, stream, session);
-    let mut records = FrameReader::new(READ_LEN);
+    let mut records = FrameReader::new();
     let (mut payload, mut out) = (Vec::new(), Vec::new());
     let mut requests = ShedRequests::new(&replication.node);
     let mut deadline = Instant::now() + SILENCE_MAX;
@@ -170,24 +173,26 @@ async fn send_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::R
     writer.flush().await
 }
 
-/// Reads frames in large pieces.
+/// Reads frames. The pieces grow and shrink with the traffic.
 struct FrameReader {
     buf: Vec<u8>,
     read_len: usize,
 }
 
 impl FrameReader {
-    const fn new(read_len: usize) -> Self {
-        Self { buf: Vec::new(), read_len }
+    const fn new() -> Self {
+        Self { buf: Vec::new(), read_len: READ_LEN_MIN }
     }
 
     /// Reads once. Cancelling it loses no bytes.
     async fn read(&mut self, reader: &mut (impl AsyncRead + Unpin)) -> Result<(), LinkError> {
-        self.buf.reserve(self.read_len);
-        match reader.read_buf(&mut self.buf).await? {
-            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            _ => Ok(()),
+        if self.buf.is_empty() && self.buf.capacity() > 4 * self.read_len {
+            self.buf = Vec::new();
         }
+        self.buf.reserve(self.read_len);
+        let len = reader.read_buf(&mut self.buf).await?;
+        self.read_len = (self.read_len - self.read_len / 8).max(2 * len).clamp(READ_LEN_MIN, READ_LEN_MAX);
+        if len == 0 { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
     }
 
     /// Calls `visit` with the payload of each complete frame, and keeps the rest.
@@ -236,5 +241,27 @@ pub async fn keep_sending<C: AsyncRead + AsyncWrite + Unpin, E: std::fmt::Displa
     tokio::select! {
         () = sending => {}
         () = shutdown.cancelled() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn buffer_of_a_stream_shrinks_after_a_burst() {
+        let mut reader = FrameReader::new();
+        for (payload_len, capacities) in [(200_000, READ_LEN_MAX..usize::MAX), (10, 0..5 * READ_LEN_MIN)] {
+            let mut bytes = Vec::new();
+            frame::encode(&mut bytes, KIND_RECORDS, 0, &vec![0; payload_len], PAYLOAD_LEN_MAX).unwrap();
+            for _ in 0..50 {
+                let mut rest = bytes.as_slice();
+                while !rest.is_empty() {
+                    reader.read(&mut rest).await.unwrap();
+                    reader.for_each(KIND_RECORDS, |_| Ok(())).unwrap();
+                }
+            }
+            assert!(capacities.contains(&reader.buf.capacity()), "{}", reader.buf.capacity());
+        }
     }
 }

@@ -39,6 +39,9 @@ pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The number of frame buffers that are kept for reuse.
 const SPARE_MAX: usize = 8;
 
+/// A larger buffer is only kept if its frame has needed a good part of it. So the buffers of a past burst are freed.
+const SPARE_LEN_MIN: usize = 8 * 1024;
+
 /// A closed frame.
 #[derive(Debug)]
 pub struct Frame {
@@ -119,7 +122,7 @@ struct Buffer {
     is_asleep: bool,
     is_closed: bool,
     has_overflowed: bool,
-    spare: Vec<Vec<u8>>,
+    spare: VecDeque<Vec<u8>>,
 }
 
 impl Outgoing {
@@ -151,7 +154,7 @@ impl Outgoing {
             is_asleep: false,
             is_closed: false,
             has_overflowed: false,
-            spare: Vec::new(),
+            spare: VecDeque::new(),
         };
         Arc::new(Self {
             to,
@@ -449,7 +452,7 @@ impl Buffer {
         if self.open.len() <= FRAME_HEAD_LEN {
             return false;
         }
-        let fresh = self.spare.pop().unwrap_or_default();
+        let fresh = self.spare.pop_front().unwrap_or_default();
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
         let (position, began_ms, records) = (self.next, self.open_began_ms, self.records);
@@ -472,11 +475,11 @@ impl Buffer {
         // The sender may still use the buffer.
         if let Some(frame) = Arc::into_inner(frame)
             && self.spare.len() < SPARE_MAX
-            && frame.bytes.capacity() <= 2 * FRAME_LEN_MAX
+            && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(SPARE_LEN_MIN, 2 * FRAME_LEN_MAX)
         {
             let mut bytes = frame.bytes;
             bytes.clear();
-            self.spare.push(bytes);
+            self.spare.push_back(bytes);
         }
     }
 
