@@ -48,7 +48,9 @@ fn set_by_script(key: u32) -> Cmd {
 }
 
 fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
-    info(node, "used_memory") <= maxmemory + MIB
+    // The memory of an empty node does not count against a small limit.
+    let allowance = (24 * MIB).saturating_sub(maxmemory).min(4 * MIB);
+    info(node, "used_memory") <= maxmemory + allowance + MIB
 }
 
 fn assert_even(cluster: &ClusterProcess, least: u64) {

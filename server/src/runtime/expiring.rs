@@ -98,7 +98,9 @@ impl ExpiryRounds {
         let started = Instant::now();
         let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
         let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-        ks.retention = node.settings.load().cluster.retention(clock::boot_ms());
+        let settings = node.settings.load();
+        ks.frees_lazily = settings.frees_expired_lazily;
+        ks.retention = settings.cluster.retention(clock::boot_ms());
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
@@ -114,7 +116,7 @@ impl ExpiryRounds {
         self.stats.add_keyspace(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
         node.housekeeping.busy_us.fetch_add(us, Relaxed);
-        if (1..=us / 1000).contains(&node.settings.load().latency_threshold_ms) {
+        if (1..=us / 1000).contains(&settings.latency_threshold_ms) {
             node.latency.add("expire-cycle", ks.now_ms() / 1000, us / 1000);
         }
         slice

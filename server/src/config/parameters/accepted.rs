@@ -58,7 +58,6 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     integer("hz", 1, 500, "10"),
     switch("jemalloc-bg-thread", "yes"),
     switch("lazyfree-lazy-eviction", "yes"),
-    switch("lazyfree-lazy-expire", "yes"),
     switch("lazyfree-lazy-server-del", "yes"),
     switch("lazyfree-lazy-user-del", "yes"),
     switch("lazyfree-lazy-user-flush", "yes"),

@@ -45,6 +45,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          NO-EVICT. 0: no limit.",
     ),
     Parameter::number(
+        "lazyfree-lazy-expire",
+        Form::Switch,
+        |s| i64::from(s.frees_expired_lazily),
+        |s, is_on| s.frees_expired_lazily = is_on != 0,
+        "Whether a separate thread frees the large collections that the sweep finds expired. It always frees those \
+         that commands remove.",
+    ),
+    Parameter::number(
         "ttl-jitter",
         Form::Integer { min: 0, max: 100 },
         |s| i64::from(s.ttl_jitter_percent),

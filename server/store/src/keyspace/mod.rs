@@ -174,6 +174,8 @@ pub struct Keyspace<'s> {
     written: Vec<Written>,
     /// Values that are expensive to free. They are freed after the locks are released.
     garbage: Vec<EntryBox>,
+    /// Whether large collections go to the store's disposer instead.
+    pub frees_lazily: bool,
     /// The rules of the shield, if there are any.
     rules: Option<&'s Rules>,
     /// A key that lives longer than this is neither due nor in doubt. 0: there are no rules.
@@ -220,6 +222,7 @@ impl<'s> Keyspace<'s> {
             is_transaction: false,
             written: Vec::new(),
             garbage: Vec::new(),
+            frees_lazily: true,
             rules: None,
             near_end_ms: 0,
             reader: ReadingClient::default(),
@@ -331,7 +334,10 @@ impl<'s> Keyspace<'s> {
     fn discard(&mut self, entry: EntryBox) {
         if matches!(entry.as_ref().value(), Value::String(StringRef::Whole(_) | StringRef::Split(..))) {
             drop(entry);
-        } else if let Some(dispose) = self.store.disposer.get().filter(|_| entry.as_ref().value().is_slow_to_free()) {
+        } else if self.frees_lazily
+            && entry.as_ref().value().is_slow_to_free()
+            && let Some(dispose) = self.store.disposer.get()
+        {
             dispose(crate::databases::Flushed::of_entry(entry));
         } else {
             self.garbage.push(entry);
