@@ -212,6 +212,8 @@ impl Keyspace<'_> {
             _ => false,
         });
         if is_empty && self.remove(key) {
+            // HDEL finds nothing but expired fields at a replica, and would leave an empty hash there.
+            self.queue_effect(key, &[b"DEL", key.bytes]);
             self.changed(key, EventClass::GENERIC, "del");
         }
         fields.len()

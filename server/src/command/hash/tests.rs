@@ -26,7 +26,7 @@ fn write_removes_expired_fields_on_replicas() {
     node.effects();
     node.now_ms += 10;
     assert_eq!(node.call("HINCRBY h a 1"), ":1");
-    assert_eq!(node.effects(), ["HDEL h a", "HINCRBY h a 1"]);
+    assert_eq!(node.effects(), ["HDEL h a", "DEL h", "HINCRBY h a 1"]);
     assert_eq!(node.call("HTTL h FIELDS 1 a"), ":-1");
 }
 

@@ -56,3 +56,12 @@ fn a_slot_that_goes_to_a_node_whose_clock_is_ahead_keeps_its_deadlines() {
     assert_eq!(world.0[1].content(slot()), before, "deadlines travel as points in time");
     assert_eq!(found(&mut world, 1, NOW_MS + HOUR_MS), ["hours", "ever"], "by the new owner's clock from now on");
 }
+
+#[test]
+fn hash_whose_last_field_has_expired_is_gone_at_its_replica() {
+    let mut world = with_keys();
+    world.0[0].run("HSETEX {t}hash EX 1 FIELDS 1 field v");
+    world.0[0].run_at(NOW_MS + 1000, "HDEL {t}hash field");
+    world.pump_all();
+    assert_eq!(world.0[1].run("EXISTS {t}hash"), ":0|");
+}
