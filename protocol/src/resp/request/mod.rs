@@ -259,15 +259,18 @@ impl RequestParser {
     fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Place, args: &mut Vec<ArgRange>) {
         let bulk_len_max = self.limits.bulk_len_max;
         let (mut pos, mut left) = (place.pos, place.args_left);
+        let mut unread = rest.get(pos..).unwrap_or_default();
         while left > 0 {
-            let Some((len, header_len)) = short_header(b'$', rest.get(pos..).unwrap_or_default()) else {
+            let Some((len, header_len)) = short_header(b'$', unread) else { break };
+            let Some((b"\r\n", behind)) = unread.get(header_len + len..).and_then(<[u8]>::split_first_chunk) else {
                 break;
             };
-            let start = pos + header_len;
-            let end = start + len;
-            if len > bulk_len_max || rest.get(end..end + 2) != Some(b"\r\n") {
+            if len > bulk_len_max {
                 break;
             }
+            let start = pos + header_len;
+            let end = start + len;
+            unread = behind;
             args.push(ArgRange { start: (base + start) as u32, end: (base + end) as u32 });
             pos = end + 2;
             left -= 1;
@@ -432,16 +435,16 @@ impl RequestParser {
 /// shorter.
 #[inline(always)]
 fn short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
-    let [first, a, b, c, d] = *rest.first_chunk::<5>()?;
+    let [first, a, b, c, d] = rest.first_chunk::<5>()?;
     let high = a.wrapping_sub(b'0');
-    if first != kind || high > 9 {
+    if *first != kind || high > 9 {
         return None;
     }
-    if [b, c] == *b"\r\n" {
-        return Some((usize::from(high), 4));
+    if *b == b'\r' {
+        return (*c == b'\n').then_some((usize::from(high), 4));
     }
     let low = b.wrapping_sub(b'0');
-    if low > 9 || [c, d] != *b"\r\n" || high == 0 {
+    if low > 9 || *c != b'\r' || *d != b'\n' || high == 0 {
         return None;
     }
     Some((usize::from(high) * 10 + usize::from(low), 5))
