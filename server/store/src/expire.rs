@@ -18,6 +18,7 @@ use super::{
     observer::EventClass,
     shard::Sweep,
     shield::load::Moment,
+    types::bytestr::ByteStr,
 };
 use crate::types::hash::Hash;
 
@@ -181,21 +182,21 @@ impl Sweeper {
         for bytes in due {
             swept.visited += 1;
             let key = ks.key(&bytes);
-            swept.expired += ks.expire_fields(&key, CHUNK_FIELDS);
+            let now_ms = ks.now_ms();
+            swept.expired += ks.expire_fields(&key, |hash| hash.take_expired(now_ms, CHUNK_FIELDS));
         }
     }
 }
 
 impl Keyspace<'_> {
-    /// Removes up to `limit` expired fields of a hash, and then the hash if it is empty. Returns the number of removed
-    /// fields.
-    pub fn expire_fields(&mut self, key: &Key<'_>, limit: usize) -> usize {
-        let now_ms = self.now_ms();
+    /// Lets `take` remove expired fields of a hash, and then removes the hash if it is empty. Returns the number of
+    /// removed fields.
+    pub fn expire_fields(&mut self, key: &Key<'_>, take: impl FnOnce(&mut Hash) -> Vec<ByteStr>) -> usize {
         self.db_mut(key).forget_field_deadlines(key.bytes);
         let Some(place) = self.locate(key) else { return 0 };
         let object = self.db_mut(key).table.entry_mut(place).into_object_mut();
         let Some(Object::Hash(hash)) = object else { return 0 };
-        let fields = hash.take_expired(now_ms, limit);
+        let fields = take(hash);
         if let Some(deadline_ms) = hash.earliest_deadline() {
             self.note_field_deadline(key, deadline_ms);
         }

@@ -46,7 +46,7 @@ fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandRe
     let condition = Condition::parse(args, fields_at)?;
     let fields = Fields::parse(args, fields_at, 1, BAD_COUNT)?;
     let expiry = parse_expiry(ctx, form, args.get(2))?;
-    let is_there = edit(ctx.ks, &key, |_| ())?.is_some();
+    let is_there = edit(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let outcomes = if is_there {
         expire_fields(ctx, &key, &names, expiry, condition)?
@@ -111,7 +111,8 @@ fn expire_fields(
         hash.set_deadline(field, deadline_ms, now_ms);
         Outcome::Set
     };
-    let outcomes = edit(ctx.ks, key, |hash| fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>())?;
+    let outcomes =
+        edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>())?;
     let outcomes = outcomes.unwrap_or_default();
     report(ctx, key, fields, &outcomes, deadline_ms);
     Ok(outcomes)
@@ -199,7 +200,7 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
 pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
-    let is_there = edit(ctx.ks, &key, |_| ())?.is_some();
+    let is_there = edit(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let before = if is_there { persist(ctx, &key, &names)? } else { vec![FieldDeadline::Missing; names.len()] };
     ctx.reply.array(before.len());
@@ -216,8 +217,9 @@ pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 /// Removes deadlines, and returns what they were.
 fn persist(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<Vec<FieldDeadline>, CommandError> {
     let now_ms = ctx.now_ms();
-    let before = edit(ctx.ks, key, |hash| fields.iter().map(|field| hash.persist(field, now_ms)).collect::<Vec<_>>())?
-        .unwrap_or_default();
+    let before =
+        edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| hash.persist(field, now_ms)).collect::<Vec<_>>())?
+            .unwrap_or_default();
     if before.iter().any(|deadline| matches!(deadline, FieldDeadline::At(_))) {
         let mut count = itoa::Buffer::new();
         let count = count.format(fields.len()).as_bytes();
@@ -242,7 +244,7 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let names: Vec<&[u8]> = fields.names().collect();
     ctx.reply.array(names.len());
     let reply = &mut ctx.reply;
-    let is_there = edit(ctx.ks, &key, |hash| {
+    let is_there = edit(ctx.ks, &key, &names, |hash| {
         names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
     })?;
     if is_there.is_none() {
@@ -326,7 +328,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &Fields<'_>) -> CommandResult {
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();
-    edit_or_insert(ctx.ks, key, |hash| {
+    edit_or_insert(ctx.ks, key, &names, |hash| {
         for field in &names {
             hash.remove(field, now_ms);
         }
@@ -345,7 +347,7 @@ fn set_fields(
 ) -> CommandResult {
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    edit_or_insert(ctx.ks, key, |hash| {
+    edit_or_insert(ctx.ks, key, request.fields.names(), |hash| {
         for (field, value) in request.fields.pairs() {
             if request.deadlines == Deadlines::Keep {
                 hash.insert_keeping_deadline(field, value, now_ms, limits);
@@ -417,7 +419,9 @@ impl<'a> SetRequest<'a> {
     fn is_admitted(&self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
         let now_ms = ctx.now_ms();
         let fields = &self.fields;
-        let found = edit(ctx.ks, key, |hash| fields.names().filter(|field| hash.contains(field, now_ms)).count())?;
+        let found = edit(ctx.ks, key, fields.names(), |hash| {
+            fields.names().filter(|field| hash.contains(field, now_ms)).count()
+        })?;
         let holds = |condition| match condition {
             SetCondition::NoField => found.unwrap_or(0) == 0,
             SetCondition::AllFields => found == Some(fields.len()),

@@ -133,7 +133,7 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    let created = edit_or_insert(ctx.ks, &key, |hash| {
+    let created = edit_or_insert(ctx.ks, &key, args.from(2).step_by(2), |hash| {
         let mut created = 0;
         for at in (2..args.len()).step_by(2) {
             created += usize::from(hash.insert(args.get(at), args.get(at + 1), now_ms, limits));
@@ -149,11 +149,11 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let (field, value) = (args.get(2), args.get(3));
     let now_ms = ctx.now_ms();
-    if edit(ctx.ks, &key, |hash| hash.contains(field, now_ms))? == Some(true) {
+    if edit(ctx.ks, &key, [field], |hash| hash.contains(field, now_ms))? == Some(true) {
         ctx.reply.integer(0);
         return Ok(());
     }
-    edit_or_insert(ctx.ks, &key, |hash| hash.insert(field, value, now_ms, &ctx.settings.encoding))?;
+    edit_or_insert(ctx.ks, &key, [field], |hash| hash.insert(field, value, now_ms, &ctx.settings.encoding))?;
     ctx.changed(&key, EventClass::HASH, "hset");
     ctx.reply.integer(1);
     Ok(())
@@ -163,7 +163,8 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let removed = edit(ctx.ks, &key, |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
+    let removed =
+        edit(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
     let removed = removed.unwrap_or(0);
     if removed > 0 {
         ctx.changed(&key, EventClass::HASH, "hdel");
@@ -180,7 +181,7 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
     ctx.reply.array(fields.len());
     let reply = &mut ctx.reply;
-    let removed = edit(ctx.ks, &key, |hash| {
+    let removed = edit(ctx.ks, &key, fields.names(), |hash| {
         let mut removed = Vec::new();
         for field in fields.names() {
             reply.optional_bulk(hash.get(field, now_ms));
@@ -207,7 +208,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(3)?;
     let key = ctx.key(args, 1);
     let (field, now_ms) = (args.get(2), ctx.now_ms());
-    let old = edit(ctx.ks, &key, |hash| match hash.get(field, now_ms) {
+    let old = edit(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
         Some(value) => number::parse_i64(value).ok_or(CommandError::coded("ERR hash value is not an integer")),
         None => Ok(0),
     })?;
@@ -229,7 +230,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     }
     let key = ctx.key(args, 1);
     let (field, now_ms) = (args.get(2), ctx.now_ms());
-    let old = edit(ctx.ks, &key, |hash| match hash.get(field, now_ms) {
+    let old = edit(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
         Some(value) => LongDouble::parse(value).ok_or(CommandError::coded("ERR hash value is not a float")),
         None => Ok(LongDouble::ZERO),
     })?;
@@ -260,7 +261,7 @@ fn set_keeping_deadline(
 ) -> Result<bool, CommandError> {
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    Ok(edit_or_insert(ctx.ks, key, |hash| {
+    Ok(edit_or_insert(ctx.ks, key, [field], |hash| {
         let expires = matches!(hash.deadline(field, now_ms), FieldDeadline::At(_));
         hash.insert_keeping_deadline(field, value, now_ms, limits);
         expires

@@ -1,8 +1,8 @@
 //! Hashes: <https://valkey.io/commands/?group=hash>.
 //!
 //! Reads do not see an expired field. A write must not see it either, because the field may not have expired yet on a
-//! replica whose clock differs. So the owner removes expired fields before any write, as a separate effect. The
-//! commands here therefore change a hash only through `edit` and `edit_or_insert`.
+//! replica whose clock differs. So before a write the owner removes those of its fields that have expired, as a
+//! separate effect. The commands here therefore change a hash only through `edit` and `edit_or_insert`.
 
 mod deadlines;
 mod fields;
@@ -51,12 +51,17 @@ pub(super) const HANDLERS: HandlerList = &[
     ("hvals", fields::hvals),
 ];
 
-/// Runs `change` on the hash at `key`. Returns `None` if there is none.
+/// Runs `change` on the fields `names` of the hash at `key`. Returns `None` if there is none.
 #[inline]
-fn edit<R>(ks: &mut Keyspace<'_>, key: &Key<'_>, change: impl FnOnce(&mut Hash) -> R) -> Result<Option<R>, WrongType> {
+fn edit<R>(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    change: impl FnOnce(&mut Hash) -> R,
+) -> Result<Option<R>, WrongType> {
     let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(hash))) };
-    remove_expired(ks, key, earliest_ms);
+    remove_expired(ks, key, names, earliest_ms);
     let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
     let result = change(hash);
     if hash.earliest_deadline().is_none() {
@@ -65,16 +70,17 @@ fn edit<R>(ks: &mut Keyspace<'_>, key: &Key<'_>, change: impl FnOnce(&mut Hash) 
     Ok(Some(result))
 }
 
-/// Runs `change` on the hash at `key`, and creates the hash if there is none. The caller must not leave it empty.
+/// As [`edit`], and creates the hash if there is none. The caller must not leave it empty.
 #[inline]
 fn edit_or_insert<R>(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<R, WrongType> {
     let hash = ks.object_or_insert::<Hash>(key)?;
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(hash)) };
-    remove_expired(ks, key, earliest_ms);
+    remove_expired(ks, key, names, earliest_ms);
     let hash = ks.object_or_insert::<Hash>(key)?;
     let result = change(hash);
     if hash.earliest_deadline().is_none() {
@@ -83,10 +89,29 @@ fn edit_or_insert<R>(
     Ok(result)
 }
 
-fn remove_expired(ks: &mut Keyspace<'_>, key: &Key<'_>, earliest_ms: u64) {
-    if ks.expiry_role == ExpiryRole::Owner && earliest_ms <= ks.now_ms() {
-        ks.expire_fields(key, usize::MAX);
+/// If a field has been expired for this long, the sweep is behind, and writes help it.
+const SWEEP_LAG_MAX_MS: u64 = 1000;
+
+/// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
+fn remove_expired(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    earliest_ms: u64,
+) {
+    let now_ms = ks.now_ms();
+    if ks.expiry_role == ExpiryRole::Copy || earliest_ms > now_ms {
+        return;
     }
+    ks.expire_fields(key, |hash| {
+        let mut taken = Vec::new();
+        for name in names {
+            taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
+            // More than the write can add.
+            taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
+        }
+        taken
+    });
 }
 
 /// Records an effect that consists of `words` and `fields`.

@@ -181,3 +181,13 @@ fn a_count_that_does_not_match_is_refused() {
     assert!(parse_fields(&["FIELDS"], 1).is_err());
     assert!(parse_fields(&["1", "a"], 1).is_err());
 }
+
+#[test]
+fn write_removes_few_expired_fields_beside_its_own() {
+    let mut node = Harness::unjittered();
+    (0..100).for_each(|field| drop(node.call(&format!("HSETEX h PX 10 FIELDS 1 {field} v"))));
+    node.now_ms += 10;
+    assert_eq!([node.call("HDEL h 50"), node.call("HLEN h")], [":0", ":99"]);
+    node.now_ms += 1000;
+    assert_eq!([node.call("HDEL h 60"), node.call("HLEN h")], [":0", ":96"]);
+}

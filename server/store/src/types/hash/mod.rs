@@ -277,6 +277,15 @@ impl Hash {
         fields
     }
 
+    /// Removes a field if it has expired, and returns it.
+    pub fn take_if_expired(&mut self, field: &[u8], now_ms: u64) -> Option<ByteStr> {
+        let len_before = self.total_len();
+        if !self.contains(field, now_ms) {
+            self.remove(field, now_ms);
+        }
+        (self.total_len() < len_before).then(|| ByteStr::new(field))
+    }
+
     /// The earliest deadline of any field (Unix time in ms), passed or not.
     #[must_use]
     #[inline]
