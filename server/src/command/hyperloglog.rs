@@ -4,7 +4,7 @@
 
 use rondache_store::{
     key::Key,
-    keyspace::Ttl,
+    keyspace::{ExpiryRole, Ttl},
     observer::EventClass,
     types::hyperloglog::{self, HllEncoding, HllError, REGISTERS},
 };
@@ -97,6 +97,9 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
             if let Some(count) = hyperloglog::cached_count(&hll) {
                 return Ok(count);
             }
+            if ctx.ks.expiry_role == ExpiryRole::Copy {
+                return Ok(hyperloglog::count(&hll)?);
+            }
         }
     }
     let (count, was_cached) = match ctx.ks.string_bytes_mut(key)? {
@@ -104,8 +107,10 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
         None => (0, false),
     };
     if was_cached {
-        // The string's bytes have changed, but not its meaning. Replicas cache the estimate, too.
+        // The string's bytes have changed, but not its meaning. A replica must have the same bytes.
         ctx.ks.touched(key);
+        let offset = hyperloglog::CARDINALITY_AT.to_string();
+        ctx.ks.effect(key, &[b"SETRANGE", key.bytes, offset.as_bytes(), &count.to_le_bytes()]);
     }
     Ok(count)
 }

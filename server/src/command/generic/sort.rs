@@ -74,7 +74,7 @@ fn store(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, store_at: usize, list: List) {
         }
     } else {
         if ctx.ks.records_effects() {
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.ks.effect_of_replacing(&key);
             let mut push: Vec<&[u8]> = vec![b"RPUSH", key.bytes];
             push.extend(list.iter());
             ctx.ks.effect(&key, &push);

@@ -1,6 +1,7 @@
 //! Several nodes in one process. The tests move the frames between them by hand.
 
 mod clocks;
+mod commands;
 mod handoff;
 mod large;
 mod links;

@@ -19,6 +19,13 @@ impl<'s> Keyspace<'s> {
         }
     }
 
+    /// Records the deletion of a key whose new content follows in further effects, before it is stored. An expired key
+    /// is removed now. Otherwise its expiry would follow these effects, and delete the new content at the replicas.
+    pub fn effect_of_replacing(&mut self, key: &Key<'_>) {
+        self.locate(key);
+        self.effect(key, &[b"DEL", key.bytes]);
+    }
+
     /// Records that the command has no effect on replicas.
     pub fn no_effect(&mut self) {
         self.pending.is_explicit = true;

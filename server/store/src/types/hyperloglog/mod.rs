@@ -22,7 +22,8 @@ pub const REGISTERS: usize = 1 << 14;
 
 const MAGIC: &[u8; 4] = b"HYLL";
 const ENCODING_AT: usize = 4;
-const CARDINALITY_AT: usize = 8;
+/// The offset of the cached estimate.
+pub const CARDINALITY_AT: usize = 8;
 const HEADER_BYTES: usize = 16;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
