@@ -1,6 +1,6 @@
 //! Placements: which nodes should own and replicate each slot, who makes them and when.
 
-use std::sync::OnceLock;
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use rondache_protocol::bus::identity::Identity;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,6 @@ use super::{Coordinator, Io, message::CoordinatorMessage};
 use crate::{
     member::MemberInfo,
     placement::{Candidate, Holders, place},
-    plane::Row,
     table::SlotTable,
 };
 
@@ -57,9 +56,9 @@ impl Placement {
     /// Creates a placement from the result of a [`Placer`].
     #[must_use]
     pub fn new(number: u64, publisher: Identity, slots: &[Vec<Identity>]) -> Self {
-        let mut names: Vec<Identity> = slots.iter().flatten().copied().collect();
-        names.sort_unstable();
-        names.dedup();
+        let mut names = BTreeSet::<Identity>::new();
+        names.extend(slots.iter().flatten());
+        let names = Vec::from_iter(names);
         let mut runs: Vec<Run> = Vec::new();
         for (end, nodes) in (1u16..).zip(slots) {
             let nodes: Vec<u16> =
@@ -147,9 +146,15 @@ impl Placer for BalancedPlacer {
             is_leaving: info.is_leaving,
         };
         let nodes: Vec<Candidate> = members.iter().map(candidate).collect();
-        let rows: Vec<Row> = (0..table.slots()).filter_map(|slot| table.row(slot)).collect();
-        let placement = place(&nodes, &Holders::of_rows(&rows), replicas);
-        (0..table.slots()).map(|slot| placement.holders(slot).collect()).collect()
+        let rows = (0..table.slots()).filter_map(|slot| table.row(slot));
+        let placement = place(&nodes, &Holders::of_rows(rows), replicas);
+        let holders = |slot| {
+            // With the usual spare capacity, these lists would take 2 MiB.
+            let mut holders = Vec::with_capacity(placement.holders(slot).count());
+            holders.extend(placement.holders(slot));
+            holders
+        };
+        (0..table.slots()).map(holders).collect()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The owner and replicas of each slot, in a compact form. It is used both for the present state and for placements.
 
+use std::{borrow::Borrow, collections::BTreeSet};
+
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 
 use crate::{plane::Row, ring::NODES_MAX};
@@ -34,16 +36,17 @@ impl Holders {
 
     /// The present state from rows of the slot table. A slot without a row has no owner. If there are several rows for
     /// a slot, the last one counts.
-    pub fn of_rows<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Self {
-        let rows: Vec<&Row> = rows.into_iter().filter(|row| row.slot < SLOTS).collect();
-        let mut nodes: Vec<Identity> =
-            rows.iter().flat_map(|row| row.replicas.iter().chain([&row.owner])).copied().collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes.truncate(NODES_MAX);
-        let replica_count = rows.iter().map(|row| row.replicas.len()).max().unwrap_or(0).min(REPLICAS_MAX);
-        let mut placement = Self::new(nodes, replica_count);
+    pub fn of_rows(rows: impl IntoIterator<Item: Borrow<Row>, IntoIter: Clone>) -> Self {
+        let rows = rows.into_iter().filter(|row| row.borrow().slot < SLOTS);
+        let (mut nodes, mut replica_count) = (BTreeSet::<Identity>::new(), 0);
+        for row in rows.clone() {
+            let row = row.borrow();
+            nodes.extend(row.replicas.iter().chain([&row.owner]));
+            replica_count = replica_count.max(row.replicas.len()).min(REPLICAS_MAX);
+        }
+        let mut placement = Self::new(nodes.into_iter().take(NODES_MAX).collect(), replica_count);
         for row in rows {
+            let row = row.borrow();
             let index = |node| placement.nodes.binary_search(node).map_or(NOBODY, |at| at as u16);
             let owner = index(&row.owner);
             let mut replicas: Vec<u16> = Vec::with_capacity(replica_count);
