@@ -60,7 +60,7 @@ pub struct Client {
     pub uses_tls: AtomicBool,
     /// Whether its commands run without special treatment, a transaction aside.
     pub(crate) is_plain: AtomicBool,
-    /// Whether replies to its earlier requests wait for other nodes.
+    /// Whether its task is at work on earlier requests, for example because they wait for other nodes.
     pub(crate) awaits_replies: AtomicBool,
     /// What has happened to its transaction while a script kept its thread busy. The stand-in defines the bits.
     pub(crate) missed_steps: AtomicU8,

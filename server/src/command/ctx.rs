@@ -8,7 +8,7 @@ use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield:
 
 use super::{long_replies::StringReplies, timing};
 use crate::{
-    clients::session::Session,
+    clients::{client::Client, session::Session},
     config::settings::Settings,
     node::Node,
     report::stats::WorkerStats,
@@ -256,7 +256,7 @@ impl Ctx<'_, '_> {
             timing::tell(self.node, self.settings, nested.session, spec, args, ns);
         }
         self.stats.count_call(counted_as);
-        crate::clients::client::Client::add(&nested.session.client.commands, 1);
+        Client::add(&nested.session.client.commands, 1);
         let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
         nested.conclude(args, changed, reply_from);
         if let Err(error) = &result {

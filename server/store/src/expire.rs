@@ -18,9 +18,8 @@ use super::{
     observer::EventClass,
     shard::Sweep,
     shield::load::Moment,
-    types::bytestr::ByteStr,
 };
-use crate::types::hash::Hash;
+use crate::types::{bytestr::ByteStr, hash::Hash};
 
 /// Buckets in one chunk. It takes well below 50 µs, even if all of their keys have expired.
 const CHUNK_BUCKETS: usize = 16;
