@@ -62,9 +62,11 @@ fn deleted_hot_key_is_loaded_once() {
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "DEL page:1");
     assert_eq!(look_aside_at_once(&node, "page:1", "new"), 1);
-    wait_until_blocked(&mut client, 0);
-    let stats: Vec<Value> = call(&mut client, "SHIELD STATS page:");
-    assert!(stats.windows(2).any(|pair| pair == [Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)]));
+    // A client counts as waiting until its worker has returned from sending the reply.
+    let (none, began) = ([Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)], Instant::now());
+    while !call::<Vec<Value>>(&mut client, "SHIELD STATS page:").windows(2).any(|pair| pair == none) {
+        assert!(began.elapsed() < Duration::from_secs(10), "clients still count as waiting");
+    }
 }
 
 #[test]
