@@ -278,10 +278,11 @@ impl Coordinator {
         let is_copied = row.replicas.iter().any(|replica| *replica != self.me && self.view.is_alive(replica));
         let holders = || std::iter::once(row.owner).chain(row.replicas.iter().copied());
         // The row may name this node as a replica although it has only the spare. The owner does not know that yet, and
-        // may die before it does.
-        let is_named = row.replicas.contains(&self.me);
-        let is_as_planned =
-            || !is_named && self.placement.as_ref().is_some_and(|placement| placement.nodes(row.slot).eq(holders()));
+        // may die before it does. The row's other replicas may have only spares, too.
+        if row.replicas.contains(&self.me) {
+            return true;
+        }
+        let is_as_planned = || self.placement.as_ref().is_some_and(|placement| placement.nodes(row.slot).eq(holders()));
         // A node that was cut off plans no replicas. Its placement may win for a moment after the partition.
         let could_replicate = self.settings.replicas > 0
             && self.view.get(&self.me).is_some_and(|me| !me.info.is_leaving && me.info.weight > 0);
