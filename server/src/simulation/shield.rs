@@ -14,7 +14,7 @@ use super::{
 /// The number of these runs among the scenarios.
 const SCENARIO: u64 = 20;
 /// Seeds that have found a bug.
-const REGRESSIONS: [u64; 1] = [20_000_833];
+const REGRESSIONS: [u64; 2] = [20_000_833, 20_003_625];
 /// The time for which a change of owner may delay any request. A read may also wait once at each owner.
 const HANDOFF_MS: u64 = 250;
 const CRASH_MS: u64 = 1_000;

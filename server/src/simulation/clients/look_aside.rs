@@ -56,7 +56,12 @@ impl Application for LookAside {
     fn next(&mut self, client: usize, random: &mut fastrand::Rng, _: &Options, host: usize, now: Now) -> Option<Call> {
         let ask = match self.loading.get(&client) {
             Some((done_ms, _)) if now.ms < *done_ms => return None,
-            Some(_) => self.loading.remove(&client)?.1,
+            Some(_) => {
+                // The origin's work ends here. The SET may end its lease long before its reply arrives.
+                let (_, set) = self.loading.remove(&client)?;
+                self.rows.entry(set.slots()[0]).or_default().loads -= 1;
+                set
+            }
             None if client >= WRITERS => Ask::Get(random.choice(SLOTS)?),
             None if self.is_writing && random.u8(..12) == 0 => {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
@@ -93,7 +98,6 @@ impl Application for LookAside {
             }
             _ if call.client < WRITERS => row.written_ms = Some(now.ms),
             _ => {
-                row.loads -= 1;
                 if *ask != Ask::Set(slot, row.version) {
                     row.outdated_ms = now.ms;
                 }
