@@ -1,11 +1,16 @@
 //! The memory limit of nodes that hold replicas.
 
-use std::ops::Range;
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use redis::{Cmd, RedisResult};
 use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
+/// The data that may be on its way to a replica when that becomes full.
+const UNDER_WAY_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
 fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
@@ -53,6 +58,15 @@ fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
     info(node, "used_memory") <= maxmemory + allowance + MIB
 }
 
+/// A replica accepts the writes that are on their way, and passes its limit until the owners have evicted.
+fn assert_returns_to(node: &NodeProcess, maxmemory: u64) {
+    assert!(is_within(node, maxmemory + UNDER_WAY_BYTES));
+    let began = Instant::now();
+    while !is_within(node, maxmemory) {
+        assert!(began.elapsed() < Duration::from_secs(10), "{} bytes are used", info(node, "used_memory"));
+    }
+}
+
 fn assert_even(cluster: &ClusterProcess, least: u64) {
     let keys: Vec<u64> = cluster.nodes.iter().map(own_keys).collect();
     let mean = keys.iter().sum::<u64>() / keys.len() as u64;
@@ -64,7 +78,7 @@ fn full_nodes_keep_equal_numbers_of_own_keys() {
     let mut cluster = start(3, &["--maxmemory", "40mb"]);
     write(&cluster.nodes[0], 0..50_000, set).expect("there are keys to evict");
     assert_even(&cluster, 2500);
-    assert!(cluster.nodes.iter().all(|node| is_within(node, 40 * MIB)));
+    cluster.nodes.iter().for_each(|node| assert_returns_to(node, 40 * MIB));
     cluster.nodes.iter().for_each(|node| configure(node, "maxmemory", "30mb"));
     for node in &mut cluster.nodes {
         node.wait_until("is within its new limit", |node| is_within(node, 30 * MIB));
@@ -78,7 +92,7 @@ fn owner_evicts_by_the_policy_for_a_smaller_replica() {
     configure(small, "maxmemory", "32mb");
     write(large, 0..500, set).expect("there is room");
     write(large, 500..25_000, |key| Cmd::set_ex(key, VALUE, 3600)).expect("there are keys to evict");
-    assert!(is_within(small, 32 * MIB));
+    assert_returns_to(small, 32 * MIB);
     assert_even(&cluster, 2000);
     assert_eq!(Cmd::exists((0..500).collect::<Vec<u32>>()).query(&mut large.connect()), Ok(500));
 }
@@ -95,7 +109,7 @@ fn small_writes_evict_few_large_collections_for_a_replica() {
     write(large, 0..1000, |_| Cmd::append(tag, &VALUE[..1000])).expect("there are keys to evict");
     let after = own_keys(large);
     assert!(before > 150 && after + 50 > before, "1 MB of writes left {after} of {before} lists of 100 KB");
-    assert!(is_within(small, 32 * MIB));
+    assert_returns_to(small, 32 * MIB);
 }
 
 #[test]
@@ -124,7 +138,7 @@ fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
     // Both nodes copy at the same pace, so the second one would have all keys by then, too.
     let has_all = |node: &NodeProcess| info(node, "used_memory") > 16_000 * VALUE.len() as u64;
     cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
-    assert!(is_within(&cluster.nodes[1], limit));
+    assert!(is_within(&cluster.nodes[1], limit + UNDER_WAY_BYTES));
     configure(&cluster.nodes[1], "maxmemory", "0");
     cluster.nodes[1].wait_until("has all keys", |node| has_all(node));
 }
