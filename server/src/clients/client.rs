@@ -58,11 +58,12 @@ pub struct Client {
     pub is_redirecting: AtomicBool,
     /// Whether the client has to use the nodes' ports with TLS.
     pub uses_tls: AtomicBool,
-    /// Whether its commands run without special treatment, a transaction aside.
+    /// Whether the client is logged in, gets all replies, and has neither subscriptions nor tracking.
     pub(crate) is_plain: AtomicBool,
-    /// Whether its task is at work on earlier requests, for example because they wait for other nodes.
+    /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
     pub(crate) awaits_replies: AtomicBool,
-    /// What has happened to its transaction while a script kept its thread busy. The stand-in defines the bits.
+    /// Whether the client's transaction was ended, opened or broken while a script blocked the worker.
+    /// `net/standin.rs` defines these bits.
     pub(crate) missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
     pub is_subscribed: AtomicBool,

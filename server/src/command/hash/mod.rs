@@ -107,7 +107,7 @@ fn remove_expired(
         let mut taken = Vec::new();
         for name in names {
             taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
-            // More than the write can add.
+            // The write adds at most one field per name. Removing two makes the backlog shrink.
             taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
         }
         taken

@@ -1,6 +1,6 @@
 //! Recently executed remote writes with their replies. A retry gets the stored reply, and is not executed again.
 //!
-//! Most writes are forgotten within milliseconds, when a later one [settles](WriteId::settles) them.
+//! A write is forgotten early if a later write to its shard [settles](WriteId::settles) it.
 
 use std::collections::VecDeque;
 
