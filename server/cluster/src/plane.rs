@@ -129,6 +129,11 @@ pub trait DataPlane {
     /// The data that this node holds of the slot. `None`: another thread holds its shard's lock. Ask again at the next
     /// tick.
     fn held(&self, slot: u16) -> Option<Held>;
+
+    /// The earliest epoch whose owner may make a replica of the slot here. `None`: as for [`DataPlane::held`].
+    fn epoch_min(&self, slot: u16) -> Option<u64> {
+        self.held(slot).map(|held| held.position().epoch)
+    }
 }
 
 /// Events of the data plane.

@@ -314,7 +314,7 @@ impl Frame<'_, '_, '_> {
         let is_owners = self.is_owners(slot);
         let routing = &self.replication.node.cluster.routing;
         let at = self.control(slot, |control| {
-            if !is_owners && control.is_past(epoch) {
+            if !is_owners && epoch < control.epoch_min() {
                 return control.position();
             }
             let (at, was_replica) = control.abandon(reason == Refusal::Diverged);

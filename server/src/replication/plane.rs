@@ -208,6 +208,11 @@ impl DataPlane for Plane {
         self.replication.unreachable()
     }
 
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not generic over its lifetime")]
+    fn epoch_min(&self, slot: u16) -> Option<u64> {
+        self.try_control(slot, |control| control.epoch_min())
+    }
+
     fn held(&self, slot: u16) -> Option<Held> {
         if self.late.contains_key(&slot) {
             return None;

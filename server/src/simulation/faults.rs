@@ -38,6 +38,8 @@ pub(super) enum Scenario {
     Blackout,
     /// A node is restarted while it is cut off, and starts its cluster again. That costs the others no write.
     FalseStart,
+    /// A replica gets the first record of a claimant's stream, and no node gets the claim's row. No write is lost.
+    LostClaim,
 }
 
 /// How long a cluster may take to recover.
@@ -63,7 +65,13 @@ impl Scenario {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
                 Options { read_from, ..options }
             }
-            Self::Calm | Self::Rough | Self::Isolation | Self::Faltering | Self::Dwindling | Self::Parted => options,
+            Self::Calm
+            | Self::Rough
+            | Self::Isolation
+            | Self::Faltering
+            | Self::Dwindling
+            | Self::Parted
+            | Self::LostClaim => options,
         }
     }
 
@@ -82,6 +90,7 @@ impl Scenario {
                 Self::Faltering => faltering(world),
                 Self::Dwindling => dwindling(world),
                 Self::Parted => parted(world),
+                Self::LostClaim => lost_claim(world),
             }
         }
         world.heal();
@@ -278,6 +287,21 @@ fn false_start(world: &mut World) {
     world.heal();
     world.settle(SETTLE_MS);
     world.avoided.clear();
+}
+
+/// Does to a replica what the stream of a claimant does. The claimant would have to die within a millisecond after that,
+/// which random faults do not achieve.
+fn lost_claim(world: &mut World) {
+    let slot = world.random.u16(..world.options.slots);
+    let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
+    let replica = nodes.find(|node| node.node.cluster.routing.is_replica(slot)).expect("a settled cluster");
+    replica.node.store.control(slot, |control| {
+        let at = control.position();
+        assert_eq!(control.lead(at.epoch + 1, at), Ok(()));
+    });
+    world.run(REPLICATED_AFTER_MS);
+    world.check_replicated();
+    world.settle(SETTLE_MS);
 }
 
 fn some_side(world: &mut World) -> BTreeSet<usize> {

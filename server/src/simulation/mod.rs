@@ -119,6 +119,11 @@ fn node_that_starts_its_cluster_again_yields_to_the_living_one() {
 }
 
 #[test]
+fn replica_follows_its_owner_again_after_a_claim_whose_row_was_lost() {
+    run_all(12, Scenario::LostClaim);
+}
+
+#[test]
 fn one_seed_gives_one_trace() {
     assert_eq!(run(1_000_007, Scenario::Rough), run(1_000_007, Scenario::Rough));
     assert_ne!(run(1_000_007, Scenario::Rough), run(1_000_008, Scenario::Rough));

@@ -60,6 +60,8 @@ pub enum CoordinatorMessage {
         /// The round.
         round: u64,
     },
+    /// The sender refuses the receiver's effects of the slot, because it has followed a claim of this later epoch.
+    Ahead(SlotEpoch),
 }
 
 /// Digests of a table and a placement.

@@ -18,11 +18,14 @@
 //! | `handoff` | a slot goes from a living owner to a replica |
 //! | `failover` | a slot whose owner is dead gets a new one |
 //! | `claims` | provisional claims: a quorum confirms them, or the slot goes back to its former owner |
+//! | `epochs` | an owner moves past the epoch of a claim that has lost |
+//! | `spares` | how long a node keeps the data of a slot that it has lost |
 //! | [`progress`] | table and placement side by side; figures for operators |
 //! | [`message`] | the messages between coordinators |
 //! | [`settings`] | the durations and limits of all this |
 
 mod claims;
+mod epochs;
 mod failover;
 mod handoff;
 pub mod message;
@@ -33,6 +36,7 @@ mod rows;
 pub mod settings;
 #[cfg(test)]
 mod simulation;
+mod spares;
 mod state;
 
 use std::{
@@ -96,13 +100,14 @@ pub struct Coordinator {
     /// Comparisons under way, by the dead owner and by the group of nodes that is asked.
     compares: BTreeMap<(Identity, message::Scope), failover::Compare>,
     confirm: claims::Confirm,
-    superseded: rows::Superseded,
+    superseded: epochs::Superseded,
+    ahead: epochs::Ahead,
     /// Slots whose rows this node has changed and not broadcast yet.
     changed: BTreeSet<u16>,
     /// Slots whose row names this node as a replica although it holds none.
     not_synced: BTreeSet<u16>,
-    spares: rows::Spares,
-    /// The slot that was checked last for `not_synced` and `spares`.
+    spares: spares::Spares,
+    /// The slot that was checked last for `not_synced`, `spares` and `ahead`.
     checked_slot: u16,
     /// Whether this node has become the owner of a slot in [`Self::changed`] since the last broadcast.
     has_new_owner: bool,
@@ -138,10 +143,11 @@ impl Coordinator {
             reconcile: reconcile::Reconcile::default(),
             compares: BTreeMap::new(),
             confirm: claims::Confirm::default(),
-            superseded: rows::Superseded::default(),
+            superseded: epochs::Superseded::default(),
+            ahead: epochs::Ahead::default(),
             changed: BTreeSet::new(),
             not_synced: BTreeSet::new(),
-            spares: rows::Spares::default(),
+            spares: spares::Spares::default(),
             checked_slot: 0,
             has_new_owner: false,
             is_leaving: false,
@@ -224,6 +230,7 @@ impl Coordinator {
             CoordinatorMessage::Confirmed { round } => self.on_confirmed(io, from, round),
             CoordinatorMessage::Fence { round } => io.send(from, CoordinatorMessage::Fenced { round }),
             CoordinatorMessage::Fenced { round } => self.on_fenced(from, round),
+            CoordinatorMessage::Ahead(at) => self.on_ahead(io, at),
         }
         self.send_reclaims(io);
         self.send_not_synced(io);
@@ -250,7 +257,7 @@ impl Coordinator {
         self.tick_publishing(io);
         self.tick_confirm(io);
         self.tick_exchange(io);
-        self.tick_not_synced(io);
+        self.tick_checks(io);
         self.tick_superseded(io);
         self.flush(io);
     }
@@ -391,6 +398,10 @@ mod testing {
     pub(super) struct AcceptingPlane {
         /// The position of every slot.
         pub(super) position: Position,
+        /// Whether its data is a spare, not a replica.
+        pub(super) is_spare: bool,
+        /// The slots whose data it was ordered to drop.
+        pub(super) dropped: Vec<u16>,
         /// The slots that it was ordered to own, with their epochs.
         pub(super) owned: Vec<(u16, u64)>,
         /// The replicas that it was ordered to make.
@@ -402,7 +413,9 @@ mod testing {
             self.owned.push((slot, epoch));
         }
 
-        fn follow(&mut self, _: u16, _: u64, _: Option<Identity>, _: Follow) {}
+        fn follow(&mut self, slot: u16, _: u64, _: Option<Identity>, follow: Follow) {
+            self.dropped.extend((follow == Follow::Forward).then_some(slot));
+        }
 
         fn start_replica(&mut self, slot: u16, to: Identity) {
             self.copying.push((slot, to));
@@ -414,7 +427,11 @@ mod testing {
         fn hand_off(&mut self, _: &Row) {}
 
         fn held(&self, _: u16) -> Option<Held> {
-            Some(if self.position.epoch == 0 { Held::Nothing } else { Held::Replica(self.position) })
+            Some(match self.position {
+                Position { epoch: 0, .. } => Held::Nothing,
+                at if self.is_spare => Held::Spare(at),
+                at => Held::Replica(at),
+            })
         }
     }
 

@@ -18,18 +18,11 @@ use super::{
 use crate::{
     member::{Member, View},
     plane::{Follow, Held, Row, Start},
-    table::{
-        Merged,
-        exchange::{RANGES, RowBatch},
-        supersedes,
-    },
+    table::{Merged, exchange::RANGES, supersedes},
 };
 
 /// How many slots are checked in each tick. So every slot is checked every few seconds.
 const CHECKED_PER_TICK: u16 = 64;
-/// A spare is dropped after the slot has not needed it for this long. By then, a node that lacks a replica for which
-/// the row names it has reported that.
-const SPARE_UNUSED_MS: u64 = 1_000;
 /// How often this node asks for tables as long as it does not know all slots.
 const DIGEST_HURRY_MS: u64 = 200;
 /// With how many new members a node exchanges tables at once. All nodes do that, so a few are enough.
@@ -140,9 +133,9 @@ impl Coordinator {
         io.plane.held(slot).is_some_and(|held| !matches!(held, Held::Replica(_)))
     }
 
-    /// Checks the next slots: whether this node lacks a replica for which a row names it, and whether it keeps data
-    /// that is not needed any more.
-    pub(super) fn tick_not_synced(&mut self, io: &mut Io<'_>) {
+    /// Checks the next slots: whether this node lacks a replica for which a row names it, whether it keeps data that is
+    /// not needed any more, and whether it is in a later epoch than the owner.
+    pub(super) fn tick_checks(&mut self, io: &mut Io<'_>) {
         let slots = self.settings.slots;
         for _ in 0..CHECKED_PER_TICK.min(slots) {
             self.checked_slot = if self.checked_slot + 1 < slots { self.checked_slot + 1 } else { 0 };
@@ -151,6 +144,7 @@ impl Coordinator {
                 self.not_synced.insert(slot);
             }
             self.check_spare(io, slot);
+            self.check_epoch(io, slot);
         }
         self.send_not_synced(io);
     }
@@ -209,100 +203,6 @@ impl Coordinator {
         let later = before.map(|before| before.epoch).filter(|epoch| *epoch > row.epoch);
         let epoch = later.map_or(row.epoch, |epoch| epoch.saturating_add(1));
         self.own(io, Row { epoch, version: row.version + 1, replicas, ..row }, Start::Warm, None);
-    }
-
-    /// Moves an own slot to a later epoch than that of a row that lost to this node's claim. Otherwise nodes that
-    /// followed that row would refuse this node's effects.
-    fn raise_epoch(&mut self, io: &mut Io<'_>, mine: &Row, epoch: u64) {
-        self.stop_copying(io, mine.slot);
-        self.own(io, Row { epoch: epoch.saturating_add(1), version: 1, ..mine.clone() }, Start::Warm, None);
-    }
-}
-
-/// Rows that this node followed, and that lost to a better claim although their epoch is later. At most one per slot.
-///
-/// A node that followed such a row refuses effects of earlier epochs, so the winner has to move to an even later epoch.
-/// The winner may not know the row, because nodes do not pass on rows that have lost. So this node sends it the row
-/// until it has moved to a later epoch.
-#[derive(Debug, Default)]
-pub(super) struct Superseded {
-    rows: BTreeMap<u16, Row>,
-    due_ms: u64,
-}
-
-impl Superseded {
-    fn note(&mut self, row: &Row) {
-        let known = self.rows.entry(row.slot).or_insert_with(|| row.clone());
-        if known.epoch < row.epoch {
-            known.clone_from(row);
-        }
-        self.due_ms = 0;
-    }
-}
-
-impl Coordinator {
-    /// Sends the superseded rows to the slots' present owners.
-    pub(super) fn tick_superseded(&mut self, io: &mut Io<'_>) {
-        if self.superseded.rows.is_empty() || io.now_ms < self.superseded.due_ms {
-            return;
-        }
-        self.superseded.due_ms = io.now_ms + self.settings.digest_ms;
-        let (me, table) = (self.me, &self.table);
-        self.superseded.rows.retain(|slot, row| table.epoch(*slot) <= row.epoch && table.owner(*slot) != Some(me));
-        let mut by_owner: BTreeMap<Identity, Vec<Row>> = BTreeMap::new();
-        for (slot, row) in &self.superseded.rows {
-            if let Some(owner) = table.owner(*slot).filter(|owner| *owner != row.owner) {
-                by_owner.entry(owner).or_default().push(row.clone());
-            }
-        }
-        for (owner, rows) in by_owner {
-            for rows in RowBatch::of(rows) {
-                io.send(owner, CoordinatorMessage::Rows(rows));
-            }
-        }
-    }
-}
-
-/// Spares: data that this node keeps of slots that it no longer owns or replicates. A spare is needed until the slot
-/// has a replica elsewhere, because the owner may be a node that has just come back and dies again.
-/// [`super::failover`] uses the spares.
-#[derive(Debug, Default)]
-pub(super) struct Spares {
-    /// For each spare that is not needed, since when.
-    useless_since_ms: BTreeMap<u16, u64>,
-}
-
-impl Coordinator {
-    /// Whether the slot may need this node's spare: it has no other replica, and should have one.
-    fn needs_spare(&self, now_ms: u64, row: &Row) -> bool {
-        let is_copied = row.replicas.iter().any(|replica| *replica != self.me && self.view.is_alive(replica));
-        let holders = || std::iter::once(row.owner).chain(row.replicas.iter().copied());
-        // The row may name this node as a replica although it has only the spare. The owner does not know that yet, and
-        // may die before it does. The row's other replicas may have only spares, too.
-        if row.replicas.contains(&self.me) {
-            return true;
-        }
-        let is_as_planned = || self.placement.as_ref().is_some_and(|placement| placement.nodes(row.slot).eq(holders()));
-        // A node that was cut off plans no replicas. Its placement may win for a moment after the partition.
-        let could_replicate = self.settings.replicas > 0
-            && self.view.get(&self.me).is_some_and(|me| !me.info.is_leaving && me.info.weight > 0);
-        let is_enough = is_copied || (!could_replicate && is_as_planned() && !self.awaits_placement(now_ms));
-        !is_enough || row.owner == self.me || self.owner_state(&row.owner) != OwnerState::Serving
-    }
-
-    /// Drops this node's spare of a slot once it is not needed.
-    fn check_spare(&mut self, io: &mut Io<'_>, slot: u16) {
-        let spare = Some(slot).filter(|slot| !self.owns(*slot) && matches!(io.plane.held(*slot), Some(Held::Spare(_))));
-        let useless = spare.and_then(|slot| self.table.row(slot)).filter(|row| !self.needs_spare(io.now_ms, row));
-        let Some(row) = useless else {
-            self.spares.useless_since_ms.remove(&slot);
-            return;
-        };
-        let since_ms = *self.spares.useless_since_ms.entry(slot).or_insert(io.now_ms);
-        if io.now_ms >= since_ms + SPARE_UNUSED_MS {
-            self.spares.useless_since_ms.remove(&slot);
-            io.plane.follow(slot, row.epoch, Some(row.owner), Follow::Forward);
-        }
     }
 }
 

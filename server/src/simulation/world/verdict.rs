@@ -26,8 +26,8 @@ const IDLE_MAX_MS: u64 = 3_500;
 /// How old the value of a read from a replica may be. A replica whose stream has broken does not know what it lacks
 /// until the stream is connected again, or its owner has dropped the replica.
 const STALE_MAX_MS: u64 = 3_000;
-/// How long a node may keep the data of a replica that no owner knows any more.
-const ABANDONED_MAX_MS: u64 = 15_000;
+/// How long a node may keep the data of a replica that no owner knows any more: first as a replica, then as a spare.
+const ABANDONED_MAX_MS: u64 = 19_000;
 /// How often the slot tables are checked.
 const LOOK_MS: u64 = 50;
 

@@ -122,10 +122,10 @@ impl SlotControl<'_> {
         Ok(())
     }
 
-    /// Whether this node knows a later epoch of the slot.
-    pub fn is_past(&mut self, epoch: u64) -> bool {
+    /// The latest epoch of the slot that this node knows. Records of earlier ones are refused.
+    pub fn epoch_min(&mut self) -> u64 {
         let state = self.state();
-        epoch < state.at.epoch.max(state.epoch_min)
+        state.at.epoch.max(state.epoch_min)
     }
 
     /// Stops following the slot's owner. Does nothing if this node owns the slot. Keeps the data of a complete replica

@@ -208,6 +208,7 @@ fn run(seed: u64, scenario: Scenario) -> u64 {
     world.heal();
     world.settle(60_000);
     world.check_settled(scenario.loses_nothing());
+    world.await_dropped_spares();
     world.trace()
 }
 

@@ -363,6 +363,11 @@ impl DataPlane for Plane {
         })
     }
 
+    fn epoch_min(&self, slot: u16) -> Option<u64> {
+        let slot = &self.slots[usize::from(slot)];
+        Some(slot.epoch.max(slot.epoch_min))
+    }
+
     fn unreachable(&self) -> Vec<Identity> {
         self.unreachable.clone()
     }

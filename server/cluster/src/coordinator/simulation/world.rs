@@ -25,6 +25,8 @@ use crate::{
 };
 
 const STEP_MS: u64 = 10;
+/// How long a settled cluster may keep spares. One of its nodes may still be frozen for 8 s.
+const SPARES_DROPPED_MS: u64 = 20_000;
 /// A peer counts as unreachable after this long without a connection.
 const UNREACHABLE_AFTER_MS: u64 = 4_000;
 
@@ -161,10 +163,25 @@ impl World {
 
     /// Runs until the cluster has settled. Fails if that takes longer than `max_ms`.
     pub(super) fn settle(&mut self, max_ms: u64) {
+        self.run_while(max_ms, Self::unsettled);
+    }
+
+    /// Runs until no node has a spare. A settled cluster may still have some, so that the next fault meets them.
+    pub(super) fn await_dropped_spares(&mut self) {
+        self.run_while(SPARES_DROPPED_MS, |world| {
+            world.nodes.iter().filter(|node| node.is_up).find_map(|node| {
+                let is_spare = |slot: &u16| matches!(node.plane.held(*slot), Some(Held::Spare(_)));
+                (0..world.options.slots).find(is_spare).map(|slot| format!("{:?} keeps slot {slot}", node.identity))
+            })
+        });
+    }
+
+    /// Runs as long as there is a reason to wait. Fails with that reason after `max_ms`.
+    fn run_while(&mut self, max_ms: u64, reason: impl Fn(&Self) -> Option<String>) {
         let until_ms = self.now_ms + max_ms;
         loop {
             self.run(500);
-            match self.unsettled() {
+            match reason(self) {
                 None => return,
                 Some(why) if self.now_ms >= until_ms => self.fail(&why),
                 Some(_) => {}
@@ -730,9 +747,6 @@ impl World {
             }
             if are.contains(&name) != matches!(held, Some(Held::Replica(_))) {
                 return Some(format!("slot {slot} of {are:?}: {name:?} holds {held:?}"));
-            }
-            if matches!(held, Some(Held::Spare(_))) {
-                return Some(format!("slot {slot} of {are:?}: {name:?} keeps what it held"));
             }
         }
         let owner = up.iter().find(|node| node.identity == row.owner)?;
