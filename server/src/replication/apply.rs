@@ -27,7 +27,7 @@ use rondache_store::{
     keyspace::{Circumstances, ExpiryRole, Keyspace, Ttl},
     observer::NoObserver,
     rdb::{self, Restored},
-    replicate::control::SlotControl,
+    replicate::{EMPTY_EFFECT, control::SlotControl},
     string::LongString,
 };
 
@@ -355,7 +355,10 @@ impl Frame<'_, '_, '_> {
         }
         let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts(args.len());
         let db = self.replication.node.store.database(usize::from(head.db));
-        if !is_write || usize::from(head.db) >= DATABASES || !keys_are_of(head.slot, db, spec, args, planned.key) {
+        let is_empty = !is_write && args.get(0) == EMPTY_EFFECT;
+        let is_valid =
+            is_write && usize::from(head.db) < DATABASES && keys_are_of(head.slot, db, spec, args, planned.key);
+        if !is_valid && !is_empty {
             return Err(Refusal::Diverged);
         }
         let shard = usize::from(head.slot) % SHARDS;
@@ -363,6 +366,9 @@ impl Frame<'_, '_, '_> {
         ks.hold_one(shard);
         let retention = ks.retention;
         ks.shard_mut(shard).accept_effect(head.slot, head.at, retention, head.write.as_ref())?;
+        if is_empty {
+            return Ok(());
+        }
         ks.circumstances.now_ms = head.now_ms;
         self.scratch.deleted += usize::from(args.get(0) == EVICTION_EFFECT);
         self.session.db = usize::from(head.db);

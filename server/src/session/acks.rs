@@ -16,7 +16,7 @@ use crate::{
     request::{
         args::Args,
         error::CommandError,
-        keys::{Slots, slot_of_database, slots_of, split_of},
+        keys::{SlotSet, Slots, slot_of_database, slots_of, split_of},
     },
 };
 
@@ -136,6 +136,29 @@ impl Executor<'_, '_> {
             long.copy_into(out);
         }
         true
+    }
+
+    /// Gives each slot that the last writes left unchanged an effect for [`Executor::withhold`] to wait for. A DEL may find
+    /// nothing because of a write that no replica has yet, or because this node has lost the slot without knowing it.
+    #[cold]
+    pub(super) fn confirm_unchanged<'a>(
+        &mut self,
+        writes: impl IntoIterator<Item = (Database, &'static CommandSpec, &'a Args<'a>)>,
+        invalidates: bool,
+    ) {
+        if self.settings.cluster.write_acks == 0 && !invalidates {
+            return;
+        }
+        let mut written = SlotSet::default();
+        self.ks.written().iter().for_each(|write| written.insert(write.slot));
+        for (db, spec, args) in writes {
+            slots_of(db, spec, args, |slot| {
+                if !written.contains(slot) {
+                    written.insert(slot);
+                    self.ks.append_empty_effect(slot);
+                }
+            });
+        }
     }
 
     /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. `invalidates`: see

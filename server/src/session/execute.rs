@@ -180,7 +180,8 @@ impl<'e, 's> Executor<'e, 's> {
                 Outcome::Done
             }
         };
-        self.follow_up(session, spec, reply_from, out);
+        let answered = matches!(outcome, Outcome::Done).then_some(args);
+        self.follow_up(session, spec, answered, reply_from, out);
         outcome
     }
 
@@ -287,9 +288,17 @@ impl<'e, 's> Executor<'e, 's> {
         Outcome::Remote(place)
     }
 
-    /// The steps after a command that was executed. Its reply starts at `reply_from`.
+    /// The steps after a command that was executed. Its reply starts at `reply_from`. `answered`: its arguments, unless it
+    /// is blocked.
     #[inline(always)]
-    fn follow_up(&mut self, session: &mut Session, spec: &'static CommandSpec, reply_from: usize, out: &mut Vec<u8>) {
+    fn follow_up(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        answered: Option<&Args<'_>>,
+        reply_from: usize,
+        out: &mut Vec<u8>,
+    ) {
         if session.reply_mode != ReplyMode::On {
             self.apply_reply_mode(session, reply_from, out);
         }
@@ -299,6 +308,9 @@ impl<'e, 's> Executor<'e, 's> {
             }
             let invalidates = self.invalidates(out);
             if self.guards_writes || invalidates {
+                if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written().is_empty()) {
+                    self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
+                }
                 match self.empties_all_slots(spec) {
                     true => self.withhold_flush(reply_from..out.len()),
                     false => self.withhold(reply_from..out.len(), invalidates),

@@ -211,6 +211,8 @@ impl Executor<'_, '_> {
         }
         let invalidates = self.invalidates(out);
         if is_guarded || invalidates {
+            let writes = commands.iter().filter(|queued| queued.has(Flags::WRITE));
+            self.confirm_unchanged(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
             self.withhold(reply_from..out.len(), invalidates);
         }
         Ok(Outcome::Done)

@@ -7,7 +7,7 @@ mod large;
 mod links;
 mod random;
 mod refusals;
-mod silence;
+mod unconfirmed;
 mod writes;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};

@@ -5,7 +5,7 @@
 //! of the command families apply the effects to a second node, and compare.
 
 use super::*;
-use crate::replicate::append::Forwarded;
+use crate::replicate::{EMPTY_EFFECT, append::Forwarded};
 
 impl<'s> Keyspace<'s> {
     /// Records an effect, which replaces the command's own words. Several calls append several effects.
@@ -133,6 +133,15 @@ impl<'s> Keyspace<'s> {
         let mut wakes = std::mem::take(&mut self.wakes);
         self.shard_mut(shard).append_unchanged(slot, forwarded, now_ms, &mut wakes);
         self.wakes = wakes;
+    }
+
+    /// Appends an effect that changes nothing, if the slot's shard is locked. A replica that acknowledges it has all
+    /// earlier effects, and still follows this node.
+    pub fn append_empty_effect(&mut self, slot: u16) {
+        let forwarded = self.forwarded.take();
+        self.pend(slot, std::iter::once(EMPTY_EFFECT));
+        self.flush_effects(&[]);
+        self.forwarded = forwarded;
     }
 
     fn note_written(&mut self, written: Written) {

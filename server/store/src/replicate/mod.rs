@@ -45,6 +45,9 @@ pub(crate) use self::append::append_flush;
 use self::{filling::FillCursor, outgoing::Outgoing, recent::RecentWrites};
 use super::{SHARDS, SLOTS_PER_SHARD, Store, prefetch::prefetch_read, shard::Shard};
 
+/// The only word of an effect that changes nothing.
+pub const EMPTY_EFFECT: &[u8] = b"PING";
+
 /// The number of earlier owners of a slot that are remembered for WAIT.
 const STARTS_LEN: usize = 4;
 

@@ -1,4 +1,4 @@
-//! Unconfirmed writes of clients that have switched replies off (CLIENT REPLY).
+//! The replies to writes that no replica confirms.
 
 use std::time::Instant;
 
@@ -38,6 +38,8 @@ fn unconfirmed(lines: &[&str]) -> String {
     remote.reject_unconfirmed(&withheld);
     let mut replies = Vec::new();
     remote.assemble(&mut replies);
+    world.pump_all();
+    assert_eq!(world.0[1].position(slot), world.0[0].position(slot), "the replica accepts all effects afterwards");
     show_reply(&replies)
 }
 
@@ -51,4 +53,20 @@ fn a_transaction_without_a_reply_leaves_the_replies_behind_it_alone() {
 #[test]
 fn a_write_without_a_reply_leaves_the_replies_behind_it_alone() {
     assert_eq!(unconfirmed(&["CLIENT REPLY SKIP", "INCR {t}k", "ECHO after"]), "$5|after|");
+}
+
+#[test]
+fn write_that_changes_nothing_waits_for_the_replica() {
+    let pipelines: [&[&str]; 5] = [
+        &["DEL {t}k"],
+        &["UNLINK {t}k {t}other"],
+        &["SET {t}k value", "SET {t}k other NX"],
+        &["MULTI", "HDEL {t}k field", "EXEC"],
+        &["EVAL return(redis.call('DEL',KEYS[1])) 1 {t}k"],
+    ];
+    for pipeline in pipelines {
+        let replies = unconfirmed(pipeline);
+        let last = replies.split_terminator('|').next_back();
+        assert!(last.is_some_and(|reply| reply.starts_with("-UNKNOWN")), "{pipeline:?}: {replies}");
+    }
 }
