@@ -143,7 +143,7 @@ impl Coordinator {
 pub(super) struct Fork {
     /// The former owner.
     pub(super) from: Identity,
-    /// The slot's count of effects at that moment; `None`: the slot began empty.
+    /// The slot's count of effects at that moment; `None`: the slot did not begin with that owner's data.
     pub(super) base_seq: Option<u64>,
 }
 
@@ -252,11 +252,12 @@ impl Coordinator {
         if mine.claim.firm_epoch != theirs.claim.firm_epoch || mine.claim.provisional <= theirs.claim.provisional {
             return false;
         }
-        // A slot that began empty goes back in any case. So does one that was taken from a third node.
+        // A slot that did not begin with that owner's data goes back in any case.
         let Some(fork) = self.states.fork(mine.slot) else { return false };
         let Some(base_seq) = fork.base_seq.filter(|_| fork.from == to) else { return true };
         let has_written = io.plane.held(mine.slot).is_none_or(|held| held.position().seq > base_seq);
-        let have_they = theirs.position.seq > base_seq;
+        // A spare may count more effects than the owner: those of a claim that has lost.
+        let have_they = theirs.position.seq != base_seq;
         have_they || !has_written
     }
 
@@ -381,7 +382,7 @@ mod tests {
         let before =
             Row { slot: SLOT, epoch: 1, version: 1, claim: firm, owner: owner.identity, replicas: vec![me.identity] };
         claimant.see(see([(&me, Health::Alive), (&owner, Health::Dead)]));
-        claimant.table.merge(&before);
+        claimant.learn(&mut io, owner.identity, before.clone());
         claimant.fail_over(&mut io, &before, Start::Warm, Vec::new());
         let claim = Claim { provisional: 2, ..firm };
         claimant.learn(&mut io, owner.identity, Row { epoch: 3, claim, replicas: Vec::new(), ..before });

@@ -210,7 +210,12 @@ impl Coordinator {
         let slot = before.slot;
         let epoch = before.epoch.saturating_add(1);
         let claim = Claim { provisional: before.claim.provisional.saturating_add(1), ..before.claim };
-        let base_seq = (start == Start::Warm).then(|| io.plane.held(slot).map_or(0, |held| held.position().seq));
+        let base_seq = match self.held(io, slot).filter(|_| start == Start::Warm) {
+            Some(Held::Replica(at)) => Some(at.seq),
+            // A spare may have other effects than the owner, and just as many. A node that is cut off must not rely on it.
+            Some(Held::Spare(at)) if self.has_quorum => Some(at.seq),
+            _ => None,
+        };
         let fork = Some(Fork { from: before.owner, base_seq });
         if self.has_quorum {
             self.confirm.hurry(io.now_ms);
