@@ -28,6 +28,8 @@ pub(super) struct Inbound {
     /// Replicas that were started. At most one per slot.
     begun: BTreeMap<u16, Begun>,
     connections: usize,
+    /// Whether the stream ends with its last connection.
+    is_closed: bool,
 }
 
 /// The content of [`rondache_protocol::bus::replicate::Ack::Refused`] for a slot.
@@ -66,6 +68,20 @@ impl Inbound {
 
     pub(super) fn disconnected(&mut self) {
         self.connections -= 1;
+        self.end_if_closed();
+    }
+
+    /// The peer counts as dead. If that is wrong, it may still start replicas over a connection that it has.
+    pub(super) fn close(&mut self) {
+        self.begun.values_mut().for_each(|begun| begun.session = None);
+        self.is_closed = true;
+        self.end_if_closed();
+    }
+
+    fn end_if_closed(&mut self) {
+        if self.is_closed && self.connections == 0 {
+            *self = self.renew(0);
+        }
     }
 
     /// A replica of a slot was started.
@@ -156,6 +172,17 @@ mod tests {
         inbound.begins(4, 2);
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), []);
+    }
+
+    #[test]
+    fn replica_of_a_peer_that_counted_as_dead_is_abandoned_after_its_connection_ends() {
+        let mut inbound = begun();
+        inbound.close();
+        inbound.begins(4, 2);
+        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
+        inbound.disconnected();
+        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(4, 2)]);
+        assert!(inbound.is_over());
     }
 
     #[test]

@@ -155,9 +155,8 @@ impl Replication {
     /// Forgets a dead peer: its replicas are lost, and the state of its own streams is dropped.
     pub fn close_peer(&self, peer: &Identity) {
         let streams = self.outgoing.write().remove(peer);
-        for (_, inbound) in self.inbound.lock().iter_mut().filter(|((from, _), _)| from == peer) {
-            let gone = inbound.lock().renew(0);
-            *inbound = Arc::new(Mutex::new(gone));
+        for (_, inbound) in self.inbound.lock().iter().filter(|((from, _), _)| from == peer) {
+            inbound.lock().close();
         }
         for stream in streams.iter().flat_map(|streams| streams.iter()) {
             stream.close();

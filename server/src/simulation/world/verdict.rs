@@ -215,10 +215,6 @@ impl World {
     /// Checks that replicas have the same data as their owners. The cluster must have settled, and the clients must be
     /// stopped.
     pub(in crate::simulation) fn check_replicas(&mut self) {
-        let until_ms = self.now_ms + 2_000;
-        while self.nodes().any(|(_, node)| !node.has_quiet_streams()) && self.now_ms < until_ms {
-            self.step();
-        }
         let until_ms = self.now_ms + ABANDONED_MAX_MS;
         while self.leftover().is_some() && self.now_ms < until_ms {
             self.step();
@@ -226,6 +222,11 @@ impl World {
         if let Some((slot, host)) = self.leftover() {
             let held = self.hosts[host].node.as_ref().map(|node| node.standing(slot));
             self.fail(&format!("slot {slot}: host {host} holds something of it and is no copy: {held:?}"));
+        }
+        // Owners evict even without clients, so the streams must be quiet at the moment of the comparison.
+        let until_ms = self.now_ms + 2_000;
+        while self.nodes().any(|(_, node)| !node.has_quiet_streams()) && self.now_ms < until_ms {
+            self.step();
         }
         if let Some(why) = self.unsettled() {
             self.fail(&format!("it was settled, and is so no more: {why}"));
