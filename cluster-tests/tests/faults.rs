@@ -11,7 +11,7 @@ use rondache_cluster_tests::{
     scenario::{
         death,
         faults_in_a_row::{self, Faults},
-        isolation, minority, parted, renumbering, seed_name, stall, survivor, waiters,
+        flapping, isolation, minority, parted, renumbering, seed_name, stall, survivor, waiters,
     },
     wire::Conn,
 };
@@ -134,6 +134,19 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     assert_eq!((report.seen.error_count(), report.keys_lost, report.differences.len()), (0, 0, 0), "{report}");
     // Its own timeout, and the time in which the entry node notices the silence and finds another way.
     assert!(report.waited.iter().all(|waited| *waited < Duration::from_secs(5)), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+async fn flapping_network_loses_only_writes_at_the_moment_of_a_cut() {
+    let _alone = alone().await;
+    if !has_networks() {
+        return;
+    }
+    let report = flapping::run(4).await.expect("the other nodes serve");
+    assert_eq!(report.keys_lost, 0, "{report}");
+    assert!(report.written > 1_000 && report.lost.iter().all(|apart| apart.as_millis() < 500), "{report}");
+    assert!(report.suspect_for <= Duration::from_secs(5), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

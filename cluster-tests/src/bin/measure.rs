@@ -10,7 +10,7 @@ use rondache_cluster_tests::{
     scenario::{
         blackout, change, death,
         faults_in_a_row::{self, Faults},
-        hammer, isolation, parted, registers, restart, saturation, stall,
+        flapping, hammer, isolation, parted, registers, restart, saturation, stall,
     },
     wire::WireError,
 };
@@ -67,6 +67,12 @@ enum Scenario {
         /// The number of repetitions, each with a new cluster.
         #[arg(long, default_value_t = 10)]
         rounds: u32,
+    },
+    /// The network of one of three nodes (needs root) fails several times in a row, while clients of the others write.
+    Flap {
+        /// The number of cuts.
+        #[arg(long, default_value_t = 10)]
+        cuts: u64,
     },
     /// Of four nodes one after the other is killed, until one is left.
     Dwindle {
@@ -134,6 +140,7 @@ async fn run(scenario: Scenario) -> Result<String, WireError> {
         Scenario::Isolate { seconds } => isolation::run(Duration::from_secs(seconds), 10).await?.to_string(),
         Scenario::Part { seconds } => parted::run(Duration::from_secs(seconds), 10).await?.to_string(),
         Scenario::Falter { rounds } => faults_in_a_row::run(Faults::Falter, rounds).await?.to_string(),
+        Scenario::Flap { cuts } => flapping::run(cuts).await?.to_string(),
         Scenario::Dwindle { rounds } => faults_in_a_row::run(Faults::Dwindle, rounds).await?.to_string(),
         Scenario::Restart { keys } => {
             restart::run(&restart::Plan { keys, ..restart::Plan::default() }).await?.to_string()

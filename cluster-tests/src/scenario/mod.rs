@@ -4,6 +4,7 @@ pub mod blackout;
 pub mod change;
 pub mod death;
 pub mod faults_in_a_row;
+pub mod flapping;
 pub mod hammer;
 pub mod isolation;
 pub mod minority;
