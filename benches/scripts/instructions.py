@@ -95,7 +95,7 @@ def measure(binary):
         yield "forwarded GET, at the entry node", count(*entry, GET)
 
 
-for path in sys.argv[1:] or ["target/release/rondache"]:
+for path in sys.argv[1:] or ["target/dist/rondache"]:
     print(path)
     for case, instructions in measure(Path(path).absolute()):
         print(f"{instructions:8}  {case}", flush=True)

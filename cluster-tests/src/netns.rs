@@ -93,16 +93,41 @@ impl Network {
         Ok(())
     }
 
-    /// Makes a host name resolve to an address on one machine. Running processes notice the change if a name was set
+    /// Makes a host name resolve to addresses on one machine. Running processes notice the change if a name was set
     /// before.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn set_name(&self, machine: usize, name: &str, addr: IpAddr) -> io::Result<()> {
+    pub fn set_name(&self, machine: usize, name: &str, addrs: &[IpAddr]) -> io::Result<()> {
+        self.set_file(machine, "hosts", &addrs.iter().map(|addr| format!("{addr} {name}\n")).collect::<String>())
+    }
+
+    /// Replaces a file of `/etc` on one machine.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn set_file(&self, machine: usize, name: &str, text: &str) -> io::Result<()> {
         let etc = self.etc(machine);
         fs::create_dir_all(&etc)?;
         // Write to the existing file, because the namespace is bound to it.
-        fs::write(etc.join("hosts"), format!("{addr} {name}\n"))
+        fs::write(etc.join(name), text)
+    }
+
+    /// Runs a command line on a machine. `DEV` stands for its network device.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub fn run(&self, machine: usize, line: &str) -> io::Result<()> {
+        ip(&format!("netns exec {} {}", self.machine(machine), line.replace("DEV", &self.plug(machine))))
+    }
+
+    /// Drops the packets that arrive at a machine and match a condition of `nft`.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn drop_arriving(&self, machine: usize, condition: &str) -> io::Result<()> {
+        let chain = "add table inet test; add chain inet test in { type filter hook input priority 0; };";
+        self.run(machine, &format!("nft {chain} add rule inet test in {condition} drop"))
     }
 
     /// A command that replaces itself with `program` on a machine, in the same process.

@@ -14,7 +14,11 @@ use rondache_cluster_tests::{
     netns::Network,
     wire::{Conn, PATIENCE},
 };
-use rondache_protocol::bus::hello::Refusal;
+use rondache_protocol::bus::{
+    frame,
+    hello::{HELLO_LEN_MAX, Refusal},
+    identity::ClusterId,
+};
 use rondache_test_kit::{
     ports::{self, BUS_OFFSET},
     process::{NodeProcess, binary, wait_agreed},
@@ -29,6 +33,8 @@ use tokio::{
 const MARK: &str = "confidential";
 /// The length of a client's write. The attacker recognises writes by their length.
 const WRITE_LEN: usize = 100 * MARK.len();
+/// Each side sends a little more than this in a handshake, which is not attacked.
+const HANDSHAKE_LEN_MIN: usize = 9000;
 
 /// An attack on the bytes of one read.
 #[derive(Clone, Copy, Debug)]
@@ -60,9 +66,9 @@ type Shared = Arc<Mutex<Attacker>>;
 
 impl Attacker {
     /// Records bytes, and changes them if an attack is due.
-    fn handle(&mut self, bytes: &mut Vec<u8>) -> Option<Attack> {
+    fn handle(&mut self, bytes: &mut Vec<u8>, is_handshake: bool) -> Option<Attack> {
         self.recorded.extend_from_slice(bytes);
-        let attack = self.next.take_if(|_| bytes.len() >= WRITE_LEN)?;
+        let attack = self.next.take_if(|_| !is_handshake && bytes.len() >= WRITE_LEN)?;
         let earlier = std::mem::replace(&mut self.last_victim, bytes.clone());
         match attack {
             Attack::FlipBit => bytes[WRITE_LEN - 1] ^= 1,
@@ -77,13 +83,15 @@ impl Attacker {
 
 async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAddr) -> io::Result<()> {
     let mut ends = [dialer, TcpStream::connect(target).await?];
-    let (mut dialled, mut attacks) = (Vec::new(), 0);
+    let (mut dialled, mut carried, mut attacks) = (Vec::new(), [0; 2], 0);
     loop {
         let mut read = [0, 1].map(|_| Vec::with_capacity(64 * 1024));
         let ([dialer, accepter], [of_dialer, of_accepter]) = (&mut ends, &mut read);
         let from = tokio::select! { _ = dialer.read_buf(of_dialer) => 0, _ = accepter.read_buf(of_accepter) => 1 };
         dialled.extend_from_slice(&read[0]);
-        let attack = attacker.lock().handle(&mut read[from]);
+        let is_handshake = carried[from] < HANDSHAKE_LEN_MIN;
+        carried[from] += read[from].len();
+        let attack = attacker.lock().handle(&mut read[from], is_handshake);
         attacks += usize::from(attack.is_some());
         let to = &mut ends[if matches!(attack, Some(Attack::Reflect)) { from } else { 1 - from }];
         let has_ended = read[from].is_empty() || to.write_all(&read[from]).await.is_err();
@@ -144,7 +152,7 @@ async fn start(network: &Network, attacker: &Shared) -> Vec<NodeProcess> {
 /// Sends the beginning of a recorded connection again. Returns all that the node sends.
 async fn replay(target: SocketAddr, recorded: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(target).await.expect("the node listens");
-    stream.write_all(&recorded[..recorded.len().min(WRITE_LEN)]).await.expect("the socket has room");
+    stream.write_all(recorded).await.expect("the socket has room");
     let mut received = Vec::new();
     // The end may be a reset.
     let _ = timeout(PATIENCE, stream.read_to_end(&mut received)).await.expect("the node closes the connection");
@@ -164,7 +172,11 @@ fn datagrams(nodes: &[NodeProcess], what: &str) -> u64 {
 async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
     let network = match Network::new(2) {
         Ok(network) => network,
-        Err(error) => return eprintln!("SKIPPED: no machines with networks of their own: {error}"),
+        Err(error) => {
+            return rondache_test_kit::programs::say_skipped(format_args!(
+                "no machines with networks of their own: {error}"
+            ));
+        }
     };
     let attacker = Shared::default();
     let mut nodes = start(&network, &attacker).await;
@@ -180,11 +192,16 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
             node.wait_until(&format!("closed its link after {attack:?}"), |_| attacker.lock().closed == writes);
         }
     }
-    let mut connections = attacker.lock().connections.clone();
-    connections.retain(|(_, recorded)| !recorded.is_empty());
-    assert!(connections.len() >= writes);
-    for (target, recorded) in connections {
-        assert!(replay(target, &recorded).await.ends_with(&Refusal::WrongSecret.to_frame()));
+    let connections = attacker.lock().connections.clone();
+    let hellos = connections.iter().filter_map(|(target, recorded)| {
+        let (_, len) = frame::decode(recorded, HELLO_LEN_MAX).ok()??;
+        Some((*target, &recorded[..len]))
+    });
+    let hellos: Vec<_> = hellos.collect();
+    assert!(hellos.len() >= writes);
+    let id = nodes[0].cluster_id().and_then(|id| u128::from_str_radix(&id, 16).ok());
+    for (target, hello) in hellos {
+        assert!(replay(target, hello).await.ends_with(&Refusal::WrongSecret { mine: id.map(ClusterId) }.to_frame()));
     }
     for node in &nodes {
         let value = Conn::open(node.addr()).await.expect("it listens").call(&[b"GET", key]).await.expect("it serves");

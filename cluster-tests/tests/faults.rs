@@ -91,7 +91,9 @@ async fn alone() -> MutexGuard<'static, ()> {
 fn has_networks() -> bool {
     let made = Network::new(1);
     if let Err(error) = &made {
-        eprintln!("SKIPPED: machines with networks of their own can't be made (root and `ip` are needed): {error}");
+        rondache_test_kit::programs::say_skipped(format_args!(
+            "machines with networks of their own can't be made (root and `ip` are needed): {error}"
+        ));
     }
     made.is_ok()
 }

@@ -165,6 +165,16 @@ fn files_that_the_guides_for_engineers_name_exist() {
     assert_none("paths that do not exist", &places);
 }
 
+#[test]
+fn tests_that_the_guarantees_name_exist() {
+    let (sources, text) =
+        (sources(), fs::read_to_string(root().join("docs/guarantees.md")).expect("a readable document"));
+    let (_, table) = text.split_once("## The tests of").expect("a table of tests");
+    let is_missing = |name: &&str| !sources.iter().any(|source| source.text.contains(&format!("fn {name}()")));
+    let names: Vec<String> = table.split('`').skip(1).step_by(2).filter(is_missing).map(str::to_owned).collect();
+    assert_none("tests that do not exist", &names);
+}
+
 /// The path of a module or an item, without `crate`.
 type RustPath = Vec<String>;
 

@@ -106,7 +106,11 @@ async fn password_that_would_split_the_cluster_is_refused() {
 fn secrets_and_seeds_do_not_open_the_client_port_to_other_machines() {
     let network = match Network::new(1) {
         Ok(network) => network,
-        Err(error) => return eprintln!("SKIPPED: no machine with a network of its own: {error}"),
+        Err(error) => {
+            return rondache_test_kit::programs::say_skipped(format_args!(
+                "no machine with a network of its own: {error}"
+            ));
+        }
     };
     let addr = SocketAddr::new(network.addr(0), 6379);
     let arguments = owned(&["--cluster-secret", "a secret of some length", "--join", "127.0.0.1:1"]);
@@ -149,11 +153,11 @@ async fn member_is_locked_out_when_its_secret_leaves_the_file() {
     wait_agreed(&mut nodes);
     fs::write(&file, NEW).expect("a file");
     nodes[0].wait_until("has read the file", |node| node.log_tail().contains("its secrets are in force"));
-    run(&nodes[1], "ACL SETUSER intruder on nopass").await.expect("it serves its own clients");
+    run(&nodes[1], "CONFIG SET requirepass intruder").await.expect("it serves its own clients");
     let is_alone =
         |node: &NodeProcess| node.admin("/cluster").is_ok_and(|(_, body)| body.contains(r#""live_members":1"#));
     nodes[0].wait_until("is alone", is_alone);
-    assert!(is_wrong_login(&nodes[0], "intruder x").await);
+    run(&nodes[0], "PING").await.expect("it has not taken the password");
 }
 
 async fn is_wrong_login(node: &NodeProcess, login: &str) -> bool {
@@ -161,7 +165,7 @@ async fn is_wrong_login(node: &NodeProcess, login: &str) -> bool {
 }
 
 fn wait_saved(node: &mut NodeProcess, text: &str) {
-    let path = node.saved_cluster().with_extension("users");
+    let path = node.saved_cluster().with_extension("catalog");
     node.wait_until("has saved its users", |_| fs::read_to_string(&path).is_ok_and(|saved| saved.contains(text)));
     assert_eq!(fs::metadata(path).expect("it was read").permissions().mode() & 0o777, 0o600);
 }
@@ -184,7 +188,7 @@ async fn users_outlast_a_restart_unless_their_configuration_is_edited() {
         assert!(is_wrong_login(&node, "first").await && is_wrong_login(&node, "former p").await);
     }
     node.kill();
-    fs::write(node.saved_cluster().with_extension("users"), "garbage").expect("the node's directory is there");
+    fs::write(node.saved_cluster().with_extension("catalog"), "garbage").expect("the node's directory is there");
     node.start_again(&[]);
     assert!(!node.wait().success());
     node.start_again(&owned(&["--new-cluster"]));
@@ -197,17 +201,19 @@ async fn latest_users_win_although_a_node_with_older_ones_starts_first() {
     let arguments = owned(&["--cluster-secret", OLD]);
     let mut nodes = ClusterProcess::start(2, &["--cluster-secret", OLD]).nodes;
     run(&nodes[0], "CONFIG SET requirepass hush|ACL SETUSER former on >p").await.expect("it serves");
-    nodes.iter_mut().for_each(|node| wait_saved(node, "user former"));
+    nodes.iter_mut().for_each(|node| wait_saved(node, "former"));
     nodes[0].kill();
-    run(&nodes[1], "AUTH hush|ACL DELUSER former|ACL SETUSER app on >p").await.expect("it serves");
-    wait_saved(&mut nodes[1], "user app");
+    run(&nodes[1], "AUTH hush|ACL DELUSER former|CONFIG SET requirepass later|SHIELD SET last:")
+        .await
+        .expect("it serves");
+    wait_saved(&mut nodes[1], "last:");
     nodes[1].kill();
     nodes[0].start_again(&arguments);
     nodes[0].wait_until("has started the cluster again", |node| node.cluster_id().is_some());
     nodes[1].start_again(&arguments);
-    wait_saved(&mut nodes[0], "user app");
+    wait_saved(&mut nodes[0], "last:");
     for node in &nodes {
-        run(node, "AUTH hush|AUTH app p").await.expect("the latest users");
+        run(node, "AUTH later").await.expect("the latest users");
         assert!(is_wrong_login(node, "former p").await);
     }
 }

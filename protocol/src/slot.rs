@@ -15,20 +15,20 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc & (SLOTS - 1)
 }
 
-/// The databases that each live whole in one slot, so that a command may use any of their keys. Database 0 never does.
+/// The databases that each live whole in one slot, so that a command may use any of their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "links", derive(serde::Serialize, serde::Deserialize))]
 pub struct WholeDatabases(u16);
 
 impl WholeDatabases {
     /// All but database 0.
-    pub const ALL: Self = Self::from_bits(u16::MAX);
+    pub const ALL: Self = Self::from_bits(!1);
 
     /// The set with one bit for each database.
     #[inline]
     #[must_use]
     pub const fn from_bits(bits: u16) -> Self {
-        Self(bits & !1)
+        Self(bits)
     }
 
     /// One bit for each database.
@@ -43,7 +43,7 @@ impl WholeDatabases {
     pub const fn database(self, number: usize) -> Database {
         /// [`SLOTS`] divided by the golden ratio. Its multiples are far apart, so they tend to have different owners.
         const STEP: usize = 10_126;
-        let is_whole = number != 0 && number < u16::BITS as usize && self.0 >> number & 1 == 1;
+        let is_whole = number < u16::BITS as usize && self.0 >> number & 1 == 1;
         Database { whole: self, slot: if is_whole { Some((number * STEP % SLOTS as usize) as u16) } else { None } }
     }
 }

@@ -4,7 +4,8 @@ use std::{
     env,
     error::Error,
     io::{self, Write as _},
-    process::ExitCode,
+    os::unix::process::CommandExt,
+    process::{Command, ExitCode},
     ptr, thread,
 };
 
@@ -16,7 +17,7 @@ use rondache_server::{
     },
     node::Node,
     report::logging,
-    runtime::start::RunningNode,
+    runtime::{cluster::finish_merge, limits, start::RunningNode},
 };
 use rustix::thread::disable_transparent_huge_pages;
 use tokio::{
@@ -64,6 +65,7 @@ fn main() -> ExitCode {
         Invocation::Serve(settings) => serve(*settings),
         Invocation::Demo(demo) => run_demo(demo),
         Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
+        Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
         Invocation::Order(order) => cli::orders::run(&order).map_err(Into::into),
         Invocation::Secret => print_secret(),
     };
@@ -97,16 +99,25 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let signals = Signals::new()?;
     logging::install(settings.log_format, settings.log_level);
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
+    let started_in = env::current_dir();
     env::set_current_dir(&settings.dir)?;
     settings.cluster.is_saved = true;
+    limits::fit_memory(&mut settings);
     // With a huge page for each arena, an empty node would need 11 MB more.
     let starts_small = disable_transparent_huge_pages(true).is_ok();
     let running = Node::start(settings)?;
     let node = running.node().clone();
     node.memory.own_process(starts_small, return_free_pages);
-    signals.end(move || node.stop())?;
+    let stopped = node.clone();
+    signals.end(move || stopped.stop())?;
     running.wait();
-    Ok(())
+    if finish_merge(&node)? {
+        // The same process starts again, so that no supervisor has to.
+        let mut args = env::args_os();
+        let mut again = Command::new(env::current_exe()?);
+        return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in?).exec().into());
+    }
+    node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
 }
 
 fn print_secret() -> Result<(), Box<dyn Error>> {
@@ -123,7 +134,7 @@ fn run_demo(demo: Demo) -> Result<(), Box<dyn Error>> {
     let stopped = stop.clone();
     signals.end(move || stopped.cancel())?;
     // If the output is closed, the nodes run anyway.
-    let _ = io::stdout().write_all(demo.welcome().as_bytes());
+    let _ = write!(io::stdout(), "{}{}", demo.show_jitter()?, demo.welcome());
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     runtime.block_on(stop.cancelled());
     nodes.iter().for_each(RunningNode::shutdown);

@@ -51,7 +51,7 @@ pub struct PairsArgs {
     #[arg(value_enum)]
     case: Case,
     /// This project's server
-    #[arg(long, default_value = "target/release/rondache")]
+    #[arg(long, default_value = "target/dist/rondache")]
     rondache: PathBuf,
     /// Valkey's server
     #[arg(long, default_value = "valkey-server")]

@@ -21,7 +21,7 @@ pub struct ServerArgs {
     #[arg(long = "server", value_name = "NAME=COMMAND_LINE")]
     servers: Vec<ServerSpec>,
     /// This project's server
-    #[arg(long, default_value = "target/release/rondache")]
+    #[arg(long, default_value = "target/dist/rondache")]
     pub rondache: PathBuf,
     /// Leave this project's server out
     #[arg(long)]
@@ -47,7 +47,7 @@ impl ServerArgs {
         if !self.no_rondache {
             if !self.rondache.is_file() {
                 return Err(BenchError::Usage(format!(
-                    "{} does not exist: build it (cargo build --release), name it (--rondache), or leave it out \
+                    "{} does not exist: build it (cargo build --profile dist), name it (--rondache), or leave it out \
                      (--no-rondache)",
                     self.rondache.display()
                 )));

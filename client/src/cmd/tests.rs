@@ -57,7 +57,6 @@ const WITHOUT: &[(&str, &str)] = &[
     ("migrate", "nodes move keys themselves"),
     ("xsetid", "for tools that copy streams"),
     ("script debug", "for people at a terminal"),
-    ("script sync", "nodes send it to each other"),
     ("function stats", "for operators"),
 ];
 

@@ -186,26 +186,30 @@ fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
     candidates
 }
 
+/// Asks a Rondache node by its own command, which works at every port, and any other server by CLUSTER SLOTS.
 async fn ask(link: &Link, limit: Duration) -> Result<Learnt, ClientError> {
-    let cmd = Cmd::new("CLUSTER").arg("SLOTS");
     let conn = link.conn().ok_or(ClientError::Closed)?;
-    let reply = match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
-        Ok(Outcome::One(reply)) => reply,
-        Ok(Outcome::Failed(failure)) => return Err(request_error(conn.name(), &failure, limit)),
-        Ok(Outcome::Many(_)) => Value::Null,
-        Err(refusal) => return Err(refusal_error(conn.name(), refusal)),
-    };
-    if let Some(text) = reply.as_error() {
-        let error = ServerError::parse(text);
-        // The command is unknown or there is no cluster, so this single node owns all slots.
-        return if error.is_retry_safe() || error.is_credentials() {
-            Err(ClientError::Server(error))
-        } else {
-            Ok(Learnt::NoCluster)
+    for command in ["RONDACHE", "CLUSTER"] {
+        let cmd = Cmd::new(command).arg("SLOTS");
+        let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
+        let reply = match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
+            Ok(Outcome::One(reply)) => reply,
+            Ok(Outcome::Failed(failure)) => return Err(request_error(conn.name(), &failure, limit)),
+            Ok(Outcome::Many(_)) => return Err(unreadable()),
+            Err(refusal) => return Err(refusal_error(conn.name(), refusal)),
         };
+        match reply.as_error().map(ServerError::parse) {
+            // The user may have the permission for the second command only.
+            Some(error) if error.is_retry_safe() || error.is_credentials() && command == "CLUSTER" => {
+                return Err(ClientError::Server(error));
+            }
+            Some(_) => {}
+            // The database is whole, and every node serves all of its keys.
+            None if reply == Value::Null && command == "RONDACHE" => break,
+            None => return slot_ranges(&reply, &link.addr).map(Learnt::Cluster).ok_or_else(unreadable),
+        }
     }
-    let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
-    slot_ranges(&reply, &link.addr).map(Learnt::Cluster).ok_or_else(unreadable)
+    Ok(Learnt::NoCluster)
 }
 
 fn assemble(inner: &Inner, learnt: Learnt, node: Arc<Link>) -> Topology {

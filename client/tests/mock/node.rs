@@ -117,6 +117,7 @@ async fn converse(mut stream: TcpStream, script: Script, asked: Arc<AtomicUsize>
                     greetings.lock().push("READONLY".to_owned());
                     Act::reply("+OK\r\n")
                 }
+                Some("RONDACHE") => Act::reply("-ERR unknown command 'RONDACHE'\r\n"),
                 Some("CLUSTER") => match script(&words) {
                     Act::Ignore => Act::reply("-ERR This instance has cluster support disabled\r\n"),
                     act => act,

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::{
-    PATIENCE,
+    PATIENCE, lines,
     ports::{self, ADMIN_OFFSET, BUS_OFFSET, REDIRECT_OFFSET},
     wire::Wire,
 };
@@ -116,7 +116,15 @@ impl NodeProcess {
     /// # Panics
     /// If the process cannot be started.
     pub fn start_again(&mut self, arguments: &[String]) {
-        self.child = spawn(Command::new(binary()), self.addr, arguments, self.dir.path());
+        self.start_again_at(self.addr, arguments);
+    }
+
+    /// As [`NodeProcess::start_again`], with another address.
+    ///
+    /// # Panics
+    /// If the process cannot be started.
+    pub fn start_again_at(&mut self, addr: SocketAddr, arguments: &[String]) {
+        (self.child, self.addr) = (spawn(Command::new(binary()), addr, arguments, self.dir.path()), addr);
     }
 
     /// The file in which the node saves its cluster.
@@ -125,12 +133,16 @@ impl NodeProcess {
         self.dir.path().join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
     }
 
+    /// The cluster's status as the node knows it. `Null` if it does not respond.
+    #[must_use]
+    pub fn status(&self) -> serde_json::Value {
+        self.admin("/cluster").ok().and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
+    }
+
     /// The id of the node's cluster. `None`: it is in none yet.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
-        let (_, body) = self.admin("/cluster").ok()?;
-        let status: serde_json::Value = serde_json::from_str(&body).ok()?;
-        status["cluster_id"].as_str().filter(|id| !id.is_empty()).map(str::to_owned)
+        self.status()["cluster_id"].as_str().filter(|id| !id.is_empty()).map(str::to_owned)
     }
 
     /// The address for clients.
@@ -143,6 +155,13 @@ impl NodeProcess {
     #[must_use]
     pub fn redirect_addr(&self) -> SocketAddr {
         SocketAddr::new(self.addr.ip(), self.addr.port() + REDIRECT_OFFSET)
+    }
+
+    /// The address that a parameter such as `redirect-listen` names.
+    #[must_use]
+    pub fn listening(&self, parameter: &str) -> SocketAddr {
+        let (_, addr): (String, String) = lines::call(&mut self.connect(), &format!("CONFIG GET {parameter}"));
+        addr.parse().expect("one address")
     }
 
     /// The client port.

@@ -2,7 +2,8 @@
 
 use std::{
     env,
-    io::Write,
+    fmt::Display,
+    io::{self, Write},
     path::PathBuf,
     process::{Command, Output, Stdio},
 };
@@ -31,8 +32,15 @@ pub fn python_with(module: &str) -> Option<PathBuf> {
 /// If it is required.
 pub fn skip(what: &str) -> Option<PathBuf> {
     assert!(env::var_os("TEST_REQUIRE_CLIENTS").is_none_or(|value| value != "1"), "{what} is required, and missing");
-    eprintln!("SKIPPED: {what} is not on this machine");
+    say_skipped(format_args!("{what} is not on this machine"));
     None
+}
+
+/// Prints why the running test is skipped. It bypasses the test harness, which hides the output of tests that pass.
+pub fn say_skipped(reason: impl Display) {
+    let test = std::thread::current();
+    // A closed output must not fail the test.
+    let _ = writeln!(io::stderr(), "SKIPPED {}: {reason}", test.name().unwrap_or_default());
 }
 
 /// Runs a command to its end, with `input` as its standard input.

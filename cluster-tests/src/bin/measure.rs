@@ -10,13 +10,13 @@ use rondache_cluster_tests::{
     scenario::{
         blackout, change, death,
         faults_in_a_row::{self, Faults},
-        flapping, hammer, isolation, parted, registers, restart, saturation, stall,
+        flapping, hammer, isolation, parted, registers, restart, saturation, settling, stall,
     },
     wire::WireError,
 };
 
 /// Measures what clients see when a cluster changes. Build the node first, in the same profile:
-/// `cargo build --release`.
+/// `cargo build --profile dist`.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -88,6 +88,8 @@ enum Scenario {
     },
     /// All three nodes are killed, and started again with the same command lines, in every order.
     Blackout,
+    /// Three empty nodes start, and a fourth joins them when they have 100,000 keys. There is no load.
+    Settle,
     /// One of three nodes runs a command that does not end and has locked every key.
     Stall,
     /// Clients saturate every processor. No node may be considered dead.
@@ -146,6 +148,7 @@ async fn run(scenario: Scenario) -> Result<String, WireError> {
             restart::run(&restart::Plan { keys, ..restart::Plan::default() }).await?.to_string()
         }
         Scenario::Blackout => tokio::task::block_in_place(blackout::run).to_string(),
+        Scenario::Settle => settling::run().await?.to_string(),
         Scenario::Stall => stall::run().await?.to_string(),
         Scenario::Saturate { seconds } => saturation::run(Duration::from_secs(seconds)).await?.to_string(),
         Scenario::Join { keys, rate } => {

@@ -116,6 +116,7 @@ async fn watch_members(addrs: &[SocketAddr]) -> Duration {
 }
 
 async fn sees_all_alive(addr: SocketAddr) -> Result<bool, WireError> {
-    let reply = Conn::open(addr).await?.call(&[b"CLUSTER", b"NODES"]).await?;
+    let redirect = SocketAddr::new(addr.ip(), addr.port() + rondache_test_kit::ports::REDIRECT_OFFSET);
+    let reply = Conn::open(redirect).await?.call(&[b"CLUSTER", b"NODES"]).await?;
     Ok(reply.as_bytes().is_some_and(|lines| !String::from_utf8_lossy(lines).contains(",fail")))
 }

@@ -76,8 +76,9 @@ pub async fn run(cut_for: Duration, clients: usize) -> Result<Report, WireError>
     // Longer than the nodes need to consider each other dead.
     let_pass(cut_for / 2).await;
     let isolated_served = overwrite_from_within(&network).unwrap_or(false);
-    write_on_majority(addrs[0]).await?;
+    // Of two writes at nearly the same time neither is known to be the later one, and the key is deleted.
     let_pass(cut_for / 2).await;
+    write_on_majority(addrs[0]).await?;
     network.plug_cable(2)?;
     let plugged = Instant::now();
     tokio::task::block_in_place(|| wait_agreed(&mut nodes));
@@ -91,7 +92,8 @@ pub async fn run(cut_for: Duration, clients: usize) -> Result<Report, WireError>
 }
 
 /// Starts a cluster with one node per machine, and additional arguments.
-pub(super) fn start(network: &Network, machines: usize, further: &[&str]) -> Vec<NodeProcess> {
+#[must_use]
+pub fn start(network: &Network, machines: usize, further: &[&str]) -> Vec<NodeProcess> {
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for machine in 0..machines {
         let seed = nodes.first().map(|first| first.addr().to_string());

@@ -95,7 +95,7 @@ pub(super) async fn a_key_of(node: &NodeProcess) -> Result<String, WireError> {
 /// Waits until the isolated node has noticed that it has no quorum.
 fn await_minority(network: &Network) -> io::Result<()> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
-    while !ask(network, "CLUSTER INFO")?.contains("cluster_has_majority:0") {
+    while !ask(network, "INFO cluster")?.contains("cluster_has_majority:0") {
         if Instant::now() > deadline {
             return Err(io::Error::other("the node that is cut off still sees a majority"));
         }

@@ -14,6 +14,7 @@ pub mod renumbering;
 pub mod restart;
 pub mod saturation;
 pub mod seed_name;
+pub mod settling;
 pub mod stall;
 pub mod survivor;
 pub mod waiters;

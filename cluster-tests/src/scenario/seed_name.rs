@@ -27,7 +27,7 @@ pub fn run() -> Result<Report, WireError> {
     let network = Network::new(2)?;
     let mut first = start_one(&network, 0, None, &[]);
     first.wait_ready();
-    network.set_name(1, NAME, network.nobodys_addr())?;
+    network.set_name(1, NAME, &[network.nobodys_addr()])?;
     let mut second = start_one(&network, 1, Some(&format!("{NAME}:{PORT}")), &[]);
     let mut told = String::new();
     second.wait_until("tells that it is in no cluster", |node| {
@@ -35,7 +35,7 @@ pub fn run() -> Result<Report, WireError> {
         told = log.lines().find(|line| line.contains("not in a cluster yet")).unwrap_or_default().to_owned();
         !told.is_empty()
     });
-    network.set_name(1, NAME, network.addr(0))?;
+    network.set_name(1, NAME, &[network.addr(0)])?;
     let changed = Instant::now();
     first.wait_settled(2);
     second.wait_settled(2);

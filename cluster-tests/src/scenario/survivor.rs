@@ -1,5 +1,5 @@
 //! Two of three nodes die under `partition-policy majority`. The third one refuses at once all commands that need
-//! a quorum or a dead owner, until one of the two is started again.
+//! a quorum or a dead owner, until one of the two is started again, and the other is forgotten.
 
 use std::time::{Duration, Instant};
 
@@ -79,6 +79,9 @@ pub async fn run() -> Result<Report, WireError> {
     }
     tokio::task::block_in_place(|| {
         cluster.restart(1);
+        // The slots that only the two dead nodes held wait for the second one.
+        let forget = format!("RONDACHE FORGET {}", cluster.nodes[2].addr());
+        cluster.nodes[0].wait_until("forgets the other", |node| node.wire().text(&forget) == "1");
         cluster.wait_settled(2);
     });
     for node in &cluster.nodes[..2] {

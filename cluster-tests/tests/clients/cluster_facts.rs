@@ -10,9 +10,9 @@ use super::shared;
 
 const SLOTS: u32 = 16384;
 
-/// Connections to the main port and the redirect port of every node.
+/// Connections to the redirect port of every node.
 fn connections(cluster: &shared::Lent) -> Vec<Connection> {
-    let addrs = cluster.nodes.iter().flat_map(|node| [node.addr(), node.redirect_addr()]);
+    let addrs = cluster.nodes.iter().map(|node| node.redirect_addr());
     addrs.map(|addr| shared::connect_to(&addr.to_string(), "resp2")).collect()
 }
 
@@ -93,7 +93,7 @@ fn keys_of_a_slot_are_counted_at_its_owner() {
     for number in 0..10 {
         call::<()>(&mut through, &format!("SET {{t}}{number} v"));
     }
-    let (_, _, owner) = *slots(&mut through)
+    let (_, _, owner) = *slots(&mut shared::connect_to(&cluster.nodes[0].redirect_addr().to_string(), "resp2"))
         .iter()
         .find(|(first, last, _)| (*first..=*last).contains(&u32::from(slot)))
         .expect("an owner");

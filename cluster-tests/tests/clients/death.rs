@@ -61,7 +61,7 @@ fn clients_of_survivors_see_no_error_and_no_missing_key() {
     let _turn = shared::cluster();
     let mut cluster = shared::start();
     let runtime = runtime();
-    let mut following = runtime.block_on(connect(cluster.nodes[0].addr(), "resp2"));
+    let mut following = runtime.block_on(connect(cluster.nodes[0].redirect_addr(), "resp2"));
     runtime.block_on(set_and_get(&mut following, "before", KEYS));
     let mut reader = Tracking::start(&cluster.nodes[0], &[]);
     let tracked = keys("tracked");

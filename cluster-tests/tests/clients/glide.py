@@ -56,7 +56,6 @@ async def plain_mode(port):
 
 async def main():
     for port in PORTS:
-        await cluster_mode(port)
         await cluster_mode(port + 1000)
         await plain_mode(port)
 

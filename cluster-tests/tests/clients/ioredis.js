@@ -27,14 +27,14 @@ async function readAll(cluster, wanted) {
 }
 
 async function main() {
-  const reader = await open(ports[0], "slave");
+  const reader = await open(ports[0] + 1000, "slave");
   const at = (role) => reader.nodes(role).map((node) => node.options.port).sort();
   assert.deepStrictEqual(at("master"), ports.map((port) => port + 1000).sort());
   assert.deepStrictEqual(at("slave"), ports.map((port) => port + 3000).sort());
 
   await Promise.all(names.map((name, number) => reader.set(name, `first:${number}`)));
   await readAll(reader, (number) => `first:${number}`);
-  for (const port of ports.flatMap((port) => [port, port + 1000, port + 3000])) {
+  for (const port of ports.flatMap((port) => [port + 1000, port + 3000])) {
     const other = await open(port, "all");
     await readAll(other, (number) => `first:${number}`);
     other.disconnect();

@@ -39,14 +39,14 @@ async function readAll(cluster) {
 }
 
 async function main() {
-  const reader = await open(ports[0]);
+  const reader = await open(ports[0] + 1000);
   const at = (nodes) => nodes.map((node) => node.port).sort();
   assert.deepStrictEqual(at(reader.masters), ports.map((port) => port + 1000).sort());
   assert.deepStrictEqual(at(reader.replicas), ports.map((port) => port + 3000).sort());
 
   await Promise.all(names.map((name, number) => reader.set(name, `first:${number}`)));
   await readAll(reader);
-  for (const port of ports.flatMap((port) => [port, port + 1000, port + 3000])) {
+  for (const port of ports.flatMap((port) => [port + 1000, port + 3000])) {
     const other = await open(port);
     await readAll(other);
     await other.close();

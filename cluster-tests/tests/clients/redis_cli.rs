@@ -79,10 +79,10 @@ fn it_follows_redirects_with_the_option_for_clusters() {
 }
 
 #[test]
-fn cluster_check_succeeds_at_every_port() {
+fn cluster_check_succeeds_at_every_redirect_port() {
     let Some(cli) = Cli::start() else { return };
     cli.fill(50);
-    for port in [cli.main_ports(), cli.redirect_ports()].concat() {
+    for port in cli.redirect_ports() {
         let mut command = Command::new(&cli.program);
         command.args(["--cluster", "check", &format!("127.0.0.1:{port}")]);
         let output = programs::run(&mut command, b"");
@@ -90,7 +90,7 @@ fn cluster_check_succeeds_at_every_port() {
         assert!(output.status.success(), "{text}");
         assert!(text.contains("[OK] All nodes agree") && text.contains("[OK] All 16384 slots covered"), "{text}");
     }
-    for port in [cli.main_ports()[0], cli.redirect_ports()[0]] {
+    for port in cli.redirect_ports() {
         let mut command = Command::new(&cli.program);
         command.args(["--cluster", "info", &format!("127.0.0.1:{port}")]);
         let text = String::from_utf8_lossy(&programs::run(&mut command, b"").stdout).into_owned();

@@ -1,4 +1,4 @@
-"""What users of redis-py's cluster client do, from any node's port: PROTOCOL PORT PORT …"""
+"""What users of redis-py's cluster client do, from any node's redirect port: PROTOCOL PORT PORT …"""
 
 import sys
 import threading
@@ -21,8 +21,8 @@ class Cluster(unittest.TestCase):
         self.addCleanup(self.c.close)
         self.c.flushall()
 
-    def test_every_port_leads_to_the_redirect_ports_of_all(self):
-        for seed in PORTS + [port + 1000 for port in PORTS]:
+    def test_every_redirect_port_leads_to_all(self):
+        for seed in [port + 1000 for port in PORTS]:
             with cluster(seed) as c:
                 self.assertEqual(sorted(node.port for node in c.get_primaries()), [port + 1000 for port in sorted(PORTS)])
                 self.assertEqual(len(c.nodes_manager.slots_cache), 16384)
@@ -104,7 +104,7 @@ class Cluster(unittest.TestCase):
         self.fail(f"no {kind}")
 
     def test_reads_from_copies(self):
-        with cluster(PORTS[0], read_from_replicas=True) as reader:
+        with cluster(PORTS[0] + 1000, read_from_replicas=True) as reader:
             for number in range(50):
                 self.c.set(f"key:{number}", number)
                 # A copy follows its owner within moments.

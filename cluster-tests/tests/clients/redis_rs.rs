@@ -38,7 +38,7 @@ fn its_cluster_client_finds_every_key_from_any_seed() {
     let cluster = shared::cluster();
     block_on(async {
         for (number, node) in cluster.nodes.iter().enumerate() {
-            for (seed, protocol) in [(node.addr(), "resp2"), (node.redirect_addr(), "resp3")] {
+            for (seed, protocol) in [(node.redirect_addr(), "resp2"), (node.redirect_addr(), "resp3")] {
                 let mut connection = connect(seed, protocol).await;
                 set_and_get(&mut connection, &format!("{number}:{protocol}"), 200).await;
             }
@@ -50,7 +50,7 @@ fn its_cluster_client_finds_every_key_from_any_seed() {
 fn its_cluster_client_splits_commands_over_slots() {
     let cluster = shared::cluster();
     block_on(async {
-        let mut connection = connect(cluster.nodes[1].addr(), "resp3").await;
+        let mut connection = connect(cluster.nodes[1].redirect_addr(), "resp3").await;
         set_and_get(&mut connection, "k", 1000).await;
         let keys: Vec<String> = (0..1000).map(|number| format!("k:{number}")).collect();
         let values: Vec<u32> = redis::cmd("MGET").arg(&keys).query_async(&mut connection).await.expect("MGET");

@@ -1,10 +1,12 @@
-// ioredis and node-redis with TLS and a user. Arguments: a node's TLS port, and the file with its certificate.
+// ioredis and node-redis with TLS and a user. Arguments: a node's TLS port, the file with its certificate, and its
+// redirect port with TLS.
 
 const assert = require("node:assert/strict");
 const Redis = require("ioredis");
 const { createClient, createCluster } = require("redis");
 
 const node = { host: "127.0.0.1", port: Number(process.argv[2]) };
+const seed = { ...node, port: Number(process.argv[4]) };
 const ca = require("node:fs").readFileSync(process.argv[3]);
 const user = { username: "shop", password: "hush" };
 
@@ -19,11 +21,11 @@ async function check(client) {
 async function main() {
   const redisOptions = { ...user, tls: { ca } };
   await check(new Redis({ ...node, ...redisOptions }));
-  await check(new Redis.Cluster([node], { redisOptions, clusterRetryStrategy: () => null }));
+  await check(new Redis.Cluster([seed], { redisOptions, clusterRetryStrategy: () => null }));
 
   const socket = { tls: true, ca, reconnectStrategy: false };
   await check(await createClient({ ...user, socket: { ...node, ...socket } }).connect());
-  await check(await createCluster({ rootNodes: [{ socket: node }], defaults: { ...user, socket } }).connect());
+  await check(await createCluster({ rootNodes: [{ socket: seed }], defaults: { ...user, socket } }).connect());
 }
 
 main().then(() => process.exit(0));

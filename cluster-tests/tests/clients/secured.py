@@ -1,4 +1,4 @@
-"""redis-py with TLS and a user. Arguments: a node's TLS port, and the file with its certificate."""
+"""redis-py with TLS and a user. Arguments: a node's TLS port, the file with its certificate, and its redirect port with TLS."""
 
 import sys
 import unittest
@@ -6,13 +6,13 @@ import unittest
 import redis
 
 raises = unittest.TestCase().assertRaises
-options = dict(host="127.0.0.1", port=int(sys.argv[1]), ssl=True, ssl_ca_certs=sys.argv[2], username="shop")
+options = dict(host="127.0.0.1", ssl=True, ssl_ca_certs=sys.argv[2], username="shop")
 
-for kind in (redis.Redis, redis.RedisCluster):
-    client = kind(password="hush", **options)
+for kind, port in ((redis.Redis, sys.argv[1]), (redis.RedisCluster, sys.argv[3])):
+    client = kind(port=int(port), password="hush", **options)
     for number in range(20):
         client.set(f"shop:{number}", number)
         assert int(client.get(f"shop:{number}")) == number
     raises(redis.exceptions.NoPermissionError, client.get, "other")
 
-raises(redis.AuthenticationError, redis.Redis(password="wrong", retry=None, **options).ping)
+raises(redis.AuthenticationError, redis.Redis(port=int(sys.argv[1]), password="wrong", retry=None, **options).ping)

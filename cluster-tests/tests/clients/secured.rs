@@ -20,14 +20,14 @@ fn libraries_use_tls_and_have_the_permissions_of_their_user() {
         ["--user", "shop on >hush ~shop:* +@all -@admin -@dangerous"],
     ];
     let cluster = ClusterProcess::start(2, arguments.as_flattened());
-    let setting = redis::cmd("CONFIG").arg(&["GET", "tls-port"]).query(&mut cluster.nodes[0].connect());
-    let (_, port): (String, String) = setting.expect("the node answers");
+    let [port, redirect_port] =
+        ["tls-listen", "tls-redirect-listen"].map(|name| cluster.nodes[0].listening(name).port().to_string());
     let python = programs::python_with("redis").map(Command::new);
     for (command, script) in
         [(python, include_str!("secured.py")), (node_js_with("ioredis"), include_str!("secured.js"))]
     {
         let Some(mut command) = command else { continue };
-        let output = programs::run(command.args(["-", &port, pem]), script.as_bytes());
+        let output = programs::run(command.args(["-", &port, pem, &redirect_port]), script.as_bytes());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

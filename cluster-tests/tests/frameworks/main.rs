@@ -37,6 +37,8 @@ const APPLICATIONS: &[Application] = &[
     Application::new("python/django_app.py"),
     Application::new("python/flask_app.py"),
     Application::new("python/aiocache_app.py"),
+    Application::new("python/cashews_app.py"),
+    Application::new("python/revoked_tokens_app.py"),
     Application::new("python/celery_app.py").queue("celery").whole(),
     Application::new("python/rq_app.py").queue("rq:queue:default").whole(),
     Application::new("python/arq_app.py").queue("arq:queue"),
@@ -52,6 +54,7 @@ const APPLICATIONS: &[Application] = &[
     Application::new("node/bee_queue.js").queue("bq:jobs:waiting").whole(),
     Application::new("sidekiq_app.rb").queue("queue:default"),
     Application::new("sessions.php"),
+    Application::new("symfony_cache.php"),
 ];
 
 impl Application {

@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`changes`] | change lists, by which nodes that were apart find the keys that differ |
 //! | [`codec`] | control messages as bytes: the only module that knows the serialization library |
 //! | [`forward`] | remote requests and their replies |
 //! | [`frame`] | frames with a length and a checksum |
@@ -11,6 +12,7 @@
 //! | [`replicate`] | streams of effects from owners to replicas, and their acknowledgements |
 //! | [`secret`] | the key that the nodes of a cluster share |
 
+pub mod changes;
 pub mod codec;
 pub mod forward;
 pub mod frame;

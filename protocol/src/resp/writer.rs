@@ -48,6 +48,16 @@ const HEADER_LEN_MAX: usize = 24;
 pub struct ReplyWriter<'a> {
     buf: &'a mut Vec<u8>,
     version: RespVersion,
+    len_max: usize,
+    /// Asked once, when the buffer reaches `len_max`.
+    higher: Option<&'a dyn ReplyLimit>,
+    is_cut: bool,
+}
+
+/// A limit for replies that is too dear to compute for each of them.
+pub trait ReplyLimit: std::fmt::Debug {
+    /// The largest length of the buffer, in bytes.
+    fn len_max(&self) -> usize;
 }
 
 /// An aggregate whose length is not known yet; see [`ReplyWriter::begin`].
@@ -61,7 +71,36 @@ impl<'a> ReplyWriter<'a> {
     /// A writer that appends to `buf`.
     #[inline]
     pub fn new(buf: &'a mut Vec<u8>, version: RespVersion) -> Self {
-        Self { buf, version }
+        Self { buf, version, len_max: usize::MAX, higher: None, is_cut: false }
+    }
+
+    /// Limits the buffer to `len_max` bytes, or to the `higher` limit. The string that crosses the limit is still
+    /// written. Later strings and arrays are left out, and the caller must discard the reply: see
+    /// [`is_cut`](Self::is_cut).
+    #[inline]
+    #[must_use]
+    pub fn limited(self, len_max: usize, higher: Option<&'a dyn ReplyLimit>) -> Self {
+        Self { len_max, higher, ..self }
+    }
+
+    /// Whether the buffer and `len` further bytes are within the limit. If not, the reply counts as cut.
+    #[inline]
+    pub fn has_room_for(&mut self, len: usize) -> bool {
+        self.buf.len().saturating_add(len) <= self.len_max || self.raise_limit(len)
+    }
+
+    #[cold]
+    fn raise_limit(&mut self, len: usize) -> bool {
+        self.len_max = self.higher.take().map_or(self.len_max, ReplyLimit::len_max);
+        self.is_cut |= self.buf.len().saturating_add(len) > self.len_max;
+        !self.is_cut
+    }
+
+    /// Whether parts of the reply were left out because of the limit.
+    #[inline]
+    #[must_use]
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
     }
 
     /// The protocol version.
@@ -158,6 +197,9 @@ impl<'a> ReplyWriter<'a> {
     /// A string of any bytes.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
+        if !self.has_room_for(0) {
+            return;
+        }
         self.buf.reserve(bytes.len() + HEADER_LEN_MAX + shared::CRLF.len());
         self.header(b'$', bytes.len());
         self.buf.extend_from_slice(bytes);
@@ -199,7 +241,9 @@ impl<'a> ReplyWriter<'a> {
     /// The header of an array.
     #[inline]
     pub fn array(&mut self, len: usize) {
-        self.header(b'*', len);
+        if !self.is_cut {
+            self.header(b'*', len);
+        }
     }
 
     /// The header of a map of `pairs`. In RESP2 an array of alternating keys and values.
@@ -268,6 +312,9 @@ impl<'a> ReplyWriter<'a> {
     pub fn verbatim(&mut self, format: [u8; 3], text: &[u8]) {
         if !self.is_resp3() {
             return self.bulk(text);
+        }
+        if !self.has_room_for(0) {
+            return;
         }
         self.header(b'=', text.len() + format.len() + 1);
         self.raw(&format);

@@ -10,12 +10,14 @@
 //! | [`ring`] | the order in which each slot prefers the nodes |
 //! | [`placement`] | which nodes should own and replicate each slot |
 //! | [`table`] | the slot table: rows, which of two wins, and how tables are compared |
-//! | [`coordinator`] | decides which node owns and which nodes replicate each slot |
-//! | [`plane`] | rows of the slot table, and the interface between coordinator and data plane |
+//! | [`ownership`] | the protocol for one slot: failover, handoff, and two owners after a partition |
+//! | [`coordinator`] | runs it for all slots, and brings them to where the placement wants them |
+//! | [`plane`] | the interface between coordinator and data plane |
 
 pub mod coordinator;
 pub mod member;
 pub mod membership;
+pub mod ownership;
 pub mod placement;
 pub mod plane;
 pub mod ring;

@@ -58,16 +58,52 @@ pub struct MemberInfo {
     pub version: u32,
     /// A name for people.
     pub name: String,
+    /// Whether an operator has set the name. Then a node with that name replaces this one after its death.
+    #[serde(default)]
+    pub is_name_configured: bool,
+    /// A random number that the node keeps in its `dir`. A node with that number replaces this one after its death.
+    #[serde(default)]
+    pub dir_id: Option<u64>,
     /// Its addresses.
     pub addrs: Addrs,
     /// Its share of the slots in hundredths: 100 is weight 1, and a node with 0 owns nothing.
     pub weight: u32,
+    /// Its memory, by which the placement adjusts the weight.
+    #[serde(default)]
+    pub capacity: Capacity,
     /// Its zone (rack, data centre). Replicas are placed in other zones if possible. Empty: none.
     pub zone: String,
     /// Whether it is leaving: it hands off its slots and gets no new ones.
     pub is_leaving: bool,
     /// The oldest and the newest version of the bus protocol that it supports.
     pub protocol: (u16, u16),
+}
+
+/// A member's memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capacity {
+    /// Its `maxmemory`. 0: no limit.
+    pub bytes: u64,
+    /// Whether its weight follows that, because no operator has set one.
+    pub sets_weight: bool,
+    /// The large whole databases that it holds: each one's slot, and about how many bytes it has.
+    pub whole_databases: Vec<(u16, u64)>,
+}
+
+/// Something that only one running node has. A live member that has it replaces a dead one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Place<'a> {
+    Address(SocketAddr),
+    Name(&'a str),
+    Dir(u64),
+}
+
+impl MemberInfo {
+    fn places(&self) -> impl Iterator<Item = Place<'_>> {
+        std::iter::once(Place::Address(self.addrs.bus))
+            .chain(self.is_name_configured.then_some(Place::Name(&self.name)))
+            .chain(self.dir_id.map(Place::Dir))
+    }
 }
 
 /// The state of a member, as others see it.
@@ -77,8 +113,25 @@ pub enum Health {
     Alive,
     /// It missed a probe. It can still refute the suspicion.
     Suspect,
-    /// It is gone. Replicas may take over its slots.
+    /// It is gone, or cut off. Replicas may take over its slots.
     Dead,
+    /// It is dead, and its address has refused a connection. Its process has most likely ended.
+    Ended,
+}
+
+/// Whether a node that a row names can still hold the slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Standing {
+    /// It is alive, or only suspected.
+    Alive,
+    /// It is dead, and may come back with its data.
+    Missing,
+    /// As [`Health::Ended`].
+    Ended,
+    /// It has left, or was replaced.
+    Gone,
+    /// It is not in the view: it has just joined, or it was forgotten.
+    Unknown,
 }
 
 /// A member as this node sees it.
@@ -94,7 +147,7 @@ impl Member {
     /// Whether it can own and replicate slots.
     #[must_use]
     pub fn may_serve(&self) -> bool {
-        self.health != Health::Dead
+        matches!(self.health, Health::Alive | Health::Suspect)
     }
 }
 
@@ -138,24 +191,32 @@ impl View {
         self.live().min_by_key(|member| member.info.identity)
     }
 
-    /// The bus addresses of the live members. A dead member whose address a live one has was replaced, because two
-    /// processes cannot have the same address.
-    #[must_use]
-    pub fn places_taken(&self) -> HashSet<SocketAddr> {
-        self.live().map(|member| member.info.addrs.bus).collect()
+    /// The standing of each member.
+    pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
+        let taken: HashSet<Place<'_>> = self.live().flat_map(|member| member.info.places()).collect();
+        self.members.values().map(move |member| {
+            let is_replaced = || member.info.places().any(|place| taken.contains(&place));
+            let standing = match member.health {
+                Health::Alive | Health::Suspect => Standing::Alive,
+                _ if member.info.is_leaving || is_replaced() => Standing::Gone,
+                Health::Dead => Standing::Missing,
+                Health::Ended => Standing::Ended,
+            };
+            (member, standing)
+        })
     }
 
-    /// How many members count for a quorum: the live ones, and each address that a dead member has left unused. So
-    /// these do not count: a member that left on purpose, and one that was replaced by a new process at its address (a
-    /// restarted node may be a new member). If several members died one after the other at the same address, they count
-    /// as one.
+    /// How many members count for a quorum: the live ones, and the dead ones that have neither left nor were replaced.
+    /// Members that died one after the other in the same place count as one.
     #[must_use]
     pub fn counted(&self) -> usize {
-        let taken = self.places_taken();
-        let dead = self.members.values().filter(|member| !member.may_serve() && !member.info.is_leaving);
-        let empty: HashSet<_> =
-            dead.map(|member| member.info.addrs.bus).filter(|place| !taken.contains(place)).collect();
-        self.live().count() + empty.len()
+        let mut places = HashSet::new();
+        let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
+        let mut counted = self.live().count();
+        for (member, _) in self.standings().filter(is_missing) {
+            counted += usize::from(member.info.places().filter(|place| !places.insert(*place)).count() == 0);
+        }
+        counted
     }
 
     /// Whether more than half of the counted members are alive. Looks at every member, so callers on a hot path keep
@@ -189,6 +250,23 @@ mod tests {
         let elsewhere =
             view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
         assert!(elsewhere.counted() == 4 && !elsewhere.has_quorum(), "nobody knows that it replaces one of the dead");
+    }
+
+    #[test]
+    fn configured_name_replaces_a_dead_member_at_another_address() {
+        let mut view = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Alive)]);
+        view.members.values_mut().skip(1).for_each(|member| member.info.name = "cache-1".to_owned());
+        assert_eq!(view.counted(), 3, "equal default names mean nothing");
+        view.members.values_mut().for_each(|member| member.info.is_name_configured = true);
+        assert_eq!(view.counted(), 2);
+    }
+
+    #[test]
+    fn same_dir_replaces_dead_members_at_other_addresses() {
+        let mut view =
+            view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
+        view.members.values_mut().skip(1).for_each(|member| member.info.dir_id = Some(7));
+        assert_eq!(view.counted(), 2);
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
         identity: Identity { generation, id: NodeId(id) },
         version: 1,
         name: format!("node-{id}"),
+        is_name_configured: false,
         addrs: Addrs {
             client: addr(6379),
             redirect: addr(7379),
@@ -35,6 +36,8 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
             tls: None,
         },
         weight: WEIGHT_ONE,
+        capacity: Default::default(),
+        dir_id: None,
         zone: "zone-a".to_owned(),
         is_leaving: false,
         protocol: (1, 1),
@@ -44,22 +47,21 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
 /// The seeds of a scenario begin at a multiple of this number.
 const PER_SCENARIO: u64 = 1_000_000;
 
-/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise these are the `regressions` of the
-/// scenario and `RONDACHE_SIM_SEEDS` others (default: `usual`), from its `RONDACHE_SIM_FIRST`th on.
-fn seeds(scenario: u64, regressions: &[u64], usual: u64) -> Vec<u64> {
+/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise these are `RONDACHE_SIM_SEEDS`
+/// (default: `usual`), from the scenario's `RONDACHE_SIM_FIRST`th on.
+fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
     if let Some(seed) = number("RONDACHE_SIM_SEED") {
         return if seed / PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
     }
     let first = scenario * PER_SCENARIO + number("RONDACHE_SIM_FIRST").unwrap_or(0);
     let count = number("RONDACHE_SIM_SEEDS").unwrap_or(usual);
-    let known = regressions.iter().copied().filter(|seed| seed / PER_SCENARIO == scenario);
-    known.chain(first..first + count).collect()
+    (first..first + count).collect()
 }
 
 /// Runs all seeds of a scenario, also after a failure. `run` returns a digest of the trace. `RONDACHE_SIM_DIGESTS`
-/// prints them: a change that keeps the behaviour keeps the digests.
-pub fn run_all(scenario: u64, regressions: &[u64], usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) {
+/// prints them: a change that keeps the behaviour keeps the digests. Returns the number of seeds.
+pub fn run_all(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) -> u64 {
     let shows_digests = env::var_os("RONDACHE_SIM_DIGESTS").is_some();
     let fails = |seed: &u64| match panic::catch_unwind(|| run(*seed)) {
         Ok(digest) => {
@@ -70,8 +72,10 @@ pub fn run_all(scenario: u64, regressions: &[u64], usual: u64, run: impl Fn(u64)
         }
         Err(_) => true,
     };
-    let failed: Vec<u64> = seeds(scenario, regressions, usual).into_iter().filter(fails).collect();
+    let seeds = seeds(scenario, usual);
+    let failed: Vec<u64> = seeds.iter().copied().filter(fails).collect();
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
+    seeds.len() as u64
 }
 
 /// Whether to print the steps of a run.

@@ -7,10 +7,10 @@ use libfuzzer_sys::fuzz_target;
 use rondache_cluster::{
     coordinator::{Coordinator, Io, placement::BalancedPlacer, settings::Settings},
     member::{Health, Member, View},
-    plane::{DataPlane, Follow, Held, Row, Start},
+    plane::{DataPlane, Held, Order},
 };
 use rondache_fuzz::{member, pieces};
-use rondache_protocol::bus::{codec, identity::Identity};
+use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
 use rondache_server::cluster::bus::control::{Answer, Control, Question};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -21,15 +21,15 @@ const SLOTS: u16 = 16;
 struct AcceptingPlane;
 
 impl DataPlane for AcceptingPlane {
-    fn own(&mut self, _: u16, _: u64, _: Start, _: &[Identity]) {}
-    fn follow(&mut self, _: u16, _: u64, _: Option<Identity>, _: Follow) {}
-    fn start_replica(&mut self, _: u16, _: Identity) {}
-    fn stop_replica(&mut self, _: u16, _: Identity) {}
-    fn park(&mut self, _: u16) {}
-    fn unpark(&mut self, _: u16) {}
-    fn hand_off(&mut self, _: &Row) {}
+    fn order(&mut self, _: u16, _: Order) {}
     fn held(&self, _: u16) -> Option<Held> {
-        Some(Held::Nothing)
+        Some(Held::default())
+    }
+    fn changes(&self, _: u16, _: usize) -> Option<ChangeList> {
+        Some(ChangeList::default())
+    }
+    fn unreachable(&self) -> Vec<Identity> {
+        Vec::new()
     }
 }
 

@@ -4,10 +4,13 @@ use std::{cell::RefCell, sync::Arc};
 
 use rondache_cluster::{
     member::{Addrs, MemberInfo, WEIGHT_ONE},
-    plane::{DataPlane, Follow},
+    plane::{DataPlane, Order},
 };
 use rondache_protocol::{
-    bus::identity::{Identity, NodeId},
+    bus::{
+        forward::{ForwardEncoder, Manner, kind},
+        identity::{Identity, NodeId},
+    },
     slot::SLOTS,
 };
 use rondache_server::{
@@ -28,6 +31,9 @@ const VALUE_LEN_MAX: usize = 64 * 1024;
 
 /// A key in a slot of the peer.
 pub const KEY_OF_PEER: &[u8] = b"foo";
+
+/// A key in a slot of this node.
+const OWN_KEY: &[u8] = b"bar";
 
 /// A node in a cluster with one peer, which owns the upper half of the slots.
 pub struct World {
@@ -77,11 +83,30 @@ impl World {
         let (replication, outlets) = Replication::new(node.clone(), 1);
         let mut plane = Plane::new(replication.clone());
         for slot in SLOTS / 2..SLOTS {
-            plane.follow(slot, 0, Some(peer), Follow::Forward);
+            plane.order(slot, Order::Follow { epoch: 0, owner: Some(peer), is_replica: false });
+            plane.order(slot, Order::Discard);
         }
         let runtime = Builder::new_current_thread().enable_time().build().expect("a timer");
         Self { replication, wire: Wire::new(&node), peer, runtime, _outlets: outlets, inputs: 0 }
     }
+}
+
+/// Runs a script with these arguments. Panics unless it returns `true`.
+pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
+    let script = format!("return assert((function() {script} end)()) and 'it holds'");
+    let words = [&[b"EVAL_RO".as_slice(), script.as_bytes(), b"1", OWN_KEY], arguments].concat();
+    let mut request = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        request.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    World::with(|world| {
+        let mut payload = Vec::new();
+        let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
+        encoder.request(&mut payload, Manner::default(), world.number(), &request);
+        encoder.finish(&mut payload);
+        let reply = world.wire.take_requests(kind::FORWARD, &payload).expect("a well-formed frame");
+        assert!(reply.ends_with(b"it holds\r\n"), "{}", reply.escape_ascii());
+    });
 }
 
 /// A member's description of itself.
@@ -89,10 +114,13 @@ pub fn member(id: u128) -> MemberInfo {
     let addr = ([127, 0, 0, 1], 7000 + id as u16).into();
     MemberInfo {
         identity: Identity { generation: 1, id: NodeId(id) },
+        is_name_configured: false,
         version: 1,
         name: String::new(),
         addrs: Addrs { client: addr, redirect: addr, replica: addr, bus: addr, admin: addr, tls: None },
         weight: WEIGHT_ONE,
+        capacity: Default::default(),
+        dir_id: None,
         zone: String::new(),
         is_leaving: false,
         protocol: (1, 1),

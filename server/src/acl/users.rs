@@ -1,4 +1,4 @@
-//! All users of a node. In a cluster they are the same on all nodes: see [`cluster::settings`](crate::cluster::settings).
+//! All users of a node. In a cluster they are the same on all nodes: see [`cluster::catalog`](crate::cluster::catalog).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

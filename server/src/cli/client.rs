@@ -136,7 +136,7 @@ impl Client {
     /// # Errors
     /// As [`Client::ask`], or the reply has an unknown format.
     pub fn status(&mut self) -> Result<ClusterStatus, ClientError> {
-        let reply = self.ask(&["CLUSTER", "STATUS"])?;
+        let reply = self.ask(&["RONDACHE", "STATUS"])?;
         let Some(json) = reply.as_bytes() else { return Err(self.not_a_node("an answer of another kind")) };
         serde_json::from_slice(json).map_err(|error| self.not_a_node(error))
     }

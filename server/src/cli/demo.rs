@@ -1,7 +1,13 @@
 //! `rondache demo`: a whole cluster in one process, to try Rondache out.
 
-use std::{fmt::Write as _, net::SocketAddr};
+use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr};
 
+use rondache_protocol::resp::value::Value;
+
+use super::{
+    Target,
+    client::{Client, ClientError},
+};
 use crate::{
     config::settings::{LogFormat, Settings},
     node::Node,
@@ -19,6 +25,14 @@ pub const PORT_MAX: u16 = u16::MAX - 10_000 - NODES_MAX;
 
 /// The index of `warning` in `LOG_LEVELS`: the demo prints its own text, so it logs only warnings.
 pub const LOG_LEVEL: usize = 3;
+
+/// The number of values that show TTL jitter, their length in bytes, and their TTL in seconds.
+const PAGES: usize = 1000;
+const PAGE_LEN: usize = 1024;
+const PAGE_TTL_S: i64 = 600;
+
+/// The width of a bar of their chart, in seconds.
+const BAR_S: i64 = 10;
 
 /// Options of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +77,31 @@ impl Demo {
             settings.cluster.join = vec![addr(0).to_string()];
         }
         settings
+    }
+
+    /// Stores values with one TTL, and returns a chart of the TTLs that they got.
+    ///
+    /// # Errors
+    /// The first node does not reply.
+    pub fn show_jitter(&self) -> Result<String, ClientError> {
+        let target = Target { node: format!("127.0.0.1:{}", self.port), user: None, password: None, tls: None };
+        let mut client = Client::connect(&target)?;
+        let (page, ttl) = ("x".repeat(PAGE_LEN), PAGE_TTL_S.to_string());
+        let mut bars = BTreeMap::<i64, usize>::new();
+        for key in (0..PAGES).map(|number| format!("page:{number}")) {
+            client.ask(&["SET", &key, &page, "EX", &ttl])?;
+            if let Value::Integer(ttl_ms) = client.ask(&["PTTL", &key])? {
+                // A slow PTTL must not add a bar below the shortest TTL.
+                let ttl_s = ((ttl_ms - 1) / 1000).max(PAGE_TTL_S / 10 * 9);
+                *bars.entry(ttl_s / BAR_S * BAR_S).or_default() += 1;
+            }
+        }
+        let mut text = format!("{PAGES} values of {PAGE_LEN} bytes were just SET with EX {ttl}. They expire in:\n\n");
+        for (from_s, count) in bars {
+            // Writing to a String cannot fail.
+            let _ = writeln!(text, "  {from_s} to {} s  {} {count}", from_s + BAR_S, "█".repeat(count / 8));
+        }
+        Ok(text + "\nValues below 512 bytes, locks, EXPIRE and scripts get no jitter, but exactly their TTL.\n\n")
     }
 
     /// The text that explains what to try, for the terminal.

@@ -1,8 +1,9 @@
 //! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
-//! `status`, `leave` and `weight` talk to a running node. `secret` prints a secret for a new cluster.
+//! `status`, `doctor`, `leave`, `forget` and `weight` talk to a running node. `secret` prints a secret for a new cluster.
 
 pub mod client;
 pub mod demo;
+pub mod doctor;
 pub mod orders;
 pub mod render;
 pub mod secret;
@@ -24,6 +25,8 @@ pub enum Invocation {
     Demo(Demo),
     /// Show the status of a cluster.
     Status(StatusOptions),
+    /// Check a cluster, and print its problems.
+    Doctor(Target),
     /// Tell a node to leave, or change its weight.
     Order(Order),
     /// Print a new secret for a cluster.
@@ -69,10 +72,17 @@ pub fn parse(
             nodes: matches.get_one("nodes").copied().unwrap_or(demo::NODES_DEFAULT),
             port: matches.get_one("port").copied().unwrap_or(demo::PORT_DEFAULT),
         }),
-        Some(("status", matches)) => {
-            Invocation::Status(StatusOptions { target: target(matches), watches: matches.get_flag("watch") })
-        }
+        Some(("status", matches)) => Invocation::Status(StatusOptions {
+            target: target(matches),
+            watches: matches.get_flag("watch"),
+            waits: matches.get_flag("wait"),
+        }),
+        Some(("doctor", matches)) => Invocation::Doctor(target(matches)),
         Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches))),
+        Some(("forget", matches)) => {
+            let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
+            Invocation::Order(Order::Forget { target: target(matches), members, is_forced: matches.get_flag("force") })
+        }
         Some(("weight", matches)) => {
             let weight: Option<&String> = matches.get_one("weight");
             Invocation::Order(Order::Weight(target(matches), weight.cloned()))
@@ -120,16 +130,32 @@ fn grammar() -> Command {
     let status = Command::new("status")
         .about("Show a cluster: members, shares, what moves, how far copies are behind")
         .args(target_args())
-        .arg(watch);
+        .arg(watch)
+        .arg(
+            Arg::new("wait")
+                .long("wait")
+                .action(ArgAction::SetTrue)
+                .help("First wait until every slot has its owner and its replicas"),
+        );
+    let doctor = Command::new("doctor")
+        .about("Check a cluster from here and from each member, and print each problem with its remedy")
+        .args(target_args());
     let leave = Command::new("leave")
         .about("Let a node give its keys to the others, then end; waits until it has")
         .args(target_args());
-    let weight =
-        Arg::new("weight").value_name("WEIGHT").help("1 is an ordinary share, 0 none; without it, shows the weight");
+    let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
+    let forget = Command::new("forget")
+        .about("Stop waiting for dead members that will not come back")
+        .args(target_args())
+        .arg(Arg::new("force").long("force").action(clap::ArgAction::SetTrue).help("Also if the node has no quorum"))
+        .arg(member);
+    let weight = Arg::new("weight")
+        .value_name("WEIGHT")
+        .help("1 is an ordinary share, 0 none, auto by maxmemory; without it, shows the weight");
     let weight =
         Command::new("weight").about("Change a node's share against the other nodes'").args(target_args()).arg(weight);
     let secret = Command::new("secret").about("Print a new secret for --cluster-secret, the same on all nodes");
-    serve_cli::command().subcommands([demo, status, leave, weight, secret])
+    serve_cli::command().subcommands([demo, status, doctor, leave, forget, weight, secret])
 }
 
 fn target_args() -> [Arg; 8] {

@@ -1,4 +1,4 @@
-//! `rondache leave` and `rondache weight`.
+//! `rondache leave`, `rondache forget` and `rondache weight`.
 
 use std::{
     io::{self, Write},
@@ -19,6 +19,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub enum Order {
     /// Hand all slots over, then exit.
     Leave(Target),
+    /// Stop counting these dead members.
+    Forget {
+        /// The node that is asked.
+        target: Target,
+        /// Their names, addresses or ids.
+        members: Vec<String>,
+        /// Whether the node does it without a quorum, too.
+        is_forced: bool,
+    },
     /// Set the node's weight. Without a value, print it.
     Weight(Target, Option<String>),
 }
@@ -30,13 +39,23 @@ pub enum Order {
 pub fn run(order: &Order) -> Result<(), ClientError> {
     match order {
         Order::Leave(target) => leave(target),
+        Order::Forget { target, members, is_forced } => {
+            let words: Vec<&str> = ["RONDACHE", "FORGET"]
+                .into_iter()
+                .chain(is_forced.then_some("FORCE"))
+                .chain(members.iter().map(String::as_str))
+                .collect();
+            Client::connect(target)?.ask(&words)?;
+            say(&format!("forgotten: {}; slots that only these held begin empty", members.join(", ")));
+            Ok(())
+        }
         Order::Weight(target, None) => {
-            let reply = Client::connect(target)?.ask(&["CLUSTER", "WEIGHT"])?;
+            let reply = Client::connect(target)?.ask(&["RONDACHE", "WEIGHT"])?;
             say(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
             Ok(())
         }
         Order::Weight(target, Some(weight)) => {
-            Client::connect(target)?.ask(&["CLUSTER", "WEIGHT", weight])?;
+            Client::connect(target)?.ask(&["RONDACHE", "WEIGHT", weight])?;
             say(&format!("{} has the weight {weight} now; 'rondache status' shows what moves", target.node));
             Ok(())
         }
@@ -46,11 +65,11 @@ pub fn run(order: &Order) -> Result<(), ClientError> {
 /// Tells the node to leave, and waits until it has exited.
 fn leave(target: &Target) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
-    client.ask(&["CLUSTER", "LEAVE"])?;
+    client.ask(&["RONDACHE", "LEAVE"])?;
     let mut told = None;
     loop {
         let left = match client.status() {
-            Ok(status) => status.me().map_or(0, |me| me.slots_owned),
+            Ok(status) => status.me().map_or(0, |me| me.slots_owned + me.slots_copied),
             // The node has exited, as intended.
             Err(error) if error.is_unreachable() => break,
             Err(error) => return Err(error),

@@ -1,12 +1,12 @@
 //! The cluster's status as text for the terminal.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use rondache_cluster::member::WEIGHT_ONE;
 use rondache_protocol::slot::SLOTS;
 
 use crate::{
-    cluster::status::{ClusterStatus, MemberStatus, Rebalancing},
+    cluster::status::{ClusterStatus, MemberState, MemberStatus, Rebalancing},
     config::sizes::human_size,
 };
 
@@ -28,11 +28,8 @@ pub fn status(status: &ClusterStatus) -> String {
     }
     let takeovers = status.takeovers;
     if takeovers.firm + takeovers.provisional + takeovers.cold > 0 {
-        let _ = writeln!(
-            text,
-            "takeovers: {} with a majority, {} without, {} of them cold",
-            takeovers.firm, takeovers.provisional, takeovers.cold
-        );
+        let all = takeovers.firm + takeovers.provisional;
+        let _ = writeln!(text, "failovers: this node has taken over {all} slots, {} of them empty", takeovers.cold);
     }
     match status.headroom_bytes {
         Some(bytes) if bytes < 0 => {
@@ -43,12 +40,21 @@ pub fn status(status: &ClusterStatus) -> String {
         }
         None => {}
     }
+    let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
+    let waiting: u32 = dead.clone().map(|member| member.slots_owned).sum();
+    if waiting > 0 {
+        let _ = writeln!(text, "{waiting} slots wait for dead members");
+    }
+    if waiting > 0 || !status.has_majority {
+        let names = Vec::from_iter(BTreeSet::from_iter(dead.map(|member| status.unique_name(member)))).join(" ");
+        let _ = writeln!(text, "only if these have ended for good, and are not just cut off: rondache forget {names}");
+    }
     text
 }
 
 fn headline(status: &ClusterStatus) -> String {
     let id = status.cluster_id.get(..8).map(|id| format!(" ({id})")).unwrap_or_default();
-    let count = match status.members.len() {
+    let count = match status.known_members().count() {
         1 => "1 member".to_owned(),
         count => format!("{count} members"),
     };
@@ -182,9 +188,11 @@ mod tests {
         trouble.has_majority = false;
         trouble.members[2].state = MemberState::Dead;
         trouble.headroom_bytes = Some(-1024);
-        trouble.takeovers.cold = 3;
+        (trouble.takeovers.firm, trouble.takeovers.cold) = (5, 3);
         let text = status(&trouble);
-        for line in ["NO MAJORITY", "5460 of 16384 slots have no live owner", "3 of them cold", "short by 1.00K"] {
+        for line in
+            ["NO MAJORITY", "5460 of 16384 slots have no live owner", "5 slots, 3 of them empty", "short by 1.00K"]
+        {
             assert!(text.contains(line), "{line} is not in {text}");
         }
     }

@@ -22,6 +22,8 @@ pub struct StatusOptions {
     pub target: Target,
     /// Whether to update until interrupted.
     pub watches: bool,
+    /// Whether to wait until every slot has its owner and its replicas.
+    pub waits: bool,
 }
 
 /// Prints the cluster's status.
@@ -30,6 +32,9 @@ pub struct StatusOptions {
 /// The node cannot be reached.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     let mut client = Client::connect(&options.target)?;
+    if options.waits {
+        wait_until_healthy(&mut client)?;
+    }
     loop {
         let text = render::status(&client.status()?);
         let mut out = io::stdout().lock();
@@ -41,4 +46,16 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
         drop(out);
         thread::sleep(INTERVAL);
     }
+}
+
+fn wait_until_healthy(client: &mut Client) -> Result<(), ClientError> {
+    let mut told = String::new();
+    while let Some(trouble) = client.status()?.trouble() {
+        if trouble != told {
+            let _ = writeln!(io::stderr(), "waiting: {trouble}");
+            told = trouble;
+        }
+        thread::sleep(INTERVAL);
+    }
+    Ok(())
 }

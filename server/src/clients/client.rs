@@ -14,6 +14,7 @@ use std::{
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use tokio_util::sync::DropGuard;
 
 use super::mailbox::Mailbox;
 use crate::{
@@ -71,6 +72,8 @@ pub struct Client {
     pub has_broken_redirect: AtomicBool,
     /// Whether its command is blocked at another node, and whether that wait is to be ended: see [`ElsewhereWait`].
     pub waits_elsewhere: AtomicU8,
+    /// Dropped when that wait has ended. No other lock is taken while this one is held.
+    wait_guard: Mutex<Option<Arc<DropGuard>>>,
     /// The number of received bytes that were not executed yet, and the size of their buffer.
     pub query: (AtomicUsize, AtomicUsize),
 }
@@ -223,6 +226,7 @@ impl Clients {
             is_subscribed: AtomicBool::new(false),
             has_broken_redirect: AtomicBool::new(false),
             waits_elsewhere: AtomicU8::new(0),
+            wait_guard: Mutex::default(),
             query: (AtomicUsize::new(0), AtomicUsize::new(0)),
         })
     }
@@ -271,6 +275,15 @@ impl Client {
         if self.waits_elsewhere.load(Ordering::Relaxed) != ElsewhereWait::None as u8 {
             self.waits_elsewhere.store(ElsewhereWait::None as u8, Ordering::Release);
             self.facts.lock().is_blocked = false;
+            let _guard = self.wait_guard.lock().take();
+        }
+    }
+
+    /// Keeps `guard` until the client's command is no longer blocked at another node.
+    pub(crate) fn hold_while_waiting_elsewhere(&self, guard: &Arc<DropGuard>) {
+        let mut held = self.wait_guard.lock();
+        if self.waits_elsewhere.load(Ordering::Acquire) != ElsewhereWait::None as u8 {
+            *held = Some(guard.clone());
         }
     }
 

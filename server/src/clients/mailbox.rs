@@ -189,6 +189,12 @@ impl Mailbox {
         self.is_filled() && self.inner.lock().close.is_some()
     }
 
+    /// Whether the connection must close because it was killed.
+    #[must_use]
+    pub fn is_killed(&self) -> bool {
+        self.is_filled() && self.inner.lock().close == Some(CloseReason::Killed)
+    }
+
     /// Whether the connection will be woken: it has registered, and nothing has arrived since.
     #[inline]
     #[must_use]

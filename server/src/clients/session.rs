@@ -4,7 +4,6 @@ use std::sync::{Arc, atomic::Ordering};
 
 use rondache_protocol::{
     bus::forward::Manner,
-    command::{CommandSpec, Merge, Spread},
     resp::{request::RequestLimits, writer::RespVersion},
 };
 use rondache_store::{Store, keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
@@ -14,7 +13,7 @@ use super::{
     client::Client,
     hub::{
         channels::{Kind, Subscriptions},
-        tracking::TrackingState,
+        tracking::{TrackingState, Writer},
     },
     transaction::Transaction,
     written::WrittenSlots,
@@ -44,8 +43,6 @@ pub struct Session {
     pub transaction: Option<Box<Transaction>>,
     /// The watched keys. `None` if there are none.
     pub watch: Option<Watch>,
-    /// Whether the last command was CLUSTER NODES, or a DBSIZE after that: see [`Session::counts_one_node`].
-    pub(crate) adds_up_nodes: bool,
     /// Which replies are sent.
     pub reply_mode: ReplyMode,
     /// CLIENT NO-TOUCH
@@ -66,6 +63,8 @@ pub struct Session {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// CLIENT TRACKING
     pub tracking: Option<Box<TrackingState>>,
+    /// The client of a remote request, if its entry node must learn which keys the request reads.
+    pub(crate) tracked_by: Option<Writer>,
     /// Whether none of the special states applies, so that the common path checks only one flag: see
     /// [`Session::refresh_mode`].
     pub(crate) is_plain: bool,
@@ -118,7 +117,6 @@ impl Session {
             users_version: 0,
             transaction: None,
             watch: None,
-            adds_up_nodes: false,
             reply_mode: ReplyMode::On,
             no_touch: false,
             reads_copies: false,
@@ -129,6 +127,7 @@ impl Session {
             closes: false,
             subscriptions: None,
             tracking: None,
+            tracked_by: None,
             is_plain: is_authenticated,
         }
     }
@@ -145,8 +144,8 @@ impl Session {
     /// Whether the rules of Redis Cluster apply. A whole database is served through every port, because cluster clients
     /// would compute the wrong slots for its keys.
     #[inline]
-    pub(crate) fn is_redirected(&self) -> bool {
-        self.caller.is_redirected() && self.db == 0
+    pub(crate) fn is_redirected(&self, store: &Store) -> bool {
+        self.caller.is_redirected() && store.database(self.db).whole_slot().is_none()
     }
 
     /// The database of the next command, after a SELECT that the open transaction may have queued.
@@ -159,20 +158,13 @@ impl Session {
         let is_plain = self.is_authenticated
             && self.reply_mode == ReplyMode::On
             && self.subscriptions.is_none()
-            && self.tracking.is_none();
+            && self.tracking.is_none()
+            && self.tracked_by.is_none();
         self.is_plain = is_plain && self.transaction.is_none();
         // One that stands for a client only shares its facts.
         if !self.caller.is_node() {
             self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }
-    }
-
-    /// Whether the command is a DBSIZE that counts only this node's keys, although it came to the main port. That is
-    /// the case after CLUSTER NODES, because `redis-cli --cluster` then asks every node and adds the numbers up.
-    #[cold]
-    pub(crate) fn counts_one_node(&mut self, spec: &CommandSpec) -> bool {
-        self.adds_up_nodes = spec.spread == Spread::AllNodes(Merge::Sum);
-        self.adds_up_nodes
     }
 
     /// The limits on the client's requests.
@@ -212,11 +204,13 @@ impl Session {
         self.refresh_mode();
     }
 
-    /// Takes the state that a client had when it sent a remote request.
-    pub(crate) fn take_manner(&mut self, manner: &Manner) {
+    /// Takes the state that a client had when it sent a remote request, which `origin` has numbered.
+    pub(crate) fn take_manner(&mut self, manner: &Manner, origin: u64) {
+        self.tracked_by = manner.is_tracked.then_some((origin, manner.client));
         self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
         self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         self.no_touch = manner.no_touch;
+        self.refresh_mode();
     }
 
     /// Sets the protocol version for further replies.

@@ -21,6 +21,9 @@ pub struct Transaction {
     selects: Option<usize>,
     /// The version of the users by which the commands were checked.
     pub(crate) users_version: u64,
+    /// In a cluster: whether a command has keys, and whether one changes the session. Both together are refused.
+    pub(crate) has_keys: bool,
+    pub(crate) changes_session: bool,
     /// Whether a command could not be queued. EXEC will fail then.
     pub is_broken: bool,
 }

@@ -3,31 +3,37 @@
 //! | module | holds |
 //! |---|---|
 //! | [`bus`] | connections between nodes |
+//! | [`catalog`] | settings, users, rules and code that all nodes share |
 //! | [`control_requests`] | requests of operators to the control plane |
+//! | [`problems`] | what is wrong with this node, and the remedies |
 //! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
-//! | [`settings`] | settings that all nodes share |
+//! | [`shared_catalog`] | the catalog as threads share it, and its messages |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
 
 pub mod bus;
+pub mod catalog;
 pub mod control_requests;
+pub mod problems;
 pub mod routing;
 pub mod saved;
-pub mod settings;
+pub mod shared_catalog;
 pub mod status;
 pub mod thread;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use rondache_cluster::member::{Addrs, ClientAddrs};
+use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
     bus::forwarding::Forwarding,
+    catalog::Catalog,
     control_requests::ControlRequests,
+    problems::Problems,
     routing::{Routing, awaited::AwaitedReplicas, grace::Grace, guard::Guard, read_routes::ReadRoutes},
-    settings::SharedSettings,
+    shared_catalog::SharedCatalog,
     status::{ClusterStatus, GossipStats, ReplicationStats, StatusCell},
 };
 use crate::config::{cluster::or_loopback, settings::Settings};
@@ -47,12 +53,16 @@ pub struct Cluster {
     pub status: StatusCell,
     /// Requests of operators to the control plane.
     pub control: ControlRequests,
+    /// The cluster's settings, users, rules and code.
+    pub catalog: SharedCatalog,
     /// Slots that the redirect port still serves.
     pub grace: Grace,
     /// Requests for slots that other nodes own.
     pub forwarding: Forwarding,
     /// Slots whose writes wait for replicas.
     pub awaited: AwaitedReplicas,
+    /// What is wrong with this node.
+    pub problems: Arc<Problems>,
     /// Counters of the cluster thread.
     pub gossip_stats: Arc<GossipStats>,
     /// Counters of replication.
@@ -63,9 +73,9 @@ impl Cluster {
     /// A cluster of this node alone, which owns every slot. `started_ms` is its generation.
     #[must_use]
     pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
-        let control = ControlRequests::new(SharedSettings::new(id, settings));
+        let mut catalog = Catalog::new(id, settings, started_ms);
         if settings.cluster.join.is_empty() {
-            control.found();
+            catalog.found();
         }
         Self {
             identity: Identity { generation: started_ms, id },
@@ -73,10 +83,12 @@ impl Cluster {
             read_routes: ReadRoutes::default(),
             guard: Guard::default(),
             status: StatusCell::default(),
-            control,
+            control: ControlRequests::default(),
+            catalog: SharedCatalog::new(catalog),
             grace: Grace::default(),
             forwarding: Forwarding::default(),
             awaited: AwaitedReplicas::default(),
+            problems: Arc::default(),
             gossip_stats: Arc::default(),
             replication_stats: Arc::default(),
         }
@@ -93,8 +105,9 @@ impl Cluster {
         let name = settings.cluster.name.clone();
         let mut status = ClusterStatus::alone(&self.identity, settings.node_name(), own_addrs(settings), name);
         status.replicas = settings.cluster.replicas;
+        status.problems = self.problems.list();
         for me in &mut status.members {
-            (me.weight, me.zone) = (settings.cluster.weight, settings.cluster.zone.clone());
+            (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
         }
         status
     }

@@ -40,6 +40,9 @@ pub struct SavedCluster {
     pub name: String,
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
+    /// See [`MemberInfo::dir_id`].
+    #[serde(default)]
+    pub dir_id: Option<u64>,
     /// The other members.
     pub members: Vec<SavedMember>,
 }
@@ -141,7 +144,7 @@ fn head_of(body: &str) -> String {
 /// Keeps the file up to date as long as the node runs. `before` is its content at the start.
 pub(crate) async fn keep(
     mut net: ClusterNet,
-    me: MemberInfo,
+    mut me: MemberInfo,
     name: String,
     path: PathBuf,
     before: Option<SavedCluster>,
@@ -149,11 +152,17 @@ pub(crate) async fn keep(
     let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
     // Members of another cluster are of no use.
     let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
-    let mut saved = SavedCluster { name, facts: joined.facts, members };
+    let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members };
     let path: Arc<Path> = path.into();
     let (mut written, mut is_told) = (None, false);
     loop {
         let view = net.view.borrow_and_update().clone();
+        if view.live().any(|other| other.info.dir_id == me.dir_id && other.info.identity > me.identity) {
+            // That node has not replaced this one, which is alive: the directory is shared, or was copied.
+            let dir_id = Some(fastrand::u64(..));
+            (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
+            net.change(move |me| me.dir_id = dir_id).await;
+        }
         saved.update(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
@@ -184,6 +193,11 @@ pub(crate) struct SavedAt {
     pub(crate) before: Option<SavedCluster>,
 }
 
+/// The file with the catalog that belongs to a cluster's file.
+pub(crate) fn catalog_path(path: &Path) -> PathBuf {
+    path.with_extension("catalog")
+}
+
 #[cfg(test)]
 mod tests {
     use rondache_cluster::{
@@ -198,7 +212,7 @@ mod tests {
         let facts =
             ClusterFacts { id: ClusterId(u128::MAX - 1), hash_seed: u64::MAX, whole_databases: WholeDatabases::ALL };
         let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
-        SavedCluster { name: "shop".to_owned(), facts, members }
+        SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members }
     }
 
     fn view(members: &[u128]) -> View {

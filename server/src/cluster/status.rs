@@ -12,7 +12,10 @@ use rondache_cluster::member::{Addrs, WEIGHT_ONE};
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 use serde::{Deserialize, Serialize};
 
-use super::routing::{Route, Routing};
+use super::{
+    problems::Problem,
+    routing::{Route, Routing},
+};
 
 /// A cluster as one of its nodes sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,7 +30,8 @@ pub struct ClusterStatus {
     pub is_clustered: bool,
     /// Whether more than half of the known members are alive.
     pub has_majority: bool,
-    /// Whether the node has all the slots that the placement gives it, or is a single node.
+    /// Whether the node has had all the slots that the placement gave it, or is a single node. It stays so while further
+    /// slots move to it.
     pub is_warm: bool,
     /// Whether nothing is left to move: every slot has the planned owner and replicas, for the current live members.
     #[serde(rename = "settled")]
@@ -56,6 +60,8 @@ pub struct ClusterStatus {
     /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
     /// Absent if a node has no `maxmemory`.
     pub headroom_bytes: Option<i64>,
+    /// What is wrong with the node that made this snapshot.
+    pub problems: Vec<Problem>,
 }
 
 /// The state of a member.
@@ -269,12 +275,20 @@ impl ClusterStatus {
             takeovers: Takeovers::default(),
             links: Vec::new(),
             headroom_bytes: None,
+            problems: Vec::new(),
         }
     }
 
     /// The members with their indexes, without those that have left.
     pub fn known_members(&self) -> impl Iterator<Item = (u16, &MemberStatus)> {
         (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
+    }
+
+    /// A word by which `rondache forget` finds only this member: its name, or its address if another one has that name.
+    #[must_use]
+    pub fn unique_name(&self, member: &MemberStatus) -> String {
+        let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
+        if is_shared { member.addrs.client.to_string() } else { member.name.clone() }
     }
 
     /// The member that made this snapshot.
@@ -303,6 +317,26 @@ impl ClusterStatus {
             range.owner.and_then(|owner| self.member(owner)).is_some_and(|owner| !owner.state.is_gone())
         };
         self.ranges.iter().filter(is_served).map(SlotRange::len).sum()
+    }
+
+    /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
+        let holders = self.members.iter().filter(|member| member.state != MemberState::Left && member.weight > 0);
+        let wanted = self.replicas.min(holders.count().saturating_sub(1));
+        let short = self.ranges.iter().filter(|range| range.copies.iter().filter(is_live).count() < wanted);
+        let (short, unserved) = (short.map(SlotRange::len).sum::<u32>(), u32::from(SLOTS) - self.slots_served());
+        let changing =
+            self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
+        Some(match changing {
+            _ if !self.has_majority => "this node has no quorum".to_owned(),
+            _ if unserved > 0 => format!("{unserved} slots have no live owner"),
+            _ if short > 0 => format!("{short} slots are short of replicas"),
+            Some(member) => format!("{} is {}", member.name, member.state.name()),
+            None if !self.is_settled => "slots are moving".to_owned(),
+            None => return None,
+        })
     }
 }
 
@@ -475,6 +509,10 @@ pub struct Report {
     pub memory_bytes_max: u64,
     /// The largest lag of the replicas that it feeds, in ms.
     pub lag_ms: u64,
+    /// The bytes that it has sent to fill replicas, since its start.
+    pub copied_bytes: u64,
+    /// Whether clients have changed keys there that its change lists no longer show. A merge needs to know.
+    pub has_dropped_changes: bool,
     /// Its clock (Unix time in ms).
     pub now_ms: u64,
 }
@@ -494,6 +532,8 @@ pub struct ReplicationStats {
     pub refused: AtomicU64,
     /// Replicas that were found to differ from their owner.
     pub diverged: AtomicU64,
+    /// Keys that were deleted because a node that came back had replaced or deleted them.
+    pub outdated_keys: AtomicU64,
     /// Effects applied here.
     pub applied: AtomicU64,
 }

@@ -71,6 +71,7 @@ fn acl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn setuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let rules: Vec<&[u8]> = args.from(3).collect();
     let name = args.get(2);
+    ctx.node.refresh_catalog()?;
     ctx.node.change_users(ctx.session, |users, settings| users.set(name, &rules, settings.allows_channels))?;
     ctx.reply.ok();
     Ok(())

@@ -1,10 +1,14 @@
 //! The context of a command handler.
 
+use std::borrow::Cow;
+
+use hashbrown::HashMap;
 use rondache_protocol::{
     command::{CommandSpec, Flags, keys_of},
-    resp::writer::{ReplyWriter, RespVersion},
+    resp::writer::ReplyWriter,
 };
 use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait};
+use tokio_util::sync::CancellationToken;
 
 use super::{long_replies::StringReplies, timing};
 use crate::{
@@ -14,7 +18,7 @@ use crate::{
     report::stats::WorkerStats,
     request::{
         args::{Args, OwnedArgs},
-        error::CommandResult,
+        error::{CommandError, CommandResult},
         keys::{HashedKeys, first_slot_of, named_subcommand},
         table,
         timeout::TimeoutReply,
@@ -86,6 +90,8 @@ pub struct BlockSpec {
     pub resolved: Option<OwnedArgs>,
     /// Set if it waits for a value that another client is loading. Anything that the client sends ends such a wait.
     pub load: Option<Wait>,
+    /// Ends the wait before its time, with the same reply.
+    pub until: Option<CancellationToken>,
 }
 
 impl Ctx<'_, '_> {
@@ -97,6 +103,25 @@ impl Ctx<'_, '_> {
             Some(hashed) => Key { bytes: args.get(index), hash: hashed.hash, slot: hashed.slot },
             None => self.ks.key(args.get(index)),
         }
+    }
+
+    /// The strings at the keys from argument `from` on, by key. A long string has to be copied, so each is there once,
+    /// however often its key is named.
+    ///
+    /// # Errors
+    /// A key has another type.
+    pub(crate) fn strings_from<'a>(
+        &self,
+        args: &Args<'a>,
+        from: usize,
+    ) -> Result<HashMap<&'a [u8], Cow<'_, [u8]>>, CommandError> {
+        let mut strings = HashMap::new();
+        for key in (from..args.len()).map(|index| self.key(args, index)) {
+            if let Some(string) = self.ks.read_string(&key)? {
+                strings.entry(key.bytes).or_insert_with(|| string.joined());
+            }
+        }
+        Ok(strings)
     }
 
     /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it
@@ -122,7 +147,15 @@ impl Ctx<'_, '_> {
     /// transaction it writes the timeout's reply instead. The handler must return `Ok` right after, without its own
     /// reply.
     pub fn block(&mut self, keys: Vec<Box<[u8]>>, timeout_ms: Option<u64>, on_timeout: TimeoutReply) {
-        self.block_as(BlockSpec { keys, timeout_ms, on_timeout, needs_keys: false, resolved: None, load: None });
+        self.block_as(BlockSpec {
+            keys,
+            timeout_ms,
+            on_timeout,
+            needs_keys: false,
+            resolved: None,
+            load: None,
+            until: None,
+        });
     }
 
     /// As [`Ctx::block`], with all details.
@@ -146,6 +179,7 @@ impl Ctx<'_, '_> {
             needs_keys: true,
             resolved: None,
             load,
+            until: None,
         });
     }
 
@@ -190,6 +224,9 @@ impl Ctx<'_, '_> {
     /// remembers the keys that a tracking client has read, and records the effects for the replicas.
     #[inline(always)]
     pub(crate) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
+        if self.reply.is_cut() {
+            self.drop_reply(reply_from);
+        }
         if self.ks.has_met_expired() {
             expire_keys_of(self.ks, self.spec, args);
         }
@@ -202,39 +239,49 @@ impl Ctx<'_, '_> {
             self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
         }
     }
+
+    /// Replaces a reply that is too large with an error. What the command has changed stays.
+    #[cold]
+    fn drop_reply(&mut self, reply_from: usize) {
+        self.reply.buf().truncate(reply_from);
+        self.strings.0.iter_mut().for_each(|long| long.truncate(reply_from));
+        self.reply.error(CommandError::ReplyTooLarge.to_string());
+    }
 }
 
 /// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
 /// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
 #[cold]
 pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
-    let Some(tracking) = &session.tracking else { return };
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
-    if !reads || !tracking.remembers() {
+    if !reads || session.tracked_by.is_none() && !session.tracking.as_ref().is_some_and(|state| state.remembers()) {
         return;
     }
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
-    node.hub.tracking.remember(session.client.id, found.iter().map(|key| args.get(key.index)));
+    let keys = found.iter().map(|key| args.get(key.index));
+    match session.tracked_by {
+        Some(reader) => keys.for_each(|key| node.hub.tracking.report_read(reader, key)),
+        None => node.hub.tracking.remember(session.client.id, keys),
+    }
 }
 
 impl Ctx<'_, '_> {
-    /// Runs a command, and appends its reply to `out`. The shards of its keys must be locked. It never blocks.
+    /// Runs a command, and writes its reply. The shards of its keys must be locked. It never blocks.
     pub(crate) fn run_nested(
         &mut self,
         command: &Command,
         args: &Args<'_>,
         hashed: HashedKeys<'_>,
-        version: RespVersion,
-        out: &mut Vec<u8>,
+        reply: ReplyWriter<'_>,
     ) -> CommandResult {
-        let (spec, reply_from) = (command.spec, out.len());
+        let (spec, reply_from) = (command.spec, reply.len());
         self.ks.circumstances.db = self.session.db;
         let changes_before = self.ks.counts.changes;
         if self.node.hub.has_monitors() {
             self.node.show_nested(self.session, spec, args);
         }
         let mut nested = Ctx {
-            reply: ReplyWriter::new(out, version),
+            reply,
             strings: StringReplies(None),
             ks: self.ks,
             session: self.session,
@@ -260,7 +307,7 @@ impl Ctx<'_, '_> {
         let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
         nested.conclude(args, changed, reply_from);
         if let Err(error) = &result {
-            out.truncate(reply_from);
+            nested.reply.buf().truncate(reply_from);
             self.stats.count_failure(counted_as, error);
         }
         result

@@ -49,20 +49,15 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.read_with(&key, true) else {
+        ctx.note_if_past(&key, expiry);
         ctx.reply.integer(0);
         return Ok(());
     };
-    // Compare the time that the client asked for. With jitter, a longer TTL could look shorter than the present one.
-    let old_ms = entry.deadline_ms();
-    if !condition.admits(old_ms, ctx.exact_deadline_ms(expiry)) {
+    if !condition.admits(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
         ctx.reply.integer(0);
         return Ok(());
     }
-    let mut deadline_ms = ctx.deadline_ms(key.bytes, expiry);
-    if condition.later {
-        // GT guarantees that the deadline never moves to an earlier time, so jitter must not cause that either.
-        deadline_ms = deadline_ms.max(old_ms.unwrap_or(0));
-    }
+    let deadline_ms = ctx.deadline_of_expire_ms(&key, expiry);
     ctx.expire_at(&key, deadline_ms);
     ctx.reply.integer(1);
     Ok(())

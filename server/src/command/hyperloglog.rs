@@ -116,10 +116,7 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
 }
 
 fn count_union(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<u64, CommandError> {
-    let mut hlls = Vec::with_capacity(args.len() - 1);
-    for index in 1..args.len() {
-        hlls.extend(ctx.ks.read_bytes(&ctx.key(args, index))?);
-    }
+    let hlls: Vec<_> = ctx.strings_from(args, 1)?.into_values().collect();
     Ok(hyperloglog::count_many(&hlls)?)
 }
 
@@ -130,10 +127,7 @@ fn pfmerge(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(hll) => hll.into_owned(),
         None => hyperloglog::create(),
     };
-    let mut sources = Vec::with_capacity(args.len() - 2);
-    for index in 2..args.len() {
-        sources.extend(ctx.ks.read_bytes(&ctx.key(args, index))?);
-    }
+    let sources: Vec<_> = ctx.strings_from(args, 2)?.into_values().collect();
     hyperloglog::merge(&mut union, &sources, ctx.settings.hll_sparse_bytes_max)?;
     drop(sources);
     ctx.ks.put_string(&destination, &union, Ttl::Keep);

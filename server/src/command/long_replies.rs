@@ -67,6 +67,7 @@ impl StringReplies<'_> {
     pub fn bulk(&mut self, reply: &mut ReplyWriter<'_>, string: StringRef<'_>) {
         match string {
             StringRef::Whole(bytes) => reply.bulk(bytes),
+            _ if !reply.has_room_for(self.0.as_ref().map_or(0, |long| long.bytes)) => {}
             StringRef::Split(begin, rest) => {
                 reply.bulk_header(begin.len() + rest.len());
                 [begin, rest, CRLF].into_iter().for_each(|piece| reply.raw(piece));

@@ -5,7 +5,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use rondache_cluster::member::WEIGHT_ONE;
 use rondache_protocol::{bus::hello::Refusal, slot::WholeDatabases};
 use rondache_store::replicate::recent::Retention;
 
@@ -42,6 +41,8 @@ pub enum ReadFrom {
 /// The settings of a node as a member of a cluster.
 #[derive(Clone)]
 pub struct ClusterSettings {
+    /// The parameters that the configuration names, also if it gives them their default values.
+    pub configured: Vec<&'static str>,
     /// `redirect-listen`; empty: the addresses of `listen` with port + 1000.
     pub redirect_listen: Vec<SocketAddr>,
     /// `replica-listen`; empty: the addresses of `listen` with port + 3000.
@@ -52,11 +53,17 @@ pub struct ClusterSettings {
     pub admin_listen: Vec<SocketAddr>,
     /// `advertise`: host name or address by which others reach this node; empty: the first address of `listen`.
     pub advertise: String,
+    /// The main port in `advertise`. The node's other ports keep their distances from it …
+    pub advertised_port: Option<u16>,
+    /// … but for the bus port, if `advertise` has that, too.
+    pub advertised_bus_port: Option<u16>,
     /// The IP address that other nodes and clients should use for this node, if the start has determined one: from
     /// `advertise`, or as other nodes see a node that listens on all interfaces.
     pub advertised_ip: Option<IpAddr>,
     /// `join`: the seeds, as `HOST:PORT` of their main ports. One that answers is sufficient.
     pub join: Vec<String>,
+    /// `expect-nodes`: a first start waits until it has found so many nodes, itself included.
+    pub nodes_expected: usize,
     /// `new-cluster`: whether the node forgets the cluster that it was in before.
     pub is_new: bool,
     /// `whole-databases`. The node that starts a cluster chooses them.
@@ -79,8 +86,8 @@ pub struct ClusterSettings {
     pub write_acks: usize,
     /// `partition-policy`
     pub partition_policy: PartitionPolicy,
-    /// `weight` in hundredths. 0: the node owns no slots.
-    pub weight: u32,
+    /// `weight` in hundredths. 0: the node owns no slots. `None`: it follows `maxmemory`.
+    pub weight: Option<u32>,
     /// `zone`; empty: none.
     pub zone: String,
     /// `read-from`
@@ -108,13 +115,17 @@ impl fmt::Debug for ClusterSettings {
 impl Default for ClusterSettings {
     fn default() -> Self {
         Self {
+            configured: Vec::new(),
             redirect_listen: Vec::new(),
             replica_listen: Vec::new(),
             bus_listen: Vec::new(),
             admin_listen: Vec::new(),
             advertise: String::new(),
+            advertised_port: None,
+            advertised_bus_port: None,
             advertised_ip: None,
             join: Vec::new(),
+            nodes_expected: 1,
             is_new: false,
             whole_databases: WholeDatabases::default(),
             is_saved: false,
@@ -126,7 +137,7 @@ impl Default for ClusterSettings {
             replicas: 1,
             write_acks: 0,
             partition_policy: PartitionPolicy::Available,
-            weight: WEIGHT_ONE,
+            weight: None,
             zone: String::new(),
             read_from: ReadFrom::Owner,
             rebalance_bytes_per_s: 64 * 1024 * 1024,
@@ -221,9 +232,16 @@ impl Settings {
     pub fn advertised(&self, addr: SocketAddr) -> SocketAddr {
         let is_named = !self.cluster.advertise.is_empty();
         if let Some(ip) = self.cluster.advertised_ip.filter(|_| is_named || addr.ip().is_unspecified()) {
-            return SocketAddr::new(ip, addr.port());
+            return SocketAddr::new(ip, self.advertised_port(addr));
         }
         or_loopback(addr)
+    }
+
+    fn advertised_port(&self, addr: SocketAddr) -> u16 {
+        let Some(outer) = self.cluster.advertised_port.filter(|_| addr.port() != 0) else { return addr.port() };
+        let inner = self.main_addrs().first().map_or(outer, SocketAddr::port);
+        let bus_port = self.cluster.advertised_bus_port.filter(|_| self.bus_addrs().contains(&addr));
+        bus_port.unwrap_or(addr.port().wrapping_sub(inner).wrapping_add(outer))
     }
 }
 
@@ -270,6 +288,19 @@ mod tests {
         }
         settings.cluster.secret = "s".to_owned();
         assert_eq!((settings.admits_node(here), settings.admits_node(elsewhere)), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn advertised_ports_keep_their_distances() {
+        let mut settings = listening("0.0.0.0:6379");
+        settings.cluster.advertise = "host".to_owned();
+        (settings.cluster.advertised_ip, settings.cluster.advertised_port) = (Some([10, 1, 2, 3].into()), Some(7001));
+        let ports = |settings: &Settings| {
+            [6379, 7379, 16379].map(|port| settings.advertised(([0, 0, 0, 0], port).into()).port())
+        };
+        assert_eq!(ports(&settings), [7001, 8001, 17001]);
+        settings.cluster.advertised_bus_port = Some(30_000);
+        assert_eq!(ports(&settings), [7001, 8001, 30_000]);
     }
 
     #[test]

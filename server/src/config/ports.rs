@@ -1,6 +1,10 @@
 //! The addresses at which a node listens. Those that are not set explicitly are derived from the main port.
 
-use std::net::SocketAddr;
+use std::{
+    fmt,
+    net::{Ipv6Addr, SocketAddr},
+    str::FromStr,
+};
 
 use super::settings::Settings;
 
@@ -12,6 +16,52 @@ const REPLICA_OFFSET: u16 = 3000;
 const ADMIN_OFFSET: u16 = 2000;
 /// The default bus port is this far above the main port.
 pub const BUS_OFFSET: u16 = 10_000;
+
+/// A node as operators name it: `HOST`, `HOST:PORT`, or `HOST:PORT@BUSPORT` as in `CLUSTER NODES`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Endpoint {
+    /// A name or an address, without brackets.
+    pub host: String,
+    /// The main port.
+    pub port: Option<u16>,
+    /// The port for nodes.
+    pub bus_port: Option<u16>,
+}
+
+impl FromStr for Endpoint {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let read_port = |port: &str| match port.parse::<u16>() {
+            Ok(port @ 1..) => Ok(port),
+            _ => Err(format!("'{text}' has no valid port: expected HOST:PORT with a port from 1 to 65535")),
+        };
+        let (place, bus_port) = text.rsplit_once('@').map_or((text, None), |(place, port)| (place, Some(port)));
+        let is_bare = place.parse::<Ipv6Addr>().is_ok() || place.ends_with(']');
+        let (host, port) =
+            place.rsplit_once(':').filter(|_| !is_bare).map_or((place, None), |(host, port)| (host, Some(port)));
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        if host.is_empty() || host.contains(':') && host.parse::<Ipv6Addr>().is_err() {
+            return Err(format!("'{text}' names no host: expected HOST:PORT, the address for clients of a node"));
+        }
+        Ok(Self {
+            host: host.to_owned(),
+            port: port.map(read_port).transpose()?,
+            bus_port: bus_port.map(read_port).transpose()?,
+        })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.port {
+            Some(port) if self.host.contains(':') => write!(f, "[{}]:{port}", self.host)?,
+            Some(port) => write!(f, "{}:{port}", self.host)?,
+            None => f.write_str(&self.host)?,
+        }
+        self.bus_port.map_or(Ok(()), |port| write!(f, "@{port}"))
+    }
+}
 
 /// Where clients connect. A node has up to two of these: without TLS, and with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -173,6 +173,8 @@ pub struct Settings {
     pub ttl_jitter_percent: u8,
     /// `ttl-jitter-min`: shorter TTLs are not changed (ms).
     pub ttl_jitter_min_ms: u64,
+    /// `ttl-jitter-min-size`: the TTLs of shorter values are not changed, unless a rule applies.
+    pub ttl_jitter_min_bytes: usize,
     /// `shield-rules`
     pub shield: Rules,
     /// `maxmemory` in bytes; 0: no limit.
@@ -334,6 +336,7 @@ impl Default for Settings {
             accepted: BTreeMap::new(),
             ttl_jitter_percent: 10,
             ttl_jitter_min_ms: 10_000,
+            ttl_jitter_min_bytes: 512,
             shield: Rules::default(),
             maxmemory_bytes: 0,
             maxmemory_clients: 0,

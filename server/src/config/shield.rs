@@ -129,17 +129,22 @@ pub(super) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
 
 /// Prints rules.
 pub(super) fn show_rules(rules: &Rules) -> String {
-    let mut words = Vec::new();
-    for rule in rules.iter() {
-        words.push(show_prefix(&rule.prefix));
-        for field in &FIELDS {
-            let number = (field.get)(&rule.options);
-            if number != (field.get)(&Options::default()) {
-                words.extend([field.name.to_owned(), show(field, number)]);
-            }
-        }
-    }
-    words.join(" ")
+    Vec::from_iter(each_rule(rules).map(|(prefix, options)| prefix + &options)).join(" ")
+}
+
+/// Each rule's prefix, and its options with a blank before each word.
+pub(crate) fn each_rule(rules: &Rules) -> impl Iterator<Item = (String, String)> {
+    rules.iter().map(|rule| {
+        let differing = FIELDS.iter().filter(|field| (field.get)(&rule.options) != (field.get)(&Options::default()));
+        let options = differing.map(|field| format!(" {} {}", field.name, show(field, (field.get)(&rule.options))));
+        (show_prefix(&rule.prefix), options.collect())
+    })
+}
+
+/// The rules with one of [`each_rule`] set or deleted.
+pub(crate) fn with_rule(rules: &Rules, prefix: &str, options: Option<&str>) -> Result<Rules, String> {
+    let others = each_rule(rules).filter(|(other, _)| other != prefix).map(|(prefix, options)| prefix + &options);
+    read_rules(&Vec::from_iter(others.chain(options.map(|options| format!("{prefix}{options}")))).join(" "), rules)
 }
 
 fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {

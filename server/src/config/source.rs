@@ -143,6 +143,7 @@ impl Settings {
                 let unreadable = Unreadable { name, origin, problem, expected, got };
                 return Err(ConfigError::Unreadable(Box::new(unreadable)));
             }
+            self.cluster.configured.push(parameter.name);
         }
         Ok(())
     }

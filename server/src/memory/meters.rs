@@ -19,6 +19,7 @@ use std::{
 };
 
 use crossbeam_utils::CachePadded;
+use rondache_store::replicate::outgoing::Backlog;
 use tikv_jemalloc_ctl::thread as allocator;
 
 use super::Memory;
@@ -46,6 +47,10 @@ pub(super) struct Meters {
     taken: AtomicUsize,
     /// The counters of all threads without their own place.
     shared: CachePadded<Place>,
+    /// The queues of the replication streams …
+    pub(super) backlog: Arc<Backlog>,
+    /// … and those of remote requests.
+    link_bytes: AtomicUsize,
 }
 
 /// The allocator's counters of one thread.
@@ -98,6 +103,8 @@ impl Default for Meters {
             places: (0..PLACES).map(|_| CachePadded::default()).collect(),
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
+            backlog: Arc::default(),
+            link_bytes: AtomicUsize::new(0),
         }
     }
 }
@@ -109,24 +116,37 @@ pub(super) struct Held {
     pub(super) total: u64,
     /// The buffers of clients.
     pub(super) clients: u64,
+    /// Data that waits to be sent to other nodes.
+    queued: u64,
 }
 
 impl Held {
     /// The part that `maxmemory` limits.
     pub(super) fn by_keys(self) -> u64 {
-        self.total.saturating_sub(self.clients)
+        self.total.saturating_sub(self.clients + self.queued)
     }
 }
 
 impl Meters {
-    fn sum(&self) -> Held {
+    pub(super) fn sum(&self) -> Held {
         let taken = self.taken.load(Relaxed).min(PLACES);
         let (mut total, mut clients) = (0, 0);
         for place in self.places[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
         }
-        Held { total: total.max(0) as u64, clients: clients.max(0) as u64 }
+        let queued = (self.backlog.bytes() + self.link_bytes.load(Relaxed)) as u64;
+        Held { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
+    }
+
+    /// The bytes that this thread has allocated, and not freed, since it last published its count.
+    pub(super) fn unpublished(&self) -> u64 {
+        let grown = match METER.get() {
+            Some(Meter::Own { place, counters }) => counters.net() - self.places[place].held.load(Relaxed),
+            Some(Meter::Shared { counters }) => counters.net() - SHARED_SEEN.get(),
+            None => 0,
+        };
+        grown.max(0) as u64
     }
 
     fn own_place(&self) -> Option<&Place> {
@@ -246,6 +266,16 @@ impl Memory {
     pub(crate) fn count_client_buffers(&self, before: usize, now: usize) {
         let place = self.meters.own_place().unwrap_or(&self.meters.shared);
         place.clients.fetch_add(now as i64 - before as i64, Relaxed);
+    }
+
+    /// The memory of the replication streams' queues. No keys are evicted for it.
+    pub(crate) fn backlog(&self) -> &Arc<Backlog> {
+        &self.meters.backlog
+    }
+
+    /// Records that the size of a worker's queues of remote requests has changed. No keys are evicted for them.
+    pub(crate) fn count_link_queues(&self, before: usize, now: usize) {
+        self.meters.link_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
     /// Records the size of the buffer for replies that this worker's clients share.

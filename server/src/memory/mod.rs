@@ -22,7 +22,10 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{
+    bus::identity::Identity,
+    resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
+};
 use rondache_store::{
     Store,
     evict::{Candidates, Scope, sampled::Criterion},
@@ -40,8 +43,16 @@ const SAMPLES: usize = 16;
 /// The largest step by which the limit in force falls.
 const PORTION_BYTES: u64 = 256 * 1024;
 
+/// Writes that wait for replicas may use this part of `maxmemory` in addition to it …
+const BACKLOG_SHARE: u64 = 8;
+/// … and at least this many bytes.
+pub(crate) const BACKLOG_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
+
+/// A reply may always have this many bytes.
+pub(crate) const REPLY_BYTES_ALLOWED: usize = 64 * 1024 * 1024;
 
 /// The node's memory.
 #[derive(Debug, Default)]
@@ -74,6 +85,10 @@ impl Memory {
     /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.
     pub fn apply(&self, store: &Store, settings: &Settings) {
         self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
+        self.backlog().set_limit(match settings.maxmemory_bytes {
+            0 => 0,
+            bytes => (bytes / BACKLOG_SHARE).max(BACKLOG_BYTES_MIN) as usize,
+        });
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
@@ -124,6 +139,18 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
+    /// A writer for a command's reply, within the node's limit.
+    #[inline]
+    pub(crate) fn reply_writer<'a>(&'a self, out: &'a mut Vec<u8>, version: RespVersion) -> ReplyWriter<'a> {
+        ReplyWriter::new(out, version).limited(REPLY_BYTES_ALLOWED, Some(self))
+    }
+
+    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`.
+    pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
+        let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished());
+        limit_bytes != 0 && grown > bytes && self.meters.sum().by_keys() + grown > limit_bytes
+    }
+
     /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
     /// will make room.
     #[must_use]
@@ -139,6 +166,10 @@ impl Memory {
                 continue;
             }
             let has_failed = !evict_one(ks, settings, None, rng);
+            if has_failed && self.pressure.has_owners() && scope_of(settings.maxmemory_policy) == Some(Scope::All) {
+                // All its keys are replicas, whose owners are about to evict.
+                return true;
+            }
             if self.lacks_victims.load(Relaxed) != has_failed {
                 self.lacks_victims.store(has_failed, Relaxed);
             }
@@ -204,6 +235,20 @@ impl Memory {
         let next = now.min(self.held().by_keys()).saturating_sub(PORTION_BYTES).max(wanted);
         self.limit_bytes.store(next, Relaxed);
         true
+    }
+}
+
+/// A short request can name a large value many times. A reply that repeats nothing is hardly larger than the node's
+/// data, so that is its limit, unless `maxmemory-clients` is lower.
+impl ReplyLimit for Memory {
+    fn len_max(&self) -> usize {
+        // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
+        let data_bytes = self.meters.sum().by_keys();
+        let bytes = match self.client_bytes_max.load(Relaxed) {
+            0 => data_bytes,
+            client_bytes_max => data_bytes.min(client_bytes_max),
+        };
+        REPLY_BYTES_ALLOWED.saturating_add(bytes as usize)
     }
 }
 

@@ -170,7 +170,7 @@ impl Memory {
         Some(share)
     }
 
-    /// Evicts a share of the keys that `replica` holds for this node.
+    /// Evicts a share of the keys that `replica` holds for this node. Returns whether this node is less than half full.
     pub(crate) fn shed(
         &self,
         ks: &mut Keyspace<'_>,
@@ -178,8 +178,8 @@ impl Memory {
         replica: Identity,
         share: f64,
         rng: &mut fastrand::Rng,
-    ) {
-        let Some(scope) = scope_of(settings.maxmemory_policy) else { return };
+    ) -> bool {
+        let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
         // The policy chooses best among all keys. But an owner with room keeps the keys of its other slots.
         let limit_bytes = self.limit_bytes.load(Relaxed);
         let has_room = limit_bytes == 0 || self.held().by_keys() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
@@ -188,6 +188,7 @@ impl Memory {
         // Rounded at random, so that a small share of a few large keys is right on average.
         let count = (share * keys as f64 + rng.f64()) as usize;
         (0..count).all(|_| evict_one(ks, settings, replica, rng));
+        limit_bytes == 0 || self.held().by_keys() < limit_bytes / 2
     }
 
     /// Whether a replica of one of this node's slots is full, and eviction cannot help it.

@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
+    os::fd::AsRawFd,
     os::unix::{
         fs::{FileTypeExt, PermissionsExt},
         net::UnixStream,
@@ -17,7 +18,7 @@ use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::{tls::TlsStream, transport::Transport, worker::Workers};
-use crate::{clients::caller::PortKind, node::Node};
+use crate::{clients::caller::PortKind, cluster::catalog::Catalog, node::Node, system::limits};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
 const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
@@ -90,6 +91,7 @@ impl Listener {
 pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io::Result<()> {
     let Port { socket, purpose, uses_tls } = port;
     let listener = Listener::new(socket)?;
+    let files_max = limits::files_for_clients();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -98,7 +100,9 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
         };
         match accepted {
             Ok((socket, peer)) => {
-                if let Some(refusal) = refusal_at_once(&node, peer, uses_tls) {
+                // A new file gets the lowest free number, so that number counts all files that are open.
+                let lacks_files = socket.as_raw_fd() as usize >= files_max;
+                if let Some(refusal) = refusal_at_once(&node, peer, uses_tls, lacks_files) {
                     node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
                     // Best effort: the socket's empty buffer has room for one line.
                     let _ = socket.send(refusal.as_bytes());
@@ -118,8 +122,8 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
 
 /// The reply to a client that is refused before it has sent anything. With TLS it could not read the reason then. So its
 /// connection is only closed, and all that can wait until after the handshake does.
-fn refusal_at_once(node: &Node, peer: Option<SocketAddr>, uses_tls: bool) -> Option<&'static str> {
-    let is_full = node.clients.len() >= node.settings.load().clients_max;
+fn refusal_at_once(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lacks_files: bool) -> Option<&'static str> {
+    let is_full = lacks_files || node.clients.len() >= node.settings.load().clients_max;
     if uses_tls {
         return is_full.then_some("");
     }
@@ -136,7 +140,7 @@ pub(super) fn refusal(node: &Node, peer: IpAddr) -> Option<&'static str> {
         return Some(DENIED);
     }
     // A client that connects now would not have to authenticate, and would stay connected.
-    if !settings.cluster.secret.is_empty() && !node.cluster.control.knows_users() {
+    if !settings.cluster.secret.is_empty() && !node.cluster.catalog.read(Catalog::is_known) {
         return Some(LOADING);
     }
     None

@@ -1,15 +1,15 @@
-//! Serves the other clients of a worker while it runs a script for too long.
+//! Serves the clients of a worker that is held up by an overdue script: it runs the script, or waits for its shards.
 //!
-//! A worker's thread runs one task at a time. Without this module, an endless script would block all connections of its
-//! thread, and none of them could send SCRIPT KILL. The script's instruction hook calls [`look`] regularly. It executes
-//! commands that are allowed meanwhile, such as SCRIPT KILL, and rejects others with a BUSY error. Connections that are
-//! in the middle of a request have to wait.
+//! A worker's thread runs one task at a time. Without this module, an endless script would block all connections of such
+//! threads, and none of them could send SCRIPT KILL. The script's instruction hook and the wait for a shard call [`look`]
+//! regularly. It executes commands that are allowed meanwhile, such as SCRIPT KILL, and rejects others with a BUSY error.
+//! Connections that are in the middle of a request have to wait.
 //!
 //! Only a connection's own task can change its session. So the steps of a transaction are recorded here, and the task
 //! [catches up](catch_up) before its next command.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -23,7 +23,7 @@ use rondache_protocol::{
 };
 use rondache_store::keyspace::{Circumstances, Keyspace};
 
-use super::{transport::Transport, worker::note_overdue};
+use super::transport::Transport;
 use crate::{
     clients::{
         client::Client,
@@ -33,7 +33,10 @@ use crate::{
     command::registry,
     node::Node,
     remote::worker::Worker,
-    request::{args::Args, keys::named_subcommand},
+    request::{
+        args::{Args, OwnedArgs},
+        keys::named_subcommand,
+    },
     session::batch::{BatchMode, Input},
     system::clock,
 };
@@ -54,8 +57,16 @@ type Socket = (Arc<Client>, Arc<Transport>);
 thread_local! {
     /// The connections of this thread's worker.
     static SOCKETS: RefCell<HashMap<u64, Socket>> = RefCell::default();
+    /// Their node. It is taken while [`look`] runs, so that it does not run inside itself.
+    static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
     /// The worker state for commands that run here. Created for the first of them.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread stand in for its connections.
+pub(super) fn install(node: &Arc<Node>) {
+    NODE.set(Some(node.clone()));
+    node.store.set_stand_in(look);
 }
 
 /// Adds a connection of this thread.
@@ -99,16 +110,15 @@ enum Answer {
     None,
 }
 
-/// Serves the idle clients of this thread, except `caller`, the client whose script runs.
-pub(crate) fn look(node: &Node, caller: u64) {
-    note_overdue();
-    let waiting: Vec<_> = SOCKETS.with_borrow(|sockets| {
-        let others = sockets.values().filter(|(client, _)| client.id != caller && client.is_idle());
-        others.cloned().collect()
-    });
-    for (client, transport) in waiting {
-        serve(node, &client, &transport);
+/// Serves the idle clients of this thread.
+fn look() {
+    let Some(node) = NODE.take() else { return };
+    let idle: Vec<_> =
+        SOCKETS.with_borrow(|sockets| sockets.values().filter(|(client, _)| client.is_idle()).cloned().collect());
+    for (client, transport) in idle {
+        serve(&node, &client, &transport);
     }
+    NODE.set(Some(node));
 }
 
 fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
@@ -116,9 +126,17 @@ fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
     let Ok(len) = transport.peek(&mut buf) else { return };
     let (mut parser, mut ranges) = (RequestParser::new(RequestLimits::default()), Vec::new());
     let (mut served, mut out) = (0, Vec::new());
-    while let Ok(Step::Request { end, .. }) = parser.next(&buf[..len], served, &mut ranges) {
-        let request = served..end;
-        if let Answer::None = answer(node, client, &buf[request], &Args::new(&buf, &ranges), &mut out) {
+    loop {
+        let words;
+        let (args, end) = match parser.next(&buf[..len], served, &mut ranges) {
+            Ok(Step::Request { argc: 1.., end }) => (Args::new(&buf, &ranges), end),
+            Ok(Step::Inline { args, end }) if !args.is_empty() => {
+                words = OwnedArgs::from_parts(args);
+                (words.as_args(), end)
+            }
+            _ => break,
+        };
+        if let Answer::None = answer(node, client, &buf[served..end], &args, &mut out) {
             break;
         }
         served = end;
@@ -129,7 +147,7 @@ fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
         // peeked.
         let _ = transport.take_peeked(&mut buf[..served]);
         // A short reply fits into the socket's buffer, unless the client has stopped reading.
-        let _ = transport.try_write(&out);
+        let _ = transport.write_directly(&out);
     }
 }
 

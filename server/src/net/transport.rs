@@ -12,7 +12,7 @@ use bytes::BufMut;
 use rondache_store::incoming::IncomingString;
 use rustix::{
     io::Errno,
-    net::{RecvFlags, recv},
+    net::{RecvFlags, SendFlags, recv, send},
 };
 use socket2::SockRef;
 use tokio::{
@@ -140,6 +140,15 @@ impl Transport {
             return stream.try_read(buf.len(), |bytes| buf.put_slice(bytes));
         }
         Ok(recv(self.as_fd(), buf, RecvFlags::DONTWAIT)?.0)
+    }
+
+    /// As [`Transport::try_write`], while the thread's runtime does not run. It may not have seen yet that a new socket
+    /// is writable.
+    pub(super) fn write_directly(&self, bytes: &[u8]) -> io::Result<usize> {
+        if let Self::Tls(_) = self {
+            return self.try_write(bytes);
+        }
+        Ok(send(self.as_fd(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
     }
 
     /// The number of the file descriptor, for CLIENT LIST.

@@ -1,7 +1,10 @@
 //! Workers: threads that serve clients. Each has its own single-threaded runtime, and its own connections.
+//!
+//! If an overdue script holds up all workers, a reserve worker is started for new connections, so that an operator can
+//! log in and kill the script.
 
 use std::{
-    cell::RefCell,
+    future::poll_fn,
     io,
     sync::{
         Arc,
@@ -11,17 +14,18 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{connection::Connection, listener::Accepted, standin};
 use crate::{
     clients::mailbox::CloseReason,
-    cluster::bus::stream::DetachedStream,
+    cluster::{bus::stream::DetachedStream, routing::guard::BEAT_INTERVAL_MS},
+    command::scripting::sharing,
     node::{Node, progress},
     remote::{
         broadcast,
         owner::PeerConnection,
-        scripts,
         worker::{WORKER, Worker},
     },
     system::clock,
@@ -35,18 +39,11 @@ pub const HANDOVER_LEN_MAX: usize = 256;
 /// workers.
 const BUSY_AFTER_MS: u64 = 10;
 
-/// How long a worker counts as busy after its script's last call of [`note_overdue`].
-const OVERDUE_MS: u64 = 200;
+/// A worker is held up if its runtime has run no timer for this long.
+const HELD_UP_AFTER_MS: u64 = 3 * BEAT_INTERVAL_MS;
 
-thread_local! {
-    /// Until when a script keeps this thread's worker busy: see [`Queue::overdue_until_ms`].
-    static OVERDUE_UNTIL_MS: RefCell<Arc<AtomicU64>> = RefCell::default();
-}
-
-/// Records that a script keeps this thread's worker busy, so that the listener gives new connections to other workers.
-pub(super) fn note_overdue() {
-    OVERDUE_UNTIL_MS.with_borrow(|until| until.store(clock::boot_ms() + OVERDUE_MS, Ordering::Relaxed));
-}
+/// The largest number of reserve workers. They stay until the node ends, and are used again.
+const RESERVE_MAX: usize = 8;
 
 /// An item in a worker's queue.
 #[derive(Debug)]
@@ -72,23 +69,36 @@ impl std::fmt::Debug for Job {
 #[derive(Debug)]
 struct Queue {
     sender: mpsc::Sender<Incoming>,
+    /// Locked by the worker while it takes an entry, and by [`Workers::reassign`].
+    receiver: Mutex<mpsc::Receiver<Incoming>>,
     /// When the oldest entry was added (by [`clock::boot_ms`]), if there is any.
     waiting_since_ms: AtomicU64,
-    /// Until when a script keeps the worker busy (by [`clock::boot_ms`]).
-    overdue_until_ms: Arc<AtomicU64>,
+    /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
+    beat_ms: AtomicU64,
 }
 
 impl Queue {
+    /// Starts a worker, and returns its queue.
+    fn start(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
+        let (sender, receiver) = mpsc::channel(HANDOVER_LEN_MAX);
+        let (waiting_since_ms, beat_ms) = (AtomicU64::new(0), AtomicU64::new(clock::boot_ms()));
+        let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, beat_ms });
+        let (runtime, of_thread) = (node.memory.runtime()?, (node.clone(), queue.clone()));
+        let thread =
+            node.memory.spawn(format!("worker-{index}"), move || run(index, runtime, of_thread.0, of_thread.1))?;
+        Ok((queue, thread))
+    }
+
     fn is_empty(&self) -> bool {
         self.sender.capacity() == self.sender.max_capacity()
     }
 
-    fn is_overdue(&self, now_ms: u64) -> bool {
-        self.overdue_until_ms.load(Ordering::Relaxed) > now_ms
+    fn is_held_up(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.beat_ms.load(Ordering::Relaxed)) > HELD_UP_AFTER_MS
     }
 
     fn is_busy(&self, now_ms: u64) -> bool {
-        self.is_overdue(now_ms)
+        self.is_held_up(now_ms)
             || !self.is_empty() && now_ms.saturating_sub(self.waiting_since_ms.load(Ordering::Relaxed)) > BUSY_AFTER_MS
     }
 
@@ -103,10 +113,15 @@ impl Queue {
     }
 }
 
+/// A reserve worker.
+type Reserve = (Arc<Queue>, thread::JoinHandle<()>);
+
 /// Distributes sockets to the workers.
 #[derive(Clone, Debug)]
 pub struct Workers {
-    queues: Arc<[Queue]>,
+    queues: Arc<[Arc<Queue>]>,
+    /// Bound: [`RESERVE_MAX`].
+    reserve: Arc<Mutex<Vec<Reserve>>>,
     next_client: Arc<AtomicUsize>,
     next_peer: Arc<AtomicUsize>,
 }
@@ -117,22 +132,15 @@ impl Workers {
     /// # Errors
     /// The system refuses a thread or a runtime.
     pub fn start(node: &Arc<Node>, count: usize) -> io::Result<(Self, Vec<thread::JoinHandle<()>>)> {
-        let mut queues = Vec::new();
-        let mut threads = Vec::new();
-        for index in 0..count {
-            let (sender, receiver) = mpsc::channel(HANDOVER_LEN_MAX);
-            let node = node.clone();
-            let (memory, runtime) = (node.memory.clone(), node.memory.runtime()?);
-            let overdue_until_ms = Arc::<AtomicU64>::default();
-            let queue =
-                Queue { sender, waiting_since_ms: AtomicU64::new(0), overdue_until_ms: overdue_until_ms.clone() };
-            queues.push(queue);
-            threads.push(memory.spawn(format!("worker-{index}"), move || {
-                OVERDUE_UNTIL_MS.set(overdue_until_ms);
-                run(index, runtime, node, receiver);
-            })?);
-        }
-        Ok((Self { queues: queues.into(), next_client: Arc::default(), next_peer: Arc::default() }, threads))
+        let (queues, threads): (Vec<_>, _) =
+            (0..count).map(|index| Queue::start(node, index)).collect::<Result<_, _>>()?;
+        let (reserve, next_client, next_peer) = Default::default();
+        Ok((Self { queues: queues.into(), reserve, next_client, next_peer }, threads))
+    }
+
+    /// Takes the threads of the reserve workers, to wait for their end.
+    pub(crate) fn take_reserve(&self) -> Vec<thread::JoinHandle<()>> {
+        self.reserve.lock().drain(..).map(|(_, thread)| thread).collect()
     }
 
     /// Gives the connection of another node to a worker. Returns `false` if all workers are too busy, or have ended.
@@ -147,23 +155,44 @@ impl Workers {
         false
     }
 
-    /// Gives a client's connection to the next worker that is not busy. Waits if no worker has room for it. If scripts
-    /// keep all workers busy, the calling thread serves the connection, so that the client can send SCRIPT KILL.
-    pub async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
+    /// A worker that is not busy. If a script holds up all of them, a reserve worker.
+    fn free(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
         let now_ms = clock::boot_ms();
-        if self.queues.iter().all(|queue| queue.is_overdue(now_ms)) {
-            WORKER.with_borrow_mut(|worker| {
-                worker.get_or_insert_with(|| Worker::with_sockets(node));
-            });
-            if let Ok(connection) = Connection::new(accepted, node) {
-                tokio::spawn(connection.run());
-            }
-            return;
+        if let Some(free) = self.in_turn(&self.next_client).find(|queue| !queue.is_busy(now_ms)) {
+            return Some(free.clone());
         }
-        let mut in_turn = self.in_turn(&self.next_client).peekable();
-        let Some(&next) = in_turn.peek() else { return };
-        let free = in_turn.find(|queue| !queue.is_busy(now_ms)).unwrap_or(next);
-        let Err(incoming) = free.push(Incoming::Client(accepted)) else { return };
+        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_held_up(now_ms)) {
+            return None;
+        }
+        let mut reserve = self.reserve.lock();
+        if reserve.len() < RESERVE_MAX && reserve.iter().all(|(queue, _)| queue.is_held_up(now_ms)) {
+            let started = Queue::start(node, self.queues.len() + reserve.len());
+            reserve.extend(started.inspect_err(|error| tracing::error!(%error, "cannot start a reserve worker")));
+        }
+        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_held_up(now_ms)).cloned()
+    }
+
+    /// Moves connections that wait for a worker which is held up to another one. Runs until the node shuts down.
+    pub(crate) async fn reassign(self, node: Arc<Node>) {
+        let mut ticks = tokio::time::interval(Duration::from_millis(BEAT_INTERVAL_MS));
+        while node.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
+            let reserve: Vec<_> = self.reserve.lock().iter().map(|(queue, _)| queue.clone()).collect();
+            for queue in self.queues.iter().chain(&reserve) {
+                while queue.is_held_up(clock::boot_ms())
+                    && let Some(free) = (!queue.is_empty()).then(|| self.free(&node)).flatten()
+                    && let Ok(room) = free.sender.try_reserve()
+                    && let Ok(incoming) = { queue.receiver.lock().try_recv() }
+                {
+                    room.send(incoming);
+                }
+            }
+        }
+    }
+
+    /// Gives a client's connection to the next worker that is not busy. Waits if no worker has room for it.
+    pub async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
+        let Some(queue) = self.free(node).or_else(|| self.in_turn(&self.next_client).next().cloned()) else { return };
+        let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();
         while let Some(room) = rooms.join_next().await {
             // A worker that has ended has no room. Then the node is shutting down.
@@ -175,7 +204,7 @@ impl Workers {
     }
 
     /// All queues, starting with the next one.
-    fn in_turn(&self, next: &AtomicUsize) -> impl Iterator<Item = &Queue> {
+    fn in_turn(&self, next: &AtomicUsize) -> impl Iterator<Item = &Arc<Queue>> {
         let (behind, from) = self.queues.split_at(next.fetch_add(1, Ordering::Relaxed) % self.queues.len());
         from.iter().chain(behind)
     }
@@ -188,25 +217,27 @@ impl Workers {
     }
 }
 
-fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, mut sockets: mpsc::Receiver<Incoming>) {
+fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: Arc<Queue>) {
     let worker = Worker::with_sockets(&node);
-    let _ = node.stand_in.set(standin::look);
+    standin::install(&node);
     node.hub.tracking.add_origin(worker.links.origin());
     let stats = worker.runner.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {
-        tokio::spawn(progress::beat(node.clone(), stats));
+        let beating = queue.clone();
+        let on_beat = move || beating.beat_ms.store(clock::boot_ms(), Ordering::Relaxed);
+        tokio::spawn(progress::beat(node.clone(), stats, on_beat));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {
             // One worker sends all published messages, so that the messages of a client keep their order.
             tokio::spawn(broadcast::run(node.clone()));
-            tokio::spawn(scripts::run(node.clone()));
+            tokio::spawn(sharing::run(node.clone()));
         }
         loop {
             tokio::select! {
                 biased;
                 () = node.shutdown.cancelled() => break,
-                socket = sockets.recv() => {
+                socket = poll_fn(|cx| queue.receiver.lock().poll_recv(cx)) => {
                     let begun = match socket {
                         Some(Incoming::Client(accepted)) => {
                             Connection::new(accepted, &node).map(|connection| drop(tracker.spawn(connection.run())))
@@ -228,6 +259,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, mut sock
             }
         }
         // From here on this thread accepts no connection, so that none misses the order to close.
+        queue.receiver.lock().close();
         for client in node.clients.all() {
             client.mailbox.close(CloseReason::Shutdown);
         }
@@ -237,5 +269,6 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, mut sock
             tracing::warn!(connections = tracker.len(), "closing clients that do not read their replies");
         }
     });
+    while queue.receiver.lock().try_recv().is_ok() {}
     WORKER.set(None);
 }

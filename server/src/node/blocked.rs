@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -12,6 +12,7 @@ use std::{
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_protocol::{
+    bus::identity::WriteId,
     command::{self, Flags},
     resp::writer::{ReplyWriter, RespVersion},
 };
@@ -24,10 +25,11 @@ use tokio::{
     sync::oneshot,
     time::{Instant, sleep_until},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{Node, withheld::Withheld};
 use crate::{
-    clients::client::Client,
+    clients::{client::Client, hub::tracking::Writer},
     report::stats::Stats,
     request::{
         args::{Args, OwnedArgs},
@@ -37,12 +39,17 @@ use crate::{
     },
 };
 
+/// The reply after CLIENT UNBLOCK … ERROR.
+pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+
 /// A blocked command.
 #[derive(Debug)]
 pub(crate) struct BlockedCommand {
     pub(crate) client: Arc<Client>,
     pub(crate) db: usize,
     pub(crate) resp: RespVersion,
+    /// The client, if it caches what the command reads.
+    pub(crate) tracked_by: Option<Writer>,
     pub(crate) command: u16,
     pub(crate) args: OwnedArgs,
     /// Whether the arguments differ from those that the client has sent.
@@ -55,6 +62,12 @@ pub(crate) struct BlockedCommand {
     pub(crate) reader: ReadingClient,
     /// Set if the command waits for another client's load.
     pub(crate) load: Option<Wait>,
+    /// Ends the wait like its timeout.
+    pub(crate) until: Option<CancellationToken>,
+    /// The id of its remote request. A retry finds the reply by it.
+    pub(crate) write_id: Option<WriteId>,
+    /// Set when a retry waits in its place, because the link of this one is broken.
+    pub(crate) is_replaced: AtomicBool,
     /// Taken by the thread that sends the reply. Lock order: before any shard, never while one is locked.
     pub(crate) answer: Mutex<Option<oneshot::Sender<Answer>>>,
 }
@@ -116,6 +129,17 @@ impl BlockedCommands {
         Blocked { ticket, waiting, is_silent, reply, timeout_ms }
     }
 
+    /// Makes sure that the first attempt of a retry takes nothing. The shards of its keys must be locked.
+    pub(crate) fn replace(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
+        let Some(key) = retry.keys.first() else { return };
+        let shard = ks.key(key).shard();
+        let line = ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.line(retry.db, key));
+        let earlier = line.into_iter().flatten().filter_map(|ticket| self.waiting(ticket));
+        earlier
+            .filter(|first| first.write_id == retry.write_id)
+            .for_each(|first| first.is_replaced.store(true, Ordering::Relaxed));
+    }
+
     /// The number of blocked commands.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -148,7 +172,7 @@ impl BlockedCommands {
         self.end(ticket, &waiting, |reply| {
             stats.in_background(|stats| stats.count_call(waiting.command));
             if with_error {
-                reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                reply.raw(UNBLOCKED);
             } else {
                 waiting.on_timeout.write(reply);
             }
@@ -224,6 +248,7 @@ impl Blocked {
     /// Waits for the end of a wait that started at `began`. The future may be dropped, and be created again.
     pub(crate) async fn wait(&mut self, node: &Node, began: Instant) -> Unblocked {
         let mut deadline = self.timeout_ms.and_then(|timeout_ms| began.checked_add(Duration::from_millis(timeout_ms)));
+        let until = self.waiting.until.clone().unwrap_or_default();
         loop {
             let seen = node.cluster.routing.changes();
             if !self.is_here(node) && self.withdraw(node) {
@@ -235,7 +260,7 @@ impl Blocked {
                     self.leave(node);
                     return answer.map_or(Unblocked::Lost, Unblocked::Answered);
                 }
-                () = sleep_until(deadline.unwrap_or(began)), if deadline.is_some() => {
+                _ = until.run_until_cancelled(sleep_until(deadline.unwrap_or(began))), if deadline.is_some() => {
                     deadline = None;
                     self.time_out(node);
                 }

@@ -8,7 +8,10 @@ use std::{
 use rondache_store::SHARDS;
 
 use super::Node;
-use crate::cluster::status::{self, ClusterStatus, MemberState};
+use crate::cluster::{
+    catalog::Catalog,
+    status::{self, ClusterStatus, MemberState},
+};
 
 /// How long the count of keys waits for shards that commands have locked.
 const COUNT_PATIENCE: Duration = Duration::from_millis(100);
@@ -69,12 +72,14 @@ impl Node {
         Some(counts)
     }
 
-    /// Whether the node should get requests: it has its share of the data, and is not about to stop.
+    /// Whether the node should get requests: it has got its share of the data, may write, and is not about to stop.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.shutdown.is_cancelled()
             && self.progress.stalled().is_none()
             && !self.cluster.control.is_leaving()
+            && self.cluster.may_write()
+            && self.cluster.catalog.read(Catalog::is_known)
             && self.cluster.status.latest().is_none_or(|status| status.is_warm)
     }
 }

@@ -19,6 +19,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     Store,
+    keyspace::Keyspace,
     types::hashing::{self, HashKeys},
 };
 use tokio::sync::Notify;
@@ -31,11 +32,22 @@ use crate::{
     config::settings::{Settings, SettingsCell},
     memory,
     report::{command_log, hot_keys, latency, logging, redact, stats},
-    request::{args::Args, keys::named_subcommand},
+    request::{
+        args::Args,
+        error::{CommandError, CommandResult},
+        keys::named_subcommand,
+    },
     script::Scripts,
     system::{clock, secret::secret_u64},
     tls::current::CurrentTls,
 };
+
+/// How far one transaction or script may take the node beyond `maxmemory`, and how much it may write to a slot of a
+/// cluster.
+const UNIT_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+const UNIT_TOO_LARGE: CommandError =
+    CommandError::coded("OOM command not allowed: this transaction or script has already written 256 MiB");
 
 /// The state that all connections of a node share.
 pub struct Node {
@@ -67,9 +79,6 @@ pub struct Node {
     key_counts: Mutex<cluster_status::KeyCounts>,
     /// Scripts and functions.
     pub scripts: Scripts,
-    /// Serves the other clients of a thread on which a script runs for too long. The argument is the id of the script's
-    /// client. The network layer sets this function, because it owns the sockets.
-    pub(crate) stand_in: OnceLock<fn(&Node, u64)>,
     /// Commands and bytes per second.
     pub rates: stats::Rates,
     /// Slow and large commands.
@@ -129,7 +138,6 @@ impl Node {
             progress: progress::Progress::default(),
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
-            stand_in: OnceLock::new(),
             rates: stats::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
             hot_keys: hot_keys::HotKeys::default(),
@@ -149,6 +157,18 @@ impl Node {
         let settings = self.settings.load();
         self.memory.apply(&self.store, &settings);
         logging::set_level(settings.log_level);
+    }
+
+    /// Checks the next command of a transaction or a script. Nothing is evicted or sent to replicas before their end,
+    /// so their memory needs a bound of its own.
+    ///
+    /// # Errors
+    /// The command would write, and the earlier ones have used up [`UNIT_BYTES_MAX`].
+    #[inline]
+    pub(crate) fn check_growth(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
+        let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_bytes() > UNIT_BYTES_MAX
+            || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(UNIT_BYTES_MAX as u64);
+        if is_exceeded { Err(UNIT_TOO_LARGE) } else { Ok(()) }
     }
 
     /// Stops the node. In a cluster it first hands its slots to the other members.

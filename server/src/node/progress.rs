@@ -36,9 +36,17 @@ pub struct Progress {
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
     /// For how long a worker has been stalled, in ms. 0: none is.
     stalled_ms: AtomicU64,
+    /// See [`Progress::note_killable_script`].
+    script_beats: AtomicU64,
 }
 
 impl Progress {
+    /// Records that a long script still runs, and that operators will be able to kill it. It counts as progress of all
+    /// workers, because any of them may wait for its shards.
+    pub(crate) fn note_killable_script(&self) {
+        self.script_beats.fetch_add(1, Relaxed);
+    }
+
     /// For how long a worker has been stalled. `None`: all make progress.
     #[must_use]
     pub fn stalled(&self) -> Option<Duration> {
@@ -47,13 +55,14 @@ impl Progress {
 }
 
 /// Counts beats, which shows that a worker's runtime executes its tasks. Runs on that worker until it ends.
-pub(crate) async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>) {
+pub(crate) async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
     node.progress.workers.lock().push(stats.clone());
     let mut ticks = interval(Duration::from_millis(BEAT_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         stats.beats.add(1);
+        on_beat();
     }
 }
 
@@ -75,7 +84,7 @@ impl StallWatch {
         let mut looks_max = 0;
         for (stats, (seen, looks)) in workers.iter().zip(&mut self.seen) {
             // Check the commands, too: under load, a runtime may execute many of them before it handles its timers.
-            let now = [stats.beats.get(), stats.executed.get()];
+            let now = [stats.beats.get() + progress.script_beats.load(Relaxed), stats.executed.get()];
             *looks = if now == *seen { *looks + 1 } else { 0 };
             *seen = now;
             looks_max = looks_max.max(*looks);

@@ -18,11 +18,16 @@ use crate::{
         users::{Users, UsersError},
     },
     clients::{client::Client, hub::channels::Kind, mailbox::CloseReason, session::Session},
+    cluster::catalog::{self, Item},
     config::settings::Settings,
     report::audit::{Event, cut},
     request::error::CommandError,
-    system::clock,
 };
+
+const NO_QUORUM: CommandError = CommandError::coded(
+    "CLUSTERDOWN This change needs more than half of the members, and this node does not reach so many; nothing was \
+     changed. 'rondache forget' removes members that are gone for good",
+);
 
 impl Node {
     /// Changes the users of the cluster. `session` belongs to the client that does it. When this returns, the change
@@ -35,6 +40,7 @@ impl Node {
         session: &mut Session,
         change: impl FnOnce(&mut Users, &Settings) -> Result<T, UsersError>,
     ) -> Result<T, CommandError> {
+        self.check_catalog_change()?;
         let (before, changed) = self.settings.update(|settings| {
             let before = settings.users.clone();
             let mut users = Users::clone(&before);
@@ -45,6 +51,16 @@ impl Node {
         })?;
         self.follow_users(session, &before);
         Ok(changed)
+    }
+
+    /// Checks that the catalog may be changed. Under `partition-policy majority` that needs a quorum.
+    pub(crate) fn check_catalog_change(&self) -> Result<(), CommandError> {
+        if self.cluster.may_write() { Ok(()) } else { Err(NO_QUORUM) }
+    }
+
+    /// Fetches the catalog from a quorum before an item is edited. The edit of an old version could undo a deletion.
+    pub(crate) fn refresh_catalog(&self) -> Result<(), CommandError> {
+        if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
     /// Checks that the present members would be admitted with these settings.
@@ -61,10 +77,10 @@ impl Node {
     /// Tells the cluster, the audit log and the open connections that a client has changed users.
     pub(crate) fn follow_users(&self, session: &mut Session, before: &Users) {
         let users = self.settings.load().users.clone();
-        for name in users.differences(before) {
-            self.cluster.control.note_user(name, &self.settings, clock::unix_ms());
-            self.audit_user(session, name, users.get(name));
-        }
+        let changed: Vec<Item> =
+            users.differences(before).map(|name| (catalog::Kind::User, name.to_string())).collect();
+        self.cluster.catalog.note(&changed, &self.settings);
+        changed.iter().for_each(|(_, name)| self.audit_user(session, name, users.get(name)));
         self.enforce_users(before);
         // Further commands of the same batch have the new permissions, too.
         session.follow(&users);

@@ -56,11 +56,13 @@ impl Withheld {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    fn is_confirmed(&self) -> bool {
-        let has_all = |(outgoing, position): &&(Arc<Outgoing>, u64)| {
-            std::iter::once(&self.written).chain(&self.others).all(|at| outgoing.is_applied(at.slot, *position))
-        };
+    /// Whether the reply may be sent. If so, the store is told that.
+    fn confirm(&self, node: &Node) -> bool {
+        let slots = || std::iter::once(&self.written).chain(&self.others);
+        let has_all =
+            |(outgoing, position): &&(Arc<Outgoing>, u64)| slots().all(|at| outgoing.is_applied(at.slot, *position));
         self.replicas.iter().filter(has_all).count() >= self.wanted
+            && slots().all(|written| node.store.changes().confirm(*written))
     }
 
     /// Splits a write to many slots into groups with the same replicas, so that each group is checked at once.
@@ -141,7 +143,7 @@ impl Withheld {
 /// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
 /// `withheld` contains the writes that were not confirmed.
 pub(crate) async fn wait(node: &Node, withheld: &mut Vec<Withheld>, patience: Duration) {
-    withheld.retain(|write| !write.is_confirmed());
+    withheld.retain(|write| !write.confirm(node));
     if withheld.is_empty() {
         return;
     }
@@ -150,7 +152,7 @@ pub(crate) async fn wait(node: &Node, withheld: &mut Vec<Withheld>, patience: Du
     let mut lost = Vec::new();
     loop {
         let until = deadline.min(Instant::now() + LOOK_INTERVAL);
-        let confirmed = timeout_at(until, poll_fn(|cx| poll(withheld, cx))).await;
+        let confirmed = timeout_at(until, poll_fn(|cx| poll(node, withheld, cx))).await;
         if confirmed.is_ok() || Instant::now() >= deadline {
             break;
         }
@@ -162,13 +164,13 @@ pub(crate) async fn wait(node: &Node, withheld: &mut Vec<Withheld>, patience: Du
 }
 
 /// Removes confirmed writes. Ready when none is left.
-fn poll(withheld: &mut Vec<Withheld>, cx: &Context<'_>) -> Poll<()> {
-    withheld.retain(|write| !write.is_confirmed());
+fn poll(node: &Node, withheld: &mut Vec<Withheld>, cx: &Context<'_>) -> Poll<()> {
+    withheld.retain(|write| !write.confirm(node));
     for (outgoing, position) in withheld.iter().flat_map(|write| &write.replicas) {
         let _ = outgoing.poll_acked(*position, cx);
     }
     // An acknowledgement may have arrived before its waker was registered.
-    withheld.retain(|write| !write.is_confirmed());
+    withheld.retain(|write| !write.confirm(node));
     if withheld.is_empty() { Poll::Ready(()) } else { Poll::Pending }
 }
 

@@ -17,13 +17,13 @@ use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Merge},
     resp::{
         request::{RequestLimits, RequestParser},
-        writer::RespVersion,
+        writer::{ReplyLimit, RespVersion},
     },
 };
 use rondache_store::keyspace::shielded::ReadingClient;
 
 use super::{
-    batch::{NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, State, Target},
+    batch::{NO_SLOT, NewRequest, REPLIES_HELD_MAX, RemoteBatch, RemoteRequest, State, Target},
     first_ready::FirstReady,
     links::RemoteBatchKey,
     merge::Gather,
@@ -38,6 +38,7 @@ use crate::{
         transaction::{end, end_queue},
         written::describe,
     },
+    cluster::problems,
     cluster::{
         Cluster,
         routing::{PeerIndex, Route, Routing},
@@ -67,6 +68,8 @@ pub(crate) enum Progress {
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
     Written(Vec<Withheld>),
+    /// Large replies must be sent first: see [`RemoteBatch::take_ready`].
+    Partial,
     /// All of its requests have their replies.
     Through,
 }
@@ -144,6 +147,18 @@ impl<'e> Entry<'e> {
                 }
                 return Progress::Through;
             }
+            if remote.replies.len() > REPLIES_HELD_MAX {
+                if remote.ready_len() > 0 {
+                    return Progress::Partial;
+                }
+                // The data of other nodes may be larger than that of this one.
+                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(|| 2 * node.memory.len_max()) {
+                    remote.give_up_waiting(ForwardFailure::ReplyTooLarge);
+                }
+                if remote.unresolved == 0 {
+                    continue;
+                }
+            }
             let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
             if remote.is_blocking() {
                 // While the command is blocked at its owner, the owner decides when that ends. Reaching an owner has a
@@ -168,6 +183,14 @@ impl<'e> Entry<'e> {
                 if remote.give_up_copies() && !std::mem::replace(&mut remote.is_extended, true) {
                     (remote.deadline, remote.retry_at) = (Some(now + patience / 5), None);
                     continue;
+                }
+                remote.give_up_behind_scripts(routing);
+                if remote.items.iter().any(|item| matches!(item.state, State::Sent { .. })) {
+                    node.cluster.problems.raise(
+                        problems::RECENT,
+                        "requests have failed because another node did not reply within request-deadline".to_owned(),
+                        "look for slow commands (SLOWLOG) there, and for large values on a slow link",
+                    );
                 }
                 remote.give_up(|item| why_waiting(&node.cluster, item));
                 continue;
@@ -236,7 +259,7 @@ impl<'e> Entry<'e> {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
         let range = first.request.start..last.request.end;
-        let manner = first.manner;
+        let (manner, first_target) = (first.manner, first.target);
         let age_ms = u32::try_from(now.saturating_duration_since(remote.began).as_millis()).unwrap_or(u32::MAX);
         let worker = &mut *self.worker;
         let mut served = Served {
@@ -253,7 +276,8 @@ impl<'e> Entry<'e> {
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Its scripts run with the client's permissions. The calls themselves were checked before.
         session.user.clone_from(&self.session.user);
-        session.take_manner(&manner);
+        session.take_manner(&manner, worker.links.origin());
+        session.reads_copies = self.session.reads_copies;
         session.tracking = self.session.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
@@ -271,6 +295,11 @@ impl<'e> Entry<'e> {
         let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
         let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
         self.session.tracking = session.tracking.take();
+        if manner.is_unit && first_target == Target::Here {
+            // These are a transaction's commands about the connection.
+            (self.session.no_touch, self.session.reads_copies) = (session.no_touch, session.reads_copies);
+            self.session.closes |= session.closes;
+        }
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
             self.session.watch = session.watch.take();
@@ -356,7 +385,8 @@ impl Collector for RemoteBatch {
             || keeps_watch
             || selects
             || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
-        if is_last && !self.is_empty() {
+        // The replies of earlier requests must not wait for a blocked one.
+        if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Ended::Before(BatchEnd::Flush);
         }
         // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
@@ -364,10 +394,20 @@ impl Collector for RemoteBatch {
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
             || matches!(place, Place::Unit(_) | Place::Units);
         let user = if runs_more { session.user_id() } else { 0 };
+        // Only the owner knows which keys a script reads, and when a blocked command reads. And with NOLOOP, the client's
+        // own earlier write may remove the record of this read without an invalidation.
+        let is_tracked = session.tracking.as_mut().is_some_and(|state| {
+            let is_tracked = state.remembers() && (runs_more || is_blocking || state.tracker.options.noloop);
+            state.caching = false;
+            is_tracked
+        });
+        if is_tracked && runs_more {
+            executor.node.hub.tracking.expect_reads();
+        }
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: Manner { user, ..manner_of(session, is_blocking || is_watch) },
+            manner: Manner { user, is_tracked, ..manner_of(session, is_blocking || is_watch || is_tracked) },
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
             is_silent: take_silence(session),
@@ -410,7 +450,7 @@ impl Collector for RemoteBatch {
                 push_split(executor, &planned.args, split, new_request, self);
             }
             Place::Everywhere(Merge::Replicas) => {
-                self.wait = WaitFor::of(&planned.args, new_request, Instant::now());
+                self.wait = WaitFor::of(&planned.args, new_request, clock::instant());
                 push_count(&executor.node.cluster.routing, session, new_request, self);
             }
             Place::Everywhere(merge) => {

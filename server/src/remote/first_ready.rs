@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rondache_protocol::{bus::forward::Manner, slot::Database};
 
 use super::batch::{NewRequest, RemoteBatch, State, write_failure};
+use crate::node::blocked::UNBLOCKED;
 use crate::request::{
     args::{Args, OwnedArgs},
     encode::write_request,
@@ -17,8 +18,6 @@ use crate::request::{
 /// The pause between two rounds is a quarter of the time waited so far, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-
-const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 /// A command that waits for keys of several slots. It is the only one of its [`RemoteBatch`].
 #[derive(Debug)]

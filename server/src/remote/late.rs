@@ -88,8 +88,7 @@ pub(super) async fn wait(node: Arc<Node>, id: u64, mut blocked: Blocked, ended: 
     withheld::wait(&node, &mut answer.withheld, withheld::patience(&node)).await;
     let status = match answer.withheld.first() {
         None => Status::Done,
-        // The write of the client that unblocked it has another id, so the next owner could not recognise a retry.
-        Some(write) if write.is_lost => Status::Unknown,
+        Some(write) if write.is_lost => Status::Lost,
         Some(_) => Status::Unconfirmed,
     };
     late.push_frame(|frames| write_written(id, &answer.written, frames));

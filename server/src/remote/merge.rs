@@ -38,6 +38,12 @@ impl Gather {
         let parts = first..first + self.parts;
         let replies: Vec<Result<&[u8], ForwardFailure>> = parts.map(|index| remote.reply(index)).collect();
         let is_write = remote.items.get(first).is_some_and(|part| part.is_write) || self.merge == Merge::Flushed;
+        // A flush is repeated until it has reached all slots. This node's part can fail only in such a repetition.
+        let is_cut_short =
+            self.has_gaps(remote, first) || matches!(replies.first(), Some(Err(ForwardFailure::Unreachable)));
+        if self.merge == Merge::Flushed && is_cut_short {
+            return self.write_parts(&[Err(ForwardFailure::OutcomeUnknown)], is_write, out);
+        }
         self.write_parts(&replies, is_write, out);
     }
 

@@ -20,7 +20,6 @@
 //! | `owner` | the other end: runs the requests that arrive |
 //! | `late` | replies and invalidations that are sent later |
 //! | [`broadcast`] | messages for the subscribers of other nodes |
-//! | `scripts` | fetches scripts and functions that this node has missed |
 //!
 //! 1. The entry node's worker executes a batch. `session::place` finds the requests for slots of other nodes, which are
 //!    collected in a `RemoteBatch` instead. Each write gets a write id.
@@ -48,7 +47,6 @@ mod moving_tests;
 pub mod owner;
 #[cfg(test)]
 mod retry_tests;
-pub(crate) mod scripts;
 pub mod socket;
 pub(crate) mod units;
 pub(crate) mod wait;

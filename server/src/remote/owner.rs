@@ -285,6 +285,8 @@ impl Serving {
     /// Drops what is kept for a client that waits no more.
     fn forget_waiting(&self, waiting: Option<(DropGuard, u64)>) {
         if let Some((_, id)) = waiting {
+            // At once, because the next request of the link may push what it has waited for.
+            self.node.blocked.unblock(&self.node.stats, id, true);
             self.node.hub.tracking.forget_writer(id);
         }
     }
@@ -295,7 +297,8 @@ impl Serving {
         // A reader has no state here, and waits for a short time only.
         if manner.client != 0 {
             let before = self.waiting.insert(manner.client, (ended.clone().drop_guard(), blocked.client_id()));
-            self.forget_waiting(before);
+            // A client with watched keys keeps its id here. Then the earlier wait is over, and the id is that of this one.
+            self.forget_waiting(before.filter(|(_, id)| *id != blocked.client_id()));
         }
         tokio::spawn(late::wait(self.node.clone(), id, blocked, ended, self.late.clone()));
     }
@@ -327,7 +330,7 @@ impl Serving {
             })
         });
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
-        session.take_manner(manner);
+        session.take_manner(manner, group.first.origin);
         session.user = user;
         // The link on which the client watched its keys is gone, or the slot belonged to another node meanwhile. So the
         // transaction is aborted, unless it is a retry of one that was executed before.
@@ -469,6 +472,26 @@ mod tests {
         serving.take_frame(&mut Worker::without_sockets(node), frame, &mut out).unwrap();
         let (reply, _) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
         Reply::decode(reply.payload).unwrap().items().next().unwrap()
+    }
+
+    #[tokio::test]
+    async fn retry_of_a_blocked_pop_gets_the_element_that_its_first_attempt_has_taken() {
+        let node = Node::new(Settings::default());
+        node.cluster.routing.set_clustered(true);
+        node.store.prepare_slots();
+        node.store.record_effects(true);
+        let mut wire = Wire::new(&node);
+        let mut send = |number, is_retry, request: &[u8]| {
+            let mut payload = Vec::new();
+            let mut encoder = ForwardEncoder::begin(&mut payload, number, 2);
+            encoder.request(&mut payload, Manner { is_retry, ..Manner::default() }, number, request);
+            encoder.finish(&mut payload);
+            wire.take_requests(kind::FORWARD, &payload).unwrap()
+        };
+        let pop = b"*3\r\n$5\r\nBLPOP\r\n$1\r\nq\r\n$1\r\n0\r\n";
+        assert!(send(1, false, pop).is_empty());
+        send(2, false, b"*3\r\n$5\r\nRPUSH\r\n$1\r\nq\r\n$3\r\njob\r\n");
+        assert!(send(1, true, pop).windows(3).any(|bytes| bytes == b"job"));
     }
 
     #[test]

@@ -119,6 +119,9 @@ impl Socket {
                 Poll::Ready(Ok(len)) => worker.links.sent(peer, len),
             }
         }
+        if !worker.links.queued(peer).is_empty() {
+            worker.links.count_memory(&node.memory);
+        }
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
             return Poll::Ready(Err(error));
         }
@@ -150,6 +153,7 @@ pub(crate) fn take_frame(
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
                 Invalidation::Key(key) => tracking.invalidate_elsewhere(None, key),
                 Invalidation::KeyBy(writer, key) => tracking.invalidate_elsewhere(Some(writer), key),
+                Invalidation::ReadBy(reader, key) => _ = tracking.remember_if_own(reader, key),
                 Invalidation::All => tracking.invalidate_all_elsewhere(),
                 // Keys that were read before this point may have changed before it.
                 Invalidation::Begun => tracking.invalidate_after_gap(),
@@ -238,6 +242,7 @@ async fn run_timer(node: Arc<Node>) {
         let seen = routing.changes();
         let next_tick = with_worker(|worker| {
             worker.links.tick(routing, Instant::now());
+            worker.links.count_memory(&node.memory);
             start_tasks(&node, worker);
             worker.links.next_tick()
         });

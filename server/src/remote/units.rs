@@ -1,9 +1,10 @@
 //! Transactions over several slots. EXEC runs them as one atomic unit per slot, each at the slot's owner.
 //!
-//! The units run in three stages. A stage begins when all units before it have succeeded:
+//! The units run in four stages. A stage begins when all units before it have succeeded:
 //! 1. the unit of the watched slot, which decides whether the transaction runs at all;
 //! 2. all other units, at the same time;
-//! 3. units that feed consumers (lists, sorted sets, streams, PUBLISH). So a job is stored before its id is queued.
+//! 3. units that feed consumers (lists, sorted sets, streams). So a job is stored before its id is queued;
+//! 4. units that publish. So a subscriber finds all that the message announces.
 //!
 //! Each unit is a remote request with a write id of its own, so a retry after a failover does not run it twice. The
 //! client gets the replies in the order of its commands. The commands of a unit that failed get the unit's error.
@@ -38,6 +39,7 @@ enum Stage {
     Watched,
     Usual,
     Feeding,
+    Publishing,
 }
 
 /// The commands of one slot.
@@ -124,8 +126,8 @@ impl Units {
                     unit.len += 1;
                 }
                 unit.db = db;
-                if feeds_consumers(spec) && unit.stage == Stage::Usual {
-                    unit.stage = Stage::Feeding;
+                if unit.stage != Stage::Watched {
+                    unit.stage = unit.stage.max(earliest_stage(spec));
                 }
                 unit.is_write |= spec.flags.contains(Flags::WRITE);
                 write_to(&mut unit.requests);
@@ -265,10 +267,13 @@ fn elements(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
-/// Whether a consumer may be waiting for what the command writes.
-fn feeds_consumers(spec: &CommandSpec) -> bool {
-    let is_queue = matches!(spec.group, Group::List | Group::SortedSet | Group::Stream);
-    is_queue && spec.flags.contains(Flags::WRITE) || spec.group == Group::PubSub
+/// Commands that wake a consumer run after the writes that the consumer may look for.
+fn earliest_stage(spec: &CommandSpec) -> Stage {
+    match spec.group {
+        Group::PubSub => Stage::Publishing,
+        Group::List | Group::SortedSet | Group::Stream if spec.flags.contains(Flags::WRITE) => Stage::Feeding,
+        _ => Stage::Usual,
+    }
 }
 
 #[cfg(test)]
@@ -331,6 +336,14 @@ mod tests {
         assert!(answer(&mut remote, 2, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
         assert!(!remote.start_stage());
         assert_eq!(reply(&remote), "*3 :1 +OK +OK ");
+    }
+
+    #[test]
+    fn message_is_published_after_the_push_that_it_announces() {
+        let mut remote = started(&["PUBLISH news 1", "RPUSH queue 1"], None);
+        assert!(answer(&mut remote, 0, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
+        assert!(remote.start_stage());
+        assert!(answer(&mut remote, 1, &["*1\r\n:0\r\n"])[0].contains("PUBLISH"));
     }
 
     #[test]

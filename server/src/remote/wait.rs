@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 
 use super::batch::{NewRequest, RemoteBatch};
+use crate::node::blocked::UNBLOCKED;
 use crate::request::args::Args;
 
 /// The pause before the owners are asked again. It doubles each time, up to [`PAUSE_MAX`].
@@ -83,7 +84,7 @@ impl RemoteBatch {
         }
         let mut reply = ReplyWriter::new(&mut self.local, RespVersion::V2);
         match with_error {
-            true => reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+            true => reply.raw(UNBLOCKED),
             false => reply.integer(wait.counted),
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! A record that does not fit ends the slot's replica: after a gap, for another epoch, or if the command fails. The
 //! owner is informed and makes the replica again. Until then this node keeps the data it had, unless it differs from
-//! the owner's. There is one exception: a late record of a former owner is refused, but does not harm the replica.
+//! the owner's. There is one exception: a record of any other node is refused, but does not harm the replica.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -12,11 +12,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_cluster::plane::PlaneEvent;
+use rondache_cluster::{plane::Event, table::Row};
 use rondache_protocol::{
     bus::{
+        codec,
         identity::Identity,
-        replicate::{Ack, Entry, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
+        replicate::{Ack, Entry, Fill, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
     },
     command::{self, Flags},
     slot::Database,
@@ -35,10 +36,10 @@ use super::{
     Replication,
     ahead::{Ahead, Planned, Window},
     inbound::{Inbound, Refused},
-    plane::row_from_wire,
 };
 use crate::{
     clients::{caller::Caller, session::Session},
+    cluster::problems,
     cluster::routing::Route,
     command::ctx::Waiting,
     node::Node,
@@ -71,7 +72,7 @@ struct Scratch {
     out: Vec<u8>,
     /// Slots of the current frame that were refused already.
     refused: Vec<u16>,
-    /// The effects of the current frame that have the form of an eviction.
+    /// The effects of the current frame that are evictions.
     deleted: usize,
 }
 
@@ -241,30 +242,14 @@ impl Frame<'_, '_, '_> {
                 let retention = self.executor.ks.retention;
                 self.control(slot, |control| control.note_write(epoch, retention, &write));
             }
-            Record::FillBegin { slot, at } => {
-                let routing = &self.replication.node.cluster.routing;
-                let begun =
-                    self.control(slot, |control| control.fill_begins(at).map(|()| routing.forget_replica(slot)));
-                if begun.is_ok() {
-                    self.inbound.begins(slot, at.epoch);
-                    self.scratch.refused.retain(|refused| *refused != slot);
-                }
-                self.refuse_on_error(slot, at.epoch, begun);
-            }
+            Record::Changes { slot, epoch, changes } => self.control(slot, |control| control.inherit(epoch, &changes)),
+            Record::FillBegin(fill) => self.begin_fill(&fill),
             Record::FillEnd { slot, at } => self.try_control(slot, at.epoch, |control| control.fill_ends(at)),
             Record::Lead { slot, epoch, before } => {
                 self.try_control(slot, epoch, |control| control.lead(epoch, before));
             }
             Record::Digest { slot, at, digest } => {
                 self.try_control(slot, at.epoch, |control| control.matches(at, digest));
-            }
-            Record::Handoff(row) => {
-                let (slot, epoch) = (row.slot, row.epoch);
-                let accepted = self.control(slot, |control| control.accept_handoff(epoch));
-                if accepted.is_ok() {
-                    self.replication.tell(PlaneEvent::HandoffArrived { row: row_from_wire(row) });
-                }
-                self.refuse_on_error(slot, epoch, accepted);
             }
             Record::Drop { slot, epoch } => {
                 // A sender that does not own the slot may only drop a replica that the slot table does not list.
@@ -279,6 +264,22 @@ impl Frame<'_, '_, '_> {
             // These need only the frame's acknowledgement. A part within a part is ignored.
             Record::Heartbeat { .. } | Record::CaughtUp { .. } | Record::Part { .. } => {}
         }
+    }
+
+    fn begin_fill(&mut self, fill: &Fill<'_>) {
+        let (slot, routing) = (fill.slot, &self.replication.node.cluster.routing);
+        let is_owners = self.is_owners(slot);
+        let begun =
+            self.control(slot, |control| control.fill_begins(fill, is_owners).map(|()| routing.forget_replica(slot)));
+        if begun.is_ok() {
+            self.inbound.begins(slot, fill.at.epoch);
+            self.scratch.refused.retain(|refused| *refused != slot);
+            let row = fill.rejoin.as_ref().and_then(|rejoin| codec::decode::<Row>(rejoin.row).ok());
+            if let Some(row) = row.filter(|row| row.slot == slot && row.is_sound()) {
+                self.replication.tell(slot, Event::Admitted(row));
+            }
+        }
+        self.refuse_on_error(slot, fill.at.epoch, begun);
     }
 
     fn control<R>(&mut self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
@@ -303,8 +304,8 @@ impl Frame<'_, '_, '_> {
         }
     }
 
-    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. A late record of a former
-    /// owner does not harm the replica of a later one.
+    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. The record of a node that
+    /// does not feed the replica does not harm it.
     #[cold]
     fn refuse(&mut self, slot: u16, epoch: u64, reason: Refusal) {
         if self.scratch.refused.contains(&slot) {
@@ -314,7 +315,7 @@ impl Frame<'_, '_, '_> {
         let is_owners = self.is_owners(slot);
         let routing = &self.replication.node.cluster.routing;
         let at = self.control(slot, |control| {
-            if !is_owners && epoch < control.epoch_min() {
+            if !is_owners && !control.follows(epoch) {
                 return control.position();
             }
             let (at, was_replica) = control.abandon(reason == Refusal::Diverged);
@@ -326,7 +327,12 @@ impl Frame<'_, '_, '_> {
         self.replication.stats.refused.fetch_add(1, Relaxed);
         if reason == Refusal::Diverged {
             self.replication.stats.diverged.fetch_add(1, Relaxed);
-            tracing::warn!(slot, ?at, "a copy differs from its owner; it is made anew");
+            tracing::debug!(slot, ?at, "a replica differs from its owner");
+            self.replication.node.cluster.problems.raise(
+                problems::RECENT,
+                "replicas on this node differed from their owners, and are made again".to_owned(),
+                "that is a bug or faulty memory: 'loglevel verbose' names the slots and commands",
+            );
         }
         let position = self.position;
         self.inbound.refusals.insert(slot, Refused { position, at, reason });
@@ -370,14 +376,17 @@ impl Frame<'_, '_, '_> {
             return Ok(());
         }
         ks.circumstances.now_ms = head.now_ms;
-        self.scratch.deleted += usize::from(args.get(0) == EVICTION_EFFECT);
+        let is_eviction = args.get(0) == EVICTION_EFFECT;
+        // For the change list, which tells what clients have done.
+        ks.circumstances.client_id = u64::from(!is_eviction);
+        self.scratch.deleted += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
         out.clear();
         let (result, _) = self.executor.call(self.session, command, args, planned.hashed(), Waiting::Never, out);
         self.replication.stats.applied.fetch_add(1, Relaxed);
         result.map_err(|error| {
-            tracing::error!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
+            tracing::debug!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
             Refusal::Diverged
         })
     }
@@ -391,7 +400,7 @@ impl Frame<'_, '_, '_> {
         }
         let limits = &self.executor.settings.encoding;
         let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {
-            tracing::error!(slot = entry.slot, %error, "a value of a copy can't be read");
+            tracing::debug!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
         })?;
         let ks = &mut *self.executor.ks;

@@ -113,6 +113,7 @@ pub async fn send(
                 Err(_) => continue,
             }
             acks.for_each(KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?;
+            replication.node.memory.publish();
         }
     };
     tokio::select! {

@@ -29,7 +29,7 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex, RwLock};
-use rondache_cluster::plane::PlaneEvent;
+use rondache_cluster::plane::Event;
 use rondache_protocol::bus::{
     identity::Identity,
     replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
@@ -41,7 +41,11 @@ use rondache_store::{
 use tokio::sync::mpsc;
 
 use self::inbound::Inbound;
-use crate::{cluster::status::ReplicationStats, node::Node, system::clock};
+use crate::{
+    cluster::{problems, status::ReplicationStats},
+    node::Node,
+    system::clock,
+};
 
 /// The state of each incoming stream, by its owner and its number.
 type InboundStreams = BTreeMap<(Identity, u16), Arc<Mutex<Inbound>>>;
@@ -57,7 +61,7 @@ pub struct Replication {
     /// New streams, for the task that connects them. One message per stream and peer.
     opened: mpsc::UnboundedSender<Arc<Outgoing>>,
     /// A few messages per slot and replica.
-    events: mpsc::UnboundedSender<PlaneEvent>,
+    events: mpsc::UnboundedSender<(u16, Event)>,
     /// The state of the streams from other nodes. Bound: the peers and their streams.
     inbound: Mutex<InboundStreams>,
     /// Replicas that are to be made, in order. At most one per slot and peer.
@@ -81,7 +85,7 @@ struct Losses {
 /// The outputs of a [`Replication`].
 pub struct Outlets {
     /// Events for the coordinator.
-    pub events: mpsc::UnboundedReceiver<PlaneEvent>,
+    pub events: mpsc::UnboundedReceiver<(u16, Event)>,
     /// New streams that need a connection: see [`link::send`].
     pub opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
 }
@@ -118,8 +122,9 @@ impl Replication {
         }
         let mut outgoing = self.outgoing.write();
         let streams = outgoing.entry(to).or_insert_with(|| {
-            let streams: Arc<[Arc<Outgoing>]> =
-                (0..self.stream_count).map(|stream| Outgoing::new(to, stream)).collect();
+            let streams: Arc<[Arc<Outgoing>]> = (0..self.stream_count)
+                .map(|stream| Outgoing::new(to, stream, self.node.memory.backlog().clone()))
+                .collect();
             for stream in streams.iter() {
                 // This fails only while the node shuts down.
                 let _ = self.opened.send(stream.clone());
@@ -171,31 +176,46 @@ impl Replication {
     pub(crate) fn forward_events(&self, outgoing: &Outgoing) {
         let to = outgoing.to;
         for event in outgoing.take_events() {
-            self.tell(match event {
-                StreamEvent::Synced { slot, epoch } => PlaneEvent::ReplicaSynced { slot, epoch, to },
-                StreamEvent::CaughtUp { slot, epoch } => PlaneEvent::CaughtUp { slot, epoch, replica: to },
-                StreamEvent::Lost { slot, epoch } => PlaneEvent::ReplicaLost { slot, epoch, to },
-            });
+            match event {
+                StreamEvent::Synced { slot, epoch } => self.tell(slot, Event::Synced { epoch, to }),
+                StreamEvent::CaughtUp { slot, epoch } => self.tell(slot, Event::CaughtUp { epoch, to }),
+                StreamEvent::Lost { slot, epoch } => self.tell(slot, Event::Lost { epoch, to }),
+            }
         }
     }
 
-    pub(crate) fn tell(&self, event: PlaneEvent) {
+    pub(crate) fn tell(&self, slot: u16, event: Event) {
         match event {
-            PlaneEvent::ReplicaSynced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
-            PlaneEvent::ReplicaLost { .. } => self.stats.copies_lost.fetch_add(1, Relaxed),
+            Event::Synced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
+            Event::Lost { .. } => self.stats.copies_lost.fetch_add(1, Relaxed),
             _ => 0,
         };
         // This fails only while the node shuts down.
-        let _ = self.events.send(event);
+        let _ = self.events.send((slot, event));
     }
 
     /// Forwards the events of streams that have no connection. Call it some times a second.
     pub fn tick(&self) {
+        // An order may name a replica on a peer that has died meanwhile, and so make new streams to it.
+        let routing = &self.node.cluster.routing;
+        let peer_of = |to: &Identity| routing.index_of(to).and_then(|index| routing.peer(index));
+        let peers: Vec<_> = self.outgoing.read().keys().filter_map(peer_of).collect();
+        peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_peer(&peer.identity));
         let streams = self.streams();
         self.node.memory.set_has_full_replica(streams.iter().any(|stream| stream.is_replica_full()));
         for stream in streams {
             if stream.take_overflow() {
                 self.losses.lock().has_overflowed = true;
+                if let Some(peer) = peer_of(&stream.to).filter(|peer| !peer.is_dead) {
+                    self.node.cluster.problems.raise(
+                        problems::RECENT,
+                        format!(
+                            "replicas on {} fell too far behind, and were dropped to be made again",
+                            peer.addrs.client
+                        ),
+                        "give the link or that node more capacity, or slow the writers with write-acks 1",
+                    );
+                }
             }
             self.forward_events(&stream);
         }
@@ -218,7 +238,7 @@ impl Replication {
         for stream in losses.closed {
             for event in stream.take_events() {
                 if let StreamEvent::Lost { slot, epoch } = event {
-                    self.tell(PlaneEvent::ReplicaLost { slot, epoch, to: stream.to });
+                    self.tell(slot, Event::Lost { epoch, to: stream.to });
                 }
             }
         }
@@ -254,7 +274,7 @@ impl Replication {
         for slot in 0..slots {
             self.node.store.control(slot, |control| control.forget_lost(&mut lost));
             for (epoch, to) in lost.drain(..) {
-                self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
+                self.tell(slot, Event::Lost { epoch, to });
             }
         }
     }
@@ -304,8 +324,8 @@ impl Replication {
         outgoing.note_refused(slot, position);
         let lost = self.node.store.control(slot, |control| control.refused(outgoing.to, position, clock::unix_ms()));
         if let Some((epoch, to)) = lost {
-            tracing::info!(slot, epoch, ?to, ?reason, ?at, "a copy refused what it was sent");
-            self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
+            tracing::debug!(slot, epoch, ?to, ?reason, ?at, "a replica refused what it was sent");
+            self.tell(slot, Event::Lost { epoch, to });
         }
     }
 

@@ -124,7 +124,8 @@ impl Mover {
             self.current = Some((slot, to));
             return Step::Wait(wait_ms);
         }
-        if self.replication.outgoing(to, slot).lag(now_ms).bytes > BACKLOG_BYTES_MAX {
+        let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
+        if self.replication.outgoing(to, slot).lag(now_ms).bytes > backlog_max {
             // Put this replica at the end of the queue: the stream of another one may have room.
             let mut fills = self.replication.fills.lock();
             let others = fills.len();

@@ -2,19 +2,32 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
-use rondache_cluster::plane::{Claim, DataPlane, Follow, Held, PlaneEvent, Position, Row, Start};
-use rondache_protocol::bus::{identity::Identity, replicate};
-use rondache_store::replicate::{Role, control::SlotControl, outgoing::Outgoing};
+use rondache_cluster::plane::{Data, DataPlane, Event, Held, Order, Start};
+use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
+use rondache_store::{
+    observer::Observer,
+    replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing},
+};
 
 use super::Replication;
 use crate::{cluster::routing::Route, system::clock};
 
 /// How long an order waits for its slot's shard. Nearly all commands hold a shard for microseconds.
 const LOCK_PATIENCE: Duration = Duration::from_micros(500);
+
+/// In a calm cluster a change stays listed for this long after the replicas have it. By then a member that has not got
+/// it is suspected.
+const CHANGES_KEPT_MS: u64 = 1_000;
+/// Older changes are dropped when the cluster has been calm for this long. A member that is back has asked by then.
+const CALM_MS: u64 = 5_000;
+/// The change lists may use this part of `maxmemory` …
+const CHANGES_SHARE: u64 = 32;
+/// … or this many bytes if there is no limit.
+const CHANGES_BYTES_WITHOUT_LIMIT: u64 = 64 * 1024 * 1024;
 
 /// The data plane on the node's store.
 pub struct Plane {
@@ -23,22 +36,15 @@ pub struct Plane {
     now_ms: fn() -> u64,
     /// Whether routes have changed since the waiting requests were last woken.
     has_new_routes: bool,
+    /// Whether a slot's content has changed since then other than by a command.
+    has_other_content: bool,
+    /// For [`Plane::tend_changes`]: its last call, the end of the last trouble, and the oldest change that is needed.
+    tended_ms: u64,
+    calm_since_ms: u64,
+    kept_from_ms: u64,
     /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
     /// whose shard stays locked soon counts as dead ([`crate::node::progress`]).
     late: BTreeMap<u16, VecDeque<Order>>,
-}
-
-/// An order for one slot.
-#[derive(Debug)]
-enum Order {
-    SetInDoubt(bool),
-    Own { epoch: u64, start: Start, replicas: Vec<Identity> },
-    Follow { epoch: u64, owner: Option<Identity>, follow: Follow },
-    StopReplica(Identity),
-    ListReplica(Identity),
-    Park,
-    Unpark,
-    HandOff(Row),
 }
 
 impl Plane {
@@ -51,14 +57,27 @@ impl Plane {
     /// The same with another clock.
     #[must_use]
     pub fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
-        Self { replication, now_ms, has_new_routes: false, late: BTreeMap::new() }
+        Self {
+            replication,
+            now_ms,
+            has_new_routes: false,
+            has_other_content: false,
+            tended_ms: 0,
+            calm_since_ms: 0,
+            kept_from_ms: 0,
+            late: BTreeMap::new(),
+        }
     }
 
-    /// Wakes the requests that wait for changed routes. Call it after each batch of orders. Waking interrupts every
-    /// worker, which is too expensive for each single slot.
+    /// Wakes the requests that wait for changed routes, and invalidates the caches of clients if they may be wrong now.
+    /// Call it after each batch of orders. Both are too expensive for each single slot.
     pub fn publish_routes(&mut self) {
         if std::mem::take(&mut self.has_new_routes) {
             self.replication.node.cluster.routing.publish();
+        }
+        let hub = &self.replication.node.hub;
+        if std::mem::take(&mut self.has_other_content) && hub.interest().tracking() {
+            hub.invalidated_all(0, None);
         }
     }
 
@@ -75,60 +94,72 @@ impl Plane {
         }
     }
 
-    fn order(&mut self, slot: u16, order: Order) {
-        if let Some(late) = self.late.get_mut(&slot) {
-            late.push_back(order);
-        } else if !self.carry_out(slot, &order) {
-            self.late.insert(slot, VecDeque::from([order]));
-        }
-    }
-
     /// Carries out an order. Returns `false` if the slot's shard stays locked. The route follows from the slot's role
     /// in the store, and both change under the shard's lock.
     fn carry_out(&mut self, slot: u16, order: &Order) -> bool {
         let replication = self.replication.clone();
         let (cluster, now_ms) = (&replication.node.cluster, (self.now_ms)());
-        let followed = match order {
-            Order::Follow { epoch, owner, follow } => Some((self.route_to(*owner, *epoch), *follow == Follow::Replica)),
-            _ => None,
+        let route = match order {
+            Order::Follow { epoch, owner, .. } => self.route_to(*owner, *epoch),
+            _ => Route::Parked,
         };
         let streams: Vec<Arc<Outgoing>> = match order {
             Order::Own { replicas, .. } => replicas.iter().map(|to| replication.outgoing(*to, slot)).collect(),
+            Order::Admit { to, .. } => vec![replication.outgoing(*to, slot)],
             _ => Vec::new(),
         };
         let done = self.try_control(slot, |control| {
-            let epoch = control.position().epoch;
-            let mut lost = None;
+            let mut has_other_content = false;
             match order {
-                Order::SetInDoubt(is_in_doubt) => control.set_in_doubt(*is_in_doubt),
-                Order::Own { epoch, start, .. } => control.own(*epoch, *start == Start::Warm, &streams, now_ms),
-                Order::Follow { epoch, follow, .. } => _ = control.follow(*epoch, role_of(*follow), now_ms),
-                Order::StopReplica(to) => control.stop_replica(*to, now_ms),
-                Order::ListReplica(to) => control.list_replica(*to),
+                Order::Doubt(is_in_doubt) => control.set_in_doubt(*is_in_doubt),
+                Order::Own { epoch, start, .. } => {
+                    has_other_content = *start != Start::Continued || control.role() == Role::Filling;
+                    control.own(*epoch, *start != Start::Empty, &streams, now_ms);
+                }
+                Order::Follow { epoch, is_replica, .. } => {
+                    has_other_content = control.is_sealed();
+                    cluster.routing.set(slot, route, control.follow(*epoch, *is_replica, now_ms));
+                }
+                Order::Discard => {
+                    control.discard();
+                    cluster.routing.forget_replica(slot);
+                }
+                Order::Fill(to) => replication.enqueue_fill(slot, *to),
+                Order::Merge(theirs) => {
+                    let deleted = control.merge(theirs, now_ms, clock::boot_ms());
+                    replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
+                    has_other_content = deleted > 0;
+                }
+                Order::Admit { to, theirs, row } => {
+                    let is_begun = codec::encode(row).is_ok_and(|row| control.admit(&streams[0], theirs, &row, now_ms));
+                    match is_begun.then(|| control.fill(*to, now_ms)) {
+                        Some(FillStep::More(_)) => replication.enqueue_fill(slot, *to),
+                        Some(FillStep::Done(_) | FillStep::Gone) => {}
+                        None => replication.tell(slot, Event::Lost { epoch: row.epoch, to: *to }),
+                    }
+                }
+                Order::List(to) => control.list_replica(*to),
+                Order::Stop(to) => {
+                    replication.cancel_fill(slot, to);
+                    control.stop_replica(*to, now_ms);
+                }
                 Order::Park => control.park(now_ms),
                 Order::Unpark => _ = control.unpark(),
-                // If the stream to the new owner has just failed, report the replica as lost.
-                Order::HandOff(row) if !control.hand_off(&row_to_wire(row), now_ms) => lost = Some(row.owner),
-                Order::HandOff(_) => {}
+                Order::Yield => control.yield_to_rival(),
             }
-            match (control.role(), followed) {
-                (Role::Owner, _) => cluster.routing.set(slot, Route::Mine, false),
-                (Role::Parked, _) => cluster.routing.set(slot, Route::Parked, false),
-                (role, Some((route, is_listed))) => {
-                    cluster.routing.set(slot, route, is_listed && role == Role::Replica);
-                }
-                (_, None) => {}
+            match control.role() {
+                Role::Owner => cluster.routing.set(slot, Route::Mine, false),
+                Role::Parked => cluster.routing.set(slot, Route::Parked, false),
+                _ => {}
             }
-            (lost.map(|to| PlaneEvent::ReplicaLost { slot, epoch, to }), control.streams())
+            (has_other_content, if *order == Order::Park { control.streams() } else { Vec::new() })
         });
-        let Some((lost, streams)) = done else { return false };
-        lost.into_iter().for_each(|event| replication.tell(event));
-        if matches!(order, Order::Park) {
-            // Replicas that have applied all effects already are reported at once.
-            streams.iter().for_each(|outgoing| replication.forward_events(outgoing));
-        }
+        let Some((has_other_content, parked)) = done else { return false };
+        // Replicas that have applied all effects already are reported at once.
+        parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
+        self.has_other_content |= has_other_content;
         self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
-        if !matches!(order, Order::SetInDoubt(true) | Order::StopReplica(_) | Order::Park | Order::Unpark) {
+        if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
             // Writes that wait for replicas check the slot again.
             cluster.awaited.remove(slot);
         }
@@ -142,12 +173,30 @@ impl Plane {
         self.replication.node.store.try_control(slot, Instant::now() + patience, change)
     }
 
-    /// Starts to count effects. Must run before the first order that may give a slot replicas.
-    fn begin(&self) {
-        let node = &self.replication.node;
-        if node.cluster.routing.is_clustered() {
-            node.store.record_effects(true);
+    /// Reads the slot's state in the store, unless orders wait for it.
+    fn look<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
+        if self.late.contains_key(&slot) { None } else { self.try_control(slot, read) }
+    }
+
+    /// Sets the clock and the limits of the change lists. Call it with every tick.
+    pub fn tend_changes(&mut self, is_calm: bool) {
+        let (node, now_ms) = (&self.replication.node, clock::boot_ms());
+        // After a freeze the view is old, and seems calm.
+        if !is_calm || now_ms > self.tended_ms + CHANGES_KEPT_MS {
+            self.calm_since_ms = now_ms;
         }
+        self.tended_ms = now_ms;
+        if now_ms >= self.calm_since_ms + CALM_MS {
+            let lag_ms = self.replication.lag((self.now_ms)()).ms;
+            self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGES_KEPT_MS).max(self.kept_from_ms);
+        }
+        let settings = node.settings.load();
+        let bytes_max = match settings.maxmemory_bytes {
+            0 => CHANGES_BYTES_WITHOUT_LIMIT,
+            limit => limit / CHANGES_SHARE,
+        };
+        node.store.changes().configure(bytes_max as usize, settings.cluster.write_acks > 0);
+        node.store.changes().tick(now_ms, self.kept_from_ms);
     }
 
     fn route_to(&self, owner: Option<Identity>, epoch: u64) -> Route {
@@ -161,108 +210,37 @@ impl Plane {
 }
 
 impl DataPlane for Plane {
-    fn set_in_doubt(&mut self, slot: u16, is_in_doubt: bool) {
-        self.order(slot, Order::SetInDoubt(is_in_doubt));
-    }
-
-    fn own(&mut self, slot: u16, epoch: u64, start: Start, replicas: &[Identity]) {
-        self.begin();
-        if !replicas.is_empty() {
-            self.replication.node.store.record_effects(true);
+    fn order(&mut self, slot: u16, order: Order) {
+        let node = &self.replication.node;
+        if node.cluster.routing.is_clustered() {
+            node.store.record_effects(true);
         }
-        self.order(slot, Order::Own { epoch, start, replicas: replicas.to_vec() });
+        if let Some(late) = self.late.get_mut(&slot) {
+            late.push_back(order);
+        } else if !self.carry_out(slot, &order) {
+            self.late.insert(slot, VecDeque::from([order]));
+        }
     }
 
-    fn follow(&mut self, slot: u16, epoch: u64, owner: Option<Identity>, follow: Follow) {
-        self.begin();
-        self.order(slot, Order::Follow { epoch, owner, follow });
+    fn held(&self, slot: u16) -> Option<Held> {
+        self.look(slot, |control| {
+            let data = match control.role() {
+                Role::Owner | Role::Parked => Data::Own,
+                Role::Replica => Data::Whole,
+                Role::Filling => Data::Part,
+                Role::Behind => Data::Behind,
+                Role::Nothing => return Held::default(),
+            };
+            Held { data, at: control.position() }
+        })
     }
 
-    fn start_replica(&mut self, slot: u16, to: Identity) {
-        self.replication.node.store.record_effects(true);
-        self.replication.enqueue_fill(slot, to);
-    }
-
-    fn stop_replica(&mut self, slot: u16, to: Identity) {
-        self.replication.cancel_fill(slot, &to);
-        self.order(slot, Order::StopReplica(to));
-    }
-
-    fn list_replica(&mut self, slot: u16, to: Identity) {
-        self.order(slot, Order::ListReplica(to));
-    }
-
-    fn park(&mut self, slot: u16) {
-        self.order(slot, Order::Park);
-    }
-
-    fn unpark(&mut self, slot: u16) {
-        self.order(slot, Order::Unpark);
-    }
-
-    fn hand_off(&mut self, row: &Row) {
-        self.order(row.slot, Order::HandOff(row.clone()));
+    fn changes(&self, slot: u16, len_max: usize) -> Option<ChangeList> {
+        self.look(slot, |control| control.changes(len_max, clock::boot_ms()))
     }
 
     fn unreachable(&self) -> Vec<Identity> {
         self.replication.unreachable()
-    }
-
-    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not generic over its lifetime")]
-    fn epoch_min(&self, slot: u16) -> Option<u64> {
-        self.try_control(slot, |control| control.epoch_min())
-    }
-
-    fn held(&self, slot: u16) -> Option<Held> {
-        if self.late.contains_key(&slot) {
-            return None;
-        }
-        let (role, at) = self.try_control(slot, |control| match control.role() {
-            // If the replica is not completed, the data from before is restored.
-            Role::Filling => (Role::Spare, control.aside().unwrap_or_default()),
-            role => (role, control.position()),
-        })?;
-        let at = Position { epoch: at.epoch, seq: at.seq };
-        Some(match role {
-            _ if at.epoch == 0 => Held::Nothing,
-            Role::Owner | Role::Parked | Role::Replica => Held::Replica(at),
-            Role::Spare => Held::Spare(at),
-            Role::Filling | Role::Nothing => Held::Nothing,
-        })
-    }
-}
-
-/// The slot's role in the store.
-fn role_of(follow: Follow) -> Role {
-    match follow {
-        Follow::Replica => Role::Replica,
-        Follow::Spare => Role::Spare,
-        Follow::Forward => Role::Nothing,
-    }
-}
-
-/// Converts a row to the form in which a handoff carries it.
-fn row_to_wire(row: &Row) -> replicate::Row {
-    replicate::Row {
-        slot: row.slot,
-        epoch: row.epoch,
-        version: row.version,
-        firm_epoch: row.claim.firm_epoch,
-        provisional: row.claim.provisional,
-        owner: row.owner,
-        replicas: row.replicas.clone(),
-    }
-}
-
-/// Converts a received row to the slot table's form.
-pub(super) fn row_from_wire(row: replicate::Row) -> Row {
-    Row {
-        slot: row.slot,
-        epoch: row.epoch,
-        version: row.version,
-        claim: Claim { firm_epoch: row.firm_epoch, provisional: row.provisional },
-        owner: row.owner,
-        replicas: row.replicas,
     }
 }
 
@@ -270,6 +248,6 @@ impl Replication {
     /// Reports a replica that could not be started: this node does not own the slot, or the stream overflows.
     pub(super) fn lost_before_it_began(&self, slot: u16, to: Identity) {
         let epoch = self.node.store.control(slot, |control| control.position()).epoch;
-        self.tell(PlaneEvent::ReplicaLost { slot, epoch, to });
+        self.tell(slot, Event::Lost { epoch, to });
     }
 }

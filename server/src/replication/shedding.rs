@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::Replication;
 use crate::{
+    cluster::problems,
     memory::pressure::{self, Demand},
     node::Node,
     session::blocking,
@@ -50,8 +51,12 @@ impl Replication {
     pub(super) fn shed(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {
-            if share > 0.0 {
-                self.node.memory.shed(ks, settings, outgoing.to, share, rng);
+            if share > 0.0 && self.node.memory.shed(ks, settings, outgoing.to, share, rng) {
+                self.node.cluster.problems.raise(
+                    problems::RECENT,
+                    "this node has room, but evicts keys because a member that replicates them is full".to_owned(),
+                    "give all members a maxmemory, and the smallest one more; 'rondache status' shows which is full",
+                );
             }
             is_full && !pressure::can_shed(ks, settings, outgoing.to)
         });

@@ -75,6 +75,12 @@ impl<'a> Args<'a> {
         self.ranges.get(index).map_or(&[], |range| self.at(*range))
     }
 
+    /// The length of the argument at `index`. Unlike [`Args::get`], it never joins the pieces of a long one.
+    #[inline]
+    pub(crate) fn len_of(&self, index: usize) -> usize {
+        self.storable(index).map_or_else(|| self.get(index).len(), |string| string.len())
+    }
+
     #[inline]
     fn at(&self, range: ArgRange) -> &'a [u8] {
         match self.buf.get(range.start as usize..range.end as usize) {

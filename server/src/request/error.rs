@@ -40,8 +40,8 @@ pub enum CommandError {
     /// A command of the transaction could not be queued.
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     ExecAbort,
-    /// The reply would be longer than the longest allowed value.
-    #[error("ERR the reply exceeds the maximum allowed size (proto-max-bulk-len)")]
+    /// The reply would need too much memory.
+    #[error("ERR the reply exceeds the maximum allowed size, and was dropped after the command had run")]
     ReplyTooLarge,
     /// Any other error: the text with its code, such as `ERR …` or `BUSYKEY …`.
     #[error("{0}")]

@@ -9,7 +9,9 @@ pub enum ForwardFailure {
     #[error("CLUSTERDOWN The node that owns this slot could not be reached in time; nothing was executed")]
     Unreachable,
     /// The slot had no owner, or a changing one, until the deadline. Nothing was executed.
-    #[error("TRYAGAIN The slot was changing its owner for too long; nothing was executed")]
+    #[error(
+        "TRYAGAIN The slot has had no owner for too long; nothing was executed. 'rondache status' shows whether it waits for dead members"
+    )]
     BetweenOwners,
     /// The slot's owner is dead, and without a quorum no replica takes over. Nothing was executed. The text starts as
     /// that of Redis Cluster does.
@@ -39,6 +41,17 @@ pub enum ForwardFailure {
          nothing was executed"
     )]
     TooFewCopies,
+    /// A script holds up the owner. Nothing was executed.
+    #[error(
+        "BUSY The node that owns this slot is busy running a script. SCRIPT KILL or FUNCTION KILL at any node ends it"
+    )]
+    Busy,
+    /// Two owners have died while they had the request, which only reads.
+    #[error("ERR two nodes have died while they had this request, so it is not sent to a third")]
+    TwoDeaths,
+    /// The replies to the other parts of the command have reached the limit.
+    #[error("ERR the reply exceeds the maximum allowed size")]
+    ReplyTooLarge,
     /// The request is longer than a frame between nodes may be.
     #[error("ERR the request is too long to be forwarded to the node that owns its slot")]
     TooLong,
@@ -48,7 +61,10 @@ impl ForwardFailure {
     /// Whether the same request may be sent again without being executed twice.
     #[must_use]
     pub fn is_retryable(self) -> bool {
-        matches!(self, Self::Unreachable | Self::BetweenOwners | Self::Down | Self::TooManyWait | Self::TooFewCopies)
+        matches!(
+            self,
+            Self::Unreachable | Self::BetweenOwners | Self::Down | Self::TooManyWait | Self::TooFewCopies | Self::Busy
+        )
     }
 }
 

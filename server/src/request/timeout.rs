@@ -87,6 +87,10 @@ pub enum TimeoutReply {
     NotFetched,
     /// The error of a login, which was withheld.
     WrongPassword,
+    /// CLIENT KILL with an address.
+    Ok,
+    /// CLIENT KILL with filters, and CLIENT UNBLOCK.
+    Count(usize),
 }
 
 impl TimeoutReply {
@@ -101,6 +105,8 @@ impl TimeoutReply {
                 reply.null();
                 reply.integer(0);
             }
+            TimeoutReply::Ok => reply.ok(),
+            TimeoutReply::Count(count) => reply.count(count),
             TimeoutReply::WrongPassword => reply.error(WRONG_PASSWORD.to_string()),
         }
     }

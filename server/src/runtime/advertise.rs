@@ -3,13 +3,19 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    thread,
+    time::{Duration, Instant},
 };
 
 use crate::{cluster::thread::seeds::Seed, config::settings::Settings};
 
+/// How long a start waits for the machine's first address, and how often it checks.
+const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Finds the node's address: that of the host name in `advertise`, or, for a node that listens on all interfaces, its
-/// own address on the route to a seed or to the internet. `None`: the node listens on a specific address, which is
-/// sufficient.
+/// own address on the route to a seed or to the internet, or the only one that it has. `None`: the node listens on a
+/// specific address, which is sufficient, or no address was found.
 ///
 /// # Errors
 /// The host name has no address.
@@ -23,12 +29,41 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
     if listen.is_none_or(|addr| !addr.ip().is_unspecified()) {
         return Ok(None);
     }
-    let seeds = seeds.iter().flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();
+    // A node with a secret and seeds is meant for a network, which may come up after it.
+    let deadline = Instant::now() + NETWORK_PATIENCE;
+    let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
+    for attempt in 0.. {
+        let own = own_addrs(prefers_v6);
+        let found = by_routes(seeds, prefers_v6).or(own.first().copied().filter(|_| own.len() == 1));
+        if found.is_some() || !own.is_empty() || !waits || Instant::now() >= deadline {
+            return Ok(found);
+        }
+        if attempt == 0 {
+            tracing::warn!(
+                "this machine has no address but loopback: waiting up to {NETWORK_PATIENCE:?} for its network"
+            );
+        }
+        thread::sleep(NETWORK_CHECK_INTERVAL);
+    }
+    Ok(None)
+}
+
+fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
+    let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|interface| interface.ip());
+    all.filter(|ip| !ip.is_loopback() && ip.is_ipv6() == is_v6).collect()
+}
+
+fn by_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
+    let seeds = seeds.iter().filter(|seed| seed.srv_name().is_none());
+    let seeds = seeds.flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();
     // These addresses are reserved for documentation. No packet is sent to them.
     let beyond: [IpAddr; 2] =
-        [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    let beyond = beyond.into_iter().filter(|ip| prefers_v6 || ip.is_ipv4()).map(|ip| SocketAddr::new(ip, 9));
-    Ok(seeds.chain(beyond).find_map(on_the_way_to))
+        [Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(), Ipv4Addr::new(192, 0, 2, 1).into()];
+    let beyond = beyond.into_iter().filter(|ip| ip.is_ipv6() == prefers_v6).map(|ip| SocketAddr::new(ip, 9));
+    // The machine's own name may be among the seeds, and resolve to loopback.
+    let own =
+        seeds.filter(|seed| seed.is_ipv6() == prefers_v6).filter_map(on_the_way_to).min_by_key(IpAddr::is_loopback);
+    own.or_else(|| beyond.filter_map(on_the_way_to).next())
 }
 
 fn resolve(host: &str, prefers_v6: bool) -> io::Result<IpAddr> {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`start`] | start and end |
 //! | `sockets`, `advertise` | the node's ports, and the address by which others reach it |
+//! | [`limits`] | fits the node to its open files and to its container's memory |
 //! | [`cluster`] | connects the cluster's state machines with store and sockets |
 //! | [`expiring`], `evicting` | remove keys in the background |
 //! | [`topology_push`] | notifies clients of new routes |
@@ -14,6 +15,7 @@ mod advertise;
 pub mod cluster;
 pub(crate) mod evicting;
 pub mod expiring;
+pub mod limits;
 pub mod local;
 pub mod periodic;
 mod sockets;

@@ -15,13 +15,12 @@ use std::{
 };
 
 use rondache_protocol::bus::hello::Refusal;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
 use super::{
     advertise,
-    cluster::{self, saved_users::UsersFile},
-    evicting, expiring,
+    cluster::{self, saved_catalog::CatalogFile},
+    evicting, expiring, limits,
     local::LocalNode,
     periodic,
     sockets::Sockets,
@@ -80,6 +79,9 @@ pub enum StartError {
     /// A seed in `join` is invalid.
     #[error("cannot join: {0}")]
     Join(#[from] SeedError),
+    /// `expect-nodes` is set, and `join` is not.
+    #[error("--expect-nodes needs --join, by which the nodes find each other")]
+    NoSeeds,
     /// The node could never join: see [`Settings::admits_node`].
     #[error("cannot join: {0}")]
     JoinWithoutSecret(Refusal),
@@ -138,23 +140,23 @@ impl Node {
         if !seeds.is_empty() {
             // With a password a node needs a cluster secret, even if all seeds are on its own machine.
             settings.admits_node(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
+        } else if settings.cluster.nodes_expected > 1 {
+            return Err(StartError::NoSeeds);
         }
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         let saved = find_saved(&settings)?;
-        let users = saved.as_ref().map(|saved| UsersFile::open(saved, &mut settings));
-        let users = users.transpose().map_err(StartError::Users)?;
+        let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
+        let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
-        let (sockets, bus) = Sockets::bind(&mut settings)?;
+        let (mut sockets, bus) = Sockets::bind(&mut settings)?;
         let tls = Loaded::load(&settings)?;
-        settings.clients_max = clients_allowed(settings.clients_max, settings.threads);
+        limits::fit_files(&mut settings);
         log_differences_from_redis(&settings);
         let node = Self::new(settings);
         node.tls.set(tls);
-        if let Some(remembered) = users.as_ref().and_then(UsersFile::remembered) {
-            node.cluster.control.remember(remembered);
-        }
+        catalog.iter_mut().for_each(|file| file.restore(&node));
         let memory = node.memory.clone();
         let _visit = memory.visit();
         node.apply_settings();
@@ -168,7 +170,9 @@ impl Node {
         node.store.prepare_slots();
         node.memory.note_empty();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());
-        threads.push(start_control(&node, sockets, workers.clone(), users).map_err(StartError::Thread)?);
+        let ports = std::mem::take(&mut sockets.clients);
+        threads.push(start_control(&node, sockets, catalog).map_err(StartError::Thread)?);
+        threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
         Ok(RunningNode { node, plain, tls, admin_addrs: settings.admin_addrs(), workers, threads })
@@ -242,11 +246,13 @@ impl RunningNode {
     /// Waits until the node has stopped. This takes at most `shutdown-timeout` after [`RunningNode::shutdown`], unless
     /// a command runs longer.
     pub fn wait(self) {
-        for thread in self.threads {
+        let join = |thread: thread::JoinHandle<()>| {
             if thread.join().is_err() {
                 tracing::error!("a thread of the node had panicked");
             }
-        }
+        };
+        self.threads.into_iter().for_each(join);
+        self.workers.take_reserve().into_iter().for_each(join);
         tracing::info!("stopped");
     }
 }
@@ -286,37 +292,46 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
     Ok(Some(SavedAt { path, before }))
 }
 
-/// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
-fn start_control(
+/// Starts the thread that accepts clients. It locks no shard, so that no command can keep operators out.
+fn start_listener(
     node: &Arc<Node>,
-    sockets: Sockets,
+    ports: Vec<listener::Port>,
     workers: Workers,
-    users: Option<UsersFile>,
 ) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
-    memory.spawn("control", move || {
-        runtime.block_on(control(node, sockets, workers, users));
-        // Does not wait for a disk that hangs.
-        runtime.shutdown_background();
-    })
-}
-
-async fn control(node: Arc<Node>, sockets: Sockets, workers: Workers, users: Option<UsersFile>) {
-    let mut writers = JoinSet::new();
-    writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
-    if let Some(users) = users {
-        writers.spawn(users.keep(node.clone()));
-    }
-    let mut tasks = JoinSet::new();
-    for port in sockets.clients {
+    for port in ports {
         let (node, workers) = (node.clone(), workers.clone());
-        tasks.spawn(async move {
+        runtime.spawn(async move {
             if let Err(error) = listener::accept(port, node.clone(), workers).await {
                 tracing::error!(%error, "cannot accept connections any more");
                 node.shutdown.cancel();
             }
         });
     }
+    memory.spawn("listener", move || runtime.block_on(workers.reassign(node)))
+}
+
+/// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
+fn start_control(
+    node: &Arc<Node>,
+    sockets: Sockets,
+    catalog: Option<CatalogFile>,
+) -> io::Result<thread::JoinHandle<()>> {
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
+    memory.spawn("control", move || {
+        runtime.block_on(control(node, sockets, catalog));
+        // Does not wait for a disk that hangs.
+        runtime.shutdown_background();
+    })
+}
+
+async fn control(node: Arc<Node>, sockets: Sockets, catalog: Option<CatalogFile>) {
+    let mut writers = JoinSet::new();
+    writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
+    if let Some(catalog) = catalog {
+        writers.spawn(catalog.keep(node.clone()));
+    }
+    let mut tasks = JoinSet::new();
     for socket in sockets.admin {
         let node = node.clone();
         tasks.spawn(async move {
@@ -406,8 +421,9 @@ fn log_addresses(settings: &Settings) {
 fn log_differences_from_redis(settings: &Settings) {
     if settings.ttl_jitter_percent > 0 {
         tracing::info!(
-            "relative TTLs are shortened at random by up to {} %, so that keys do not expire all at once; \
-             '--ttl-jitter 0' turns that off",
+            "SET shortens the TTLs of values from {} bytes at random by up to {} %, so that they do not expire all at \
+             once; '--ttl-jitter 0' turns that off",
+            settings.ttl_jitter_min_bytes,
             settings.ttl_jitter_percent
         );
     }
@@ -420,50 +436,4 @@ fn log_differences_from_redis(settings: &Settings) {
         );
     }
     parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).for_each(logging::warn_without_effect);
-}
-
-/// Files that the node needs in addition to its clients' sockets.
-const RESERVED: usize = 32;
-/// Files that each worker's runtime needs.
-const RESERVED_PER_THREAD: usize = 4;
-
-/// Raises the limit to what `clients_max` clients need. If that is not possible, logs a warning and returns the
-/// possible number of clients.
-pub(crate) fn clients_allowed(clients_max: usize, threads: usize) -> usize {
-    let reserved = RESERVED + RESERVED_PER_THREAD * threads;
-    let needed = clients_max.saturating_add(reserved) as u64;
-    let limit = getrlimit(Resource::Nofile);
-    // `None`: no limit.
-    let Some(current) = limit.current.filter(|current| *current < needed) else { return clients_max };
-    let raised = limit.maximum.map_or(needed, |maximum| maximum.min(needed));
-    let granted = match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum: limit.maximum }) {
-        Ok(()) => raised,
-        Err(_) => current,
-    };
-    if granted >= needed {
-        return clients_max;
-    }
-    let allowed = usize::try_from(granted).unwrap_or(usize::MAX).saturating_sub(reserved).max(1);
-    tracing::warn!(
-        open_files = granted,
-        needed,
-        "the system allows too few open files: maxclients is lowered from {clients_max} to {allowed}; 'ulimit -n {needed}' \
-         before the start would allow all"
-    );
-    allowed
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn few_clients_are_allowed_as_they_are() {
-        assert_eq!(clients_allowed(1, 1), 1);
-    }
-
-    #[test]
-    fn more_clients_than_files_are_lowered() {
-        assert!(clients_allowed(usize::MAX, 1) >= 1);
-    }
 }

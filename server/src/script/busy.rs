@@ -4,7 +4,8 @@
 //! get a BUSY error instead of waiting. The script can be killed as long as it has not written anything.
 //!
 //! In a cluster, the request to kill it may wait on a link of the very worker that runs the script. So the entry node
-//! also sends it through the control plane, which has threads of its own.
+//! also sends it through the control plane, which has threads of its own. A script that cannot be killed makes its node
+//! count as stalled, so that the other members take its slots over.
 
 use std::{
     sync::{
@@ -15,6 +16,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::command::Flags;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{args::OwnedArgs, error::CommandError};
@@ -83,13 +85,15 @@ impl Busy {
         self.len.load(Relaxed) > 0
     }
 
-    /// Returns an error if a script holds all shards. Otherwise a command can run if its own shards are free.
+    /// The error for a command with these flags. If no script holds all shards, a command with keys can run if its own
+    /// shards are free. Further scripts are refused, or they could occupy one thread after the other.
     #[cold]
-    pub(crate) fn refusal(&self) -> Option<CommandError> {
-        if !self.is_busy() {
+    pub(crate) fn refusal(&self, flags: Flags) -> Option<CommandError> {
+        if !self.is_busy() || flags.contains(Flags::ALLOW_BUSY) {
             return None;
         }
-        self.list.lock().iter().find(|overdue| overdue.holds_all).map(|overdue| overdue.kind.refusal())
+        let is_refused = flags.intersects(Flags::WHOLE_KEYSPACE | Flags::RUNS_COMMANDS);
+        self.list.lock().iter().find(|overdue| is_refused || overdue.holds_all).map(|overdue| overdue.kind.refusal())
     }
 
     /// The error for a command that has waited too long for a shard.

@@ -12,6 +12,8 @@
 use mlua::{Lua, LuaString, Table, Value};
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 
+use super::host::{Budget, Failure};
+
 /// The deepest nesting of tables in a reply.
 const DEPTH_MAX: usize = 200;
 
@@ -82,6 +84,7 @@ pub(super) struct ReplyReader<'r> {
     pub(crate) lua: &'r Lua,
     pub(crate) names: &'r Names,
     pub(crate) rest: &'r [u8],
+    pub(crate) budget: Budget<'r>,
 }
 
 impl<'r> ReplyReader<'r> {
@@ -98,7 +101,8 @@ impl<'r> ReplyReader<'r> {
         bytes
     }
 
-    fn values(&mut self, len: usize, depth: usize) -> mlua::Result<Value> {
+    fn values(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
+        self.budget.step(len * size_of::<u64>())?;
         let table = self.lua.create_table_with_capacity(len, 0)?;
         for index in 1..=len {
             let value = self.read(depth + 1)?;
@@ -107,7 +111,8 @@ impl<'r> ReplyReader<'r> {
         Ok(Value::Table(table))
     }
 
-    pub(super) fn read(&mut self, depth: usize) -> mlua::Result<Value> {
+    pub(super) fn read(&mut self, depth: usize) -> Result<Value, Failure> {
+        self.budget.step(0)?;
         let (lua, names) = (self.lua, self.names);
         let Some((kind, _)) = self.rest.split_first().filter(|_| depth < DEPTH_MAX) else { return Ok(Value::Nil) };
         let line = &self.line()[1..];
@@ -196,8 +201,6 @@ pub(crate) struct ResultWriter<'w, 'b> {
     pub(crate) reply: &'w mut ReplyWriter<'b>,
     /// The protocol version in which the script reads replies. In RESP2, `false` stands for null.
     pub(crate) reads: RespVersion,
-    /// The largest length of the reply buffer.
-    pub(crate) len_max: usize,
     /// Checks whether the script may continue.
     pub(crate) goes_on: &'w mut dyn FnMut() -> bool,
     pub(crate) written: u32,
@@ -209,7 +212,7 @@ impl ResultWriter<'_, '_> {
         if self.written.is_multiple_of(VALUES_PER_LOOK) && !(self.goes_on)() {
             return Err(Unwritable::Stopped);
         }
-        if self.reply.len() > self.len_max {
+        if !self.reply.has_room_for(0) {
             return Err(Unwritable::TooLarge);
         }
         match value {

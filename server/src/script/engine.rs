@@ -13,7 +13,7 @@ use super::{
     Interpreters, Kind, Scripts, api,
     convert::Names,
     functions::{Library, Registered},
-    host::{self, MEMORY_MAX, Step, without_limit},
+    host::{self, MEMORY_MAX, RAISING, Step, without_limit},
     texts::{Digest, Script, Texts},
 };
 use crate::request::{args::Args, error::CommandError};
@@ -25,7 +25,7 @@ const MEMORY_KEPT_MAX: usize = 16 * 1024 * 1024;
 const COMPILED_MAX: usize = 2048;
 
 /// The number of instructions between two calls of [`host::look`].
-const INSTRUCTIONS_PER_LOOK: u32 = 10_000;
+const INSTRUCTIONS_PER_LOOK: u32 = 1000;
 
 /// Smaller changes of an interpreter's memory are not added to the shared counter, so that most scripts do not write
 /// it.
@@ -49,11 +49,11 @@ type Loaded = (Arc<Library>, HashMap<Box<str>, Function>);
 pub(crate) struct Engine {
     pub(crate) lua: Lua,
     pub(crate) names: Rc<Names>,
-    eval_fields: Table,
+    options: api::Options,
     function_globals: Table,
     run: Function,
     run_function: Function,
-    set_loading: Function,
+    load_library: Function,
     /// Bound: [`COMPILED_MAX`].
     scripts: HashMap<Digest, (Arc<Script>, Function)>,
     /// The libraries that this thread has loaded. Removed and replaced ones are dropped when the next library is
@@ -62,7 +62,8 @@ pub(crate) struct Engine {
     /// [`Interpreters::generation`] when it was created.
     generation: u64,
     told_bytes: i64,
-    is_broken: bool,
+    /// Whether the interpreter itself has failed. Its state is unknown then, so it runs no further command.
+    is_broken: Cell<bool>,
 }
 
 thread_local! {
@@ -108,46 +109,38 @@ fn take_current(all: &Interpreters, kind: Kind) -> Option<Box<Engine>> {
     None
 }
 
-/// Calls [`host::look`] every `instructions` instructions, and ends the script if it has to stop.
-fn look_every(lua: &Lua, instructions: u32) -> mlua::Result<()> {
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| match host::look() {
-        Step::GoOn => Ok(VmState::Continue),
-        Step::Stop => {
-            if instructions > 1 {
-                // The script may catch this error. Then its next instruction fails again.
-                look_every(lua, 1)?;
-            }
-            Err(mlua::Error::runtime("the script was ended"))
-        }
-    })
-}
-
 impl Engine {
-    /// Restores the normal instruction hook after a script was stopped.
-    pub(crate) fn go_on(&mut self) {
-        self.is_broken |= look_every(&self.lua, INSTRUCTIONS_PER_LOOK).is_err();
-    }
-
     fn new(generation: u64) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS, LuaOptions::default())?;
-        let names = Rc::new(Names::new(&lua)?);
+        lua.set_named_registry_value(
+            RAISING,
+            lua.globals().raw_get::<Table>("sandbox")?.raw_get::<Function>(RAISING)?,
+        )?;
+        let (names, options) = (Rc::new(Names::new(&lua)?), api::Options::default());
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let sandbox: Table = prelude.call(api::functions(&lua, &names)?)?;
+        let sandbox: Table = prelude.call(api::functions(&lua, &names, &options)?)?;
         // Code that a script compiles at run time gets the same globals.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
-        look_every(&lua, INSTRUCTIONS_PER_LOOK)?;
+        // If the script catches this error, its next instruction raises it again.
+        lua.set_global_hook(
+            HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_LOOK),
+            |_, _| match host::look() {
+                Step::GoOn => Ok(VmState::Continue),
+                Step::Stop => Err(mlua::Error::runtime("the script was ended")),
+            },
+        )?;
         lua.set_memory_limit(MEMORY_MAX)?;
         Ok(Self {
-            eval_fields: sandbox.raw_get("eval_fields")?,
             function_globals: sandbox.raw_get("function_globals")?,
             run: sandbox.raw_get("run")?,
             run_function: sandbox.raw_get("run_function")?,
-            set_loading: sandbox.raw_get("set_loading")?,
+            load_library: sandbox.raw_get("load_library")?,
             scripts: HashMap::new(),
             libraries: HashMap::new(),
             generation,
             told_bytes: 0,
-            is_broken: false,
+            is_broken: Cell::new(false),
+            options,
             names,
             lua,
         })
@@ -204,24 +197,25 @@ impl Engine {
         })
     }
 
-    /// Runs a script.
-    pub(crate) fn run(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
-        let run = || {
-            let (keys, argv) = self.tables_of(args, numkeys)?;
-            self.eval_fields.raw_set("KEYS", keys)?;
-            self.eval_fields.raw_set("ARGV", argv)?;
-            self.run.call::<(bool, Value)>(function)
+    /// Runs a script, or a function of a library.
+    pub(crate) fn run(&self, kind: Kind, function: &Function, args: &Args<'_>, numkeys: usize) -> Ended {
+        let run = match kind {
+            Kind::Script => &self.run,
+            Kind::Function => &self.run_function,
         };
-        ended(run())
+        self.options.reset();
+        self.ended(self.tables_of(args, numkeys).and_then(|(keys, argv)| run.call((function, keys, argv))))
     }
 
-    /// Calls a function of a library.
-    pub(crate) fn call(&self, function: Function, args: &Args<'_>, numkeys: usize) -> Ended {
-        let run = || {
-            let (keys, argv) = self.tables_of(args, numkeys)?;
-            self.run_function.call::<(bool, Value)>((function, keys, argv))
-        };
-        ended(run())
+    fn ended(&self, outcome: mlua::Result<(bool, Value)>) -> Ended {
+        match outcome {
+            Ok((true, value)) => Ended::Returned(value),
+            Ok((false, error)) => Ended::Raised(error),
+            Err(error) => {
+                self.is_broken.set(true);
+                Ended::Failed(error.to_string())
+            }
+        }
     }
 
     /// Runs a library's code, and returns the functions that it registers.
@@ -235,11 +229,8 @@ impl Engine {
             mlua::Error::SyntaxError { message, .. } => format!("Error compiling function: {message}"),
             error => format!("Error compiling function: {error}"),
         })?;
-        let failed = |error: mlua::Error| format!("Error registering functions: ERR {error}");
-        self.set_loading.call::<()>(true).map_err(failed)?;
-        let (outcome, registered) = super::functions::while_registering(|| self.run.call::<(bool, Value)>(chunk));
-        self.set_loading.call::<()>(false).map_err(failed)?;
-        match ended(outcome) {
+        let (outcome, registered) = super::functions::while_registering(|| self.load_library.call(chunk));
+        match self.ended(outcome) {
             Ended::Returned(_) => Ok(registered),
             Ended::Raised(Value::Table(error)) => {
                 let text = self.names.error_of(&error).map(|(text, _)| text).unwrap_or_default();
@@ -270,13 +261,11 @@ impl Engine {
     fn settle(&mut self, all: &Interpreters) -> bool {
         let mut used = self.lua.used_memory();
         if used > MEMORY_KEPT_MAX {
-            // The arguments of the last script are still referenced, and may be large.
-            let emptied = self.lua.create_table().and_then(|empty| self.eval_fields.raw_set("ARGV", empty));
-            let collected = emptied.and_then(|()| self.lua.gc_collect());
+            let collected = self.lua.gc_collect();
             used = self.lua.used_memory();
-            self.is_broken |= collected.is_err() || used > MEMORY_KEPT_MAX;
+            *self.is_broken.get_mut() |= collected.is_err() || used > MEMORY_KEPT_MAX;
         }
-        if self.is_broken {
+        if self.is_broken.get() {
             all.bytes.fetch_sub(self.told_bytes, Ordering::Relaxed);
             return false;
         }
@@ -292,12 +281,4 @@ impl Engine {
 /// The text of an error that is not a table.
 pub(crate) fn text_of(error: &Value) -> String {
     error.to_string().unwrap_or_else(|error| error.to_string())
-}
-
-fn ended(outcome: mlua::Result<(bool, Value)>) -> Ended {
-    match outcome {
-        Ok((true, value)) => Ended::Returned(value),
-        Ok((false, error)) => Ended::Raised(error),
-        Err(error) => Ended::Failed(error.to_string()),
-    }
 }

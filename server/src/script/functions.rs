@@ -22,7 +22,7 @@ use super::{
     host::{Failure, Returned},
     texts::SharedReach,
 };
-use crate::{request::error::CommandError, system::clock};
+use crate::request::error::CommandError;
 
 /// A function as its library registers it.
 pub(super) struct Registered {
@@ -294,10 +294,6 @@ pub(crate) struct Libraries {
     /// Changes with each change of the libraries. Versions are unique in the process, because a process may run several
     /// nodes. 0: there has never been a library.
     version: AtomicU64,
-    /// How often the libraries changed.
-    pub(crate) changes: AtomicU64,
-    /// When they last changed (by [`clock::boot_ms`]).
-    pub(crate) changed_ms: AtomicU64,
 }
 
 static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
@@ -340,8 +336,6 @@ impl Libraries {
 
     /// Publishes a change. `current` must be locked.
     fn note_change(&self) {
-        self.changes.fetch_add(1, Ordering::Relaxed);
-        self.changed_ms.store(clock::boot_ms(), Ordering::Relaxed);
         self.version.store(NEXT_VERSION.fetch_add(1, Ordering::Relaxed), Ordering::Release);
     }
 

@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Value};
+use mlua::{Function, LightUserData, Lua, MultiValue, Value};
 use rondache_protocol::resp::writer::RespVersion;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
@@ -22,11 +22,11 @@ pub(crate) enum Step {
 
 /// The running script, as the server's functions use it.
 pub(crate) trait Host {
-    /// Runs a command and writes its reply, which may be an error.
-    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>);
+    /// Runs a command and writes its reply, which may be an error. It is one if the reply would exceed `len_max` bytes.
+    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize);
     /// Sets the protocol version in which the script reads replies.
     fn set_resp(&mut self, version: RespVersion);
-    /// Called every few thousand instructions. Decides whether the script may continue.
+    /// Called every thousand instructions. Decides whether the script may continue.
     fn look(&mut self) -> Step;
     /// Whether the script's user may call a command. `None`: there is no such command.
     fn may_call(&mut self, args: &Args<'_>) -> Option<bool>;
@@ -58,16 +58,25 @@ pub(super) fn look() -> Step {
     with_host(|host| host.look()).unwrap_or(Step::GoOn)
 }
 
-/// Why a library's function failed: a message for the script, or an error of the interpreter.
+/// Why a library's function failed.
 #[derive(Debug)]
 pub(super) enum Failure {
+    /// A message. The script's position is put before it.
     Text(String),
-    Lua(mlua::Error),
+    /// A message about the argument with this number, counted from 1.
+    Argument(usize, String),
+    /// A value that is raised as it is.
+    Value(Value),
+    /// The script has reached its memory limit.
+    Memory,
 }
 
 impl From<mlua::Error> for Failure {
     fn from(error: mlua::Error) -> Self {
-        Self::Lua(error)
+        match error {
+            mlua::Error::MemoryError(_) => Self::Memory,
+            error => Self::Text(error.to_string()),
+        }
     }
 }
 
@@ -86,37 +95,30 @@ impl From<&str> for Failure {
 /// The return values of a library's function.
 pub(super) type Returned = Result<MultiValue, Failure>;
 
-/// The value that was raised last. Rust functions can only raise errors of the interpreter's own type. When the sandbox
-/// catches such an error, it replaces the error by this value: see `caught` and `located` in `prelude.lua`.
-struct Raised(Value);
+/// The most values that a function returns. The stack of a call has 8,000 places.
+pub(super) const RESULTS_MAX: usize = 7990;
 
-pub(super) fn raise<T>(lua: &Lua, value: Value) -> mlua::Result<T> {
-    lua.set_app_data(Raised(value));
-    Err(mlua::Error::runtime("an error of the server"))
-}
+/// The name of `sandbox.raising` in the interpreter's registry.
+pub(super) const RAISING: &str = "raising";
 
-/// The value that was raised last.
-pub(super) fn take_raised(lua: &Lua) -> Value {
-    lua.remove_app_data::<Raised>().map_or(Value::Nil, |raised| raised.0)
-}
-
-/// Creates a library's function. Its errors are strings that begin with the script's position, as in Lua's own
-/// libraries.
-pub(super) fn fallible(
-    lua: &Lua,
-    run: impl Fn(&Lua, MultiValue) -> Returned + 'static,
-) -> mlua::Result<mlua::Function> {
-    lua.create_function(move |lua, args: MultiValue| match run(lua, args) {
-        Ok(values) => Ok(values),
-        Err(Failure::Text(text)) => {
-            let text = match place(lua, 1) {
-                Some((source, line)) => format!("{}:{line}: {text}", source.trim_start_matches('@')),
-                None => text,
-            };
-            raise(lua, Value::String(lua.create_string(text)?))
-        }
-        Err(Failure::Lua(error)) => Err(error),
-    })
+/// Creates a library's function, which raises errors as Lua's own functions do. `call_host` in
+/// `server/lua/c/sandbox.c` describes the results that stand for a failure.
+pub(super) fn fallible(lua: &Lua, run: impl Fn(&Lua, MultiValue) -> Returned + 'static) -> mlua::Result<Function> {
+    let function = lua.create_function(move |lua, args: MultiValue| {
+        let text = |text: String, how: Value| match lua.create_string(text) {
+            Ok(text) => (Value::String(text), how),
+            Err(_) => (Value::Nil, Value::Boolean(false)),
+        };
+        let (value, how) = match run(lua, args) {
+            Ok(values) => return Ok(values),
+            Err(Failure::Text(message)) => text(message, Value::Boolean(true)),
+            Err(Failure::Argument(number, message)) => text(message, Value::Integer(number as i64)),
+            Err(Failure::Value(value)) => (value, Value::Nil),
+            Err(Failure::Memory) => (Value::Nil, Value::Boolean(false)),
+        };
+        Ok(MultiValue::from_vec(vec![Value::LightUserData(LightUserData(std::ptr::dangling_mut())), value, how]))
+    })?;
+    lua.named_registry_value::<Function>(RAISING)?.call(function)
 }
 
 /// Creates a function of `redis`. Its errors are tables, like the errors of commands.
@@ -124,12 +126,11 @@ pub(super) fn answering(
     lua: &Lua,
     names: &Rc<Names>,
     run: impl Fn(&Lua, MultiValue) -> Returned + 'static,
-) -> mlua::Result<mlua::Function> {
+) -> mlua::Result<Function> {
     let names = names.clone();
-    lua.create_function(move |lua, args: MultiValue| match run(lua, args) {
-        Ok(values) => Ok(values),
-        Err(Failure::Text(text)) => raise(lua, names.new_error(lua, format!("ERR {text}").as_bytes())?),
-        Err(Failure::Lua(error)) => Err(error),
+    fallible(lua, move |lua, args| match run(lua, args) {
+        Err(Failure::Text(text)) => Err(Failure::Value(names.new_error(lua, format!("ERR {text}").as_bytes())?)),
+        returned => returned,
     })
 }
 
@@ -147,29 +148,78 @@ pub(super) fn one(value: Value) -> Returned {
     Ok(MultiValue::from_vec(vec![value]))
 }
 
+/// The name that Lua's `type` returns.
+pub(super) fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) | Value::Error(_) | Value::Other(_) => "userdata",
+        value => value.type_name(),
+    }
+}
+
+fn wrong_type(args: &MultiValue, index: usize, expected: &str) -> Failure {
+    Failure::Argument(index + 1, format!("{expected} expected, got {}", args.get(index).map_or("no value", type_name)))
+}
+
 /// An argument that must be a string. Numbers are converted, as in Lua.
-pub(super) fn string_arg(lua: &Lua, args: &MultiValue, index: usize, name: &str) -> Result<mlua::LuaString, Failure> {
-    let value = args.get(index).cloned().unwrap_or(Value::Nil);
-    let found = if args.len() > index { value.type_name() } else { "no value" };
-    lua.coerce_string(value)?
-        .ok_or_else(|| format!("bad argument #{} to '{name}' (string expected, got {found})", index + 1).into())
+pub(super) fn string_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<mlua::LuaString, Failure> {
+    lua.coerce_string(args.get(index).cloned().unwrap_or_default())?.ok_or_else(|| wrong_type(args, index, "string"))
+}
+
+/// An argument that must be a number. Strings are converted, as in Lua.
+pub(super) fn number_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64, Failure> {
+    lua.coerce_number(args.get(index).cloned().unwrap_or_default())?.ok_or_else(|| wrong_type(args, index, "number"))
+}
+
+/// As [`number_arg`], for an argument that may be nil or missing.
+pub(super) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<Option<f64>, Failure> {
+    args.get(index).filter(|value| !value.is_nil()).map(|_| number_arg(lua, args, index)).transpose()
 }
 
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(super) const MEMORY_MAX: usize = 256 * 1024 * 1024;
 
+/// The bytes that the script may still allocate.
+pub(super) fn room(lua: &Lua) -> usize {
+    MEMORY_MAX.saturating_sub(lua.used_memory())
+}
+
 /// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
-/// creating most values.
-pub(super) fn without_limit<R>(lua: &Lua, work: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
+/// creating most values. `work` must keep to the limit with a [`Budget`].
+pub(super) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
     lua.set_memory_limit(0)?;
     let result = work();
     lua.set_memory_limit(MEMORY_MAX)?;
     result
 }
 
-/// Returns an error if the interpreter exceeds its memory limit. For work that runs inside [`without_limit`].
-pub(super) fn check_memory(lua: &Lua) -> Result<(), Failure> {
-    if lua.used_memory() > MEMORY_MAX { Err("not enough memory".into()) } else { Ok(()) }
+/// The number of steps between two looks of a [`Budget`] at the interpreter's memory and at the script.
+const STEPS_PER_LOOK: u32 = 1024;
+
+/// Keeps a function in Rust within the script's memory limit, and ends it when the script is killed.
+pub(super) struct Budget<'l> {
+    lua: &'l Lua,
+    room: usize,
+    steps: u32,
+}
+
+impl<'l> Budget<'l> {
+    pub(super) fn new(lua: &'l Lua) -> Self {
+        Self { lua, room: room(lua), steps: 0 }
+    }
+
+    /// Counts one value that is read or written. `buffered`: the length that the function's output will have with it.
+    /// That counts twice, because it is copied into the interpreter at the end.
+    pub(super) fn step(&mut self, buffered: usize) -> Result<(), Failure> {
+        self.steps = self.steps.wrapping_add(1);
+        if self.steps.is_multiple_of(STEPS_PER_LOOK) {
+            self.room = room(self.lua);
+            if look() == Step::Stop {
+                return Err("the script was ended".into());
+            }
+        }
+        if buffered < self.room / 2 { Ok(()) } else { Err(Failure::Memory) }
+    }
 }
 
 /// The number of stack frames that are searched for the script's position. Errors are raised near the top.

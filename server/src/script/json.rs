@@ -1,23 +1,28 @@
 //! The library `cjson`: JSON with the rules and error messages of lua-cjson 2.1.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, ops::RangeInclusive, rc::Rc};
 
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{
-    host::{Failure, Returned, check_memory, fallible, number, one, string_arg, without_limit},
+    host::{
+        Budget, Failure, Returned, fallible, number, one, optional_number_arg, string_arg, type_name, without_limit,
+    },
     numbers::general,
 };
 
 /// The deepest nesting, even if a script sets a higher limit. It keeps the thread's stack from overflowing.
 const DEPTH_MAX: i64 = 1000;
 
-/// The number of values between two checks of the memory limit.
-const VALUES_PER_CHECK: usize = 1024;
+/// The largest value of an option.
+const INT_MAX: i64 = i32::MAX as i64;
 
-/// The options that scripts can set. They also apply to later scripts on the same thread.
+/// A long string is encoded in pieces of this many bytes, with a check of the memory limit before each.
+const PIECE_LEN: usize = 64 * 1024;
+
+/// The options that scripts can set.
 #[derive(Clone, Debug)]
-struct Options {
+pub(super) struct Options {
     sparse_converts: bool,
     sparse_ratio: i64,
     sparse_safe: i64,
@@ -53,131 +58,142 @@ impl Default for Options {
     }
 }
 
-type Shared = Rc<RefCell<Options>>;
+/// The options of one instance of the library.
+pub(super) type Shared = Rc<RefCell<Options>>;
 
 /// The functions of the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(super) fn library(lua: &Lua, options: &Shared) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let options = Shared::default();
     let of_encode = options.clone();
     let encode = move |lua: &Lua, args: MultiValue| -> Returned {
         if args.len() != 1 {
-            return Err("bad argument #1 to 'encode' (expected 1 argument)".into());
+            return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
         let mut out = Vec::new();
-        Encoder { lua, options: &of_encode.borrow() }.write(&mut out, &args[0], 0)?;
+        Encoder { lua, options: &of_encode.borrow(), budget: Budget::new(lua) }.write(&mut out, &args[0], 0)?;
         one(Value::String(lua.create_string(out)?))
     };
     library.raw_set("encode", fallible(lua, encode)?)?;
     let of_decode = options.clone();
     let decode = move |lua: &Lua, args: MultiValue| -> Returned {
         if args.len() != 1 {
-            return Err("bad argument #1 to 'decode' (expected 1 argument)".into());
+            return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
-        let text = string_arg(lua, &args, 0, "decode")?;
+        let text = string_arg(lua, &args, 0)?;
         let text = text.as_bytes();
         if text.len() >= 2 && text[..2].contains(&0) {
             return Err("JSON parser does not support UTF-16 or UTF-32".into());
         }
         let options = of_decode.borrow().clone();
-        let mut decoder = Decoder { lua, options, text: &text, at: 0, values: 0, failure: None };
-        let value = without_limit(lua, || Ok(decoder.document()))?;
-        value.map(|value| MultiValue::from_vec(vec![value]))
+        let mut decoder = Decoder { lua, options, text: &text, at: 0, budget: Budget::new(lua), failure: None };
+        one(without_limit(lua, || decoder.document())?)
     };
     library.raw_set("decode", fallible(lua, decode)?)?;
-    library.raw_set("new", lua.create_function(|_, ()| Ok(()))?)?;
-    add_options(lua, &library, &options)?;
+    library.raw_set("new", fallible(lua, |lua, _| one(Value::Table(self::library(lua, &Shared::default())?)))?)?;
+    library.raw_set("null", Value::NULL)?;
+    library.raw_set("_NAME", "cjson")?;
+    library.raw_set("_VERSION", "2.1.0")?;
+    add_options(lua, &library, options)?;
     Ok(library)
 }
 
 /// Adds functions that set an option if they get an argument, and return its value.
 fn add_options(lua: &Lua, library: &Table, options: &Shared) -> mlua::Result<()> {
-    type Field = fn(&mut Options) -> &mut i64;
-    let integers: [(&str, i64, Field); 3] = [
-        ("encode_max_depth", DEPTH_MAX, |options| &mut options.encode_depth_max),
-        ("decode_max_depth", DEPTH_MAX, |options| &mut options.decode_depth_max),
-        ("encode_number_precision", 14, |options| &mut options.precision),
-    ];
-    for (name, max, field) in integers {
-        let options = options.clone();
-        let set = move |_: &Lua, args: MultiValue| -> Returned {
-            let mut options = options.borrow_mut();
-            let field = field(&mut options);
-            if let Some(value) = args.front().filter(|value| !value.is_nil()) {
-                let value = number(value).map(|value| value as i64).filter(|value| (1..=max).contains(value));
-                *field = value
-                    .ok_or_else(|| format!("bad argument #1 to '{name}' (expected integer between 1 and {max})"))?;
+    type Change = fn(&Lua, &MultiValue, &mut Options) -> Result<Vec<Value>, Failure>;
+    let changes: [(&str, usize, Change); 7] = [
+        ("encode_max_depth", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=INT_MAX, &mut o.encode_depth_max)?])),
+        ("decode_max_depth", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=INT_MAX, &mut o.decode_depth_max)?])),
+        ("encode_number_precision", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=14, &mut o.precision)?])),
+        ("encode_keep_buffer", 1, |lua, args, o| Ok(vec![switch(lua, args, &mut o.keeps_buffer)?])),
+        ("decode_invalid_numbers", 1, |lua, args, o| Ok(vec![switch(lua, args, &mut o.decode_invalid)?])),
+        ("encode_invalid_numbers", 1, |lua, args, o| {
+            if let Some(choice) = choice(lua, args, &["off", "on", "null"])? {
+                o.encode_invalid = [Invalid::Refused, Invalid::Written, Invalid::Null][choice];
             }
-            one(Value::Integer(*field))
-        };
-        library.raw_set(name, fallible(lua, set)?)?;
-    }
-    type Switch = fn(&mut Options) -> &mut bool;
-    let switches: [(&str, Switch); 2] = [
-        ("encode_keep_buffer", |options| &mut options.keeps_buffer),
-        ("decode_invalid_numbers", |options| &mut options.decode_invalid),
+            Ok(vec![match o.encode_invalid {
+                Invalid::Null => Value::String(lua.create_string("null")?),
+                shown => Value::Boolean(shown == Invalid::Written),
+            }])
+        }),
+        ("encode_sparse_array", 3, |lua, args, o| {
+            Ok(vec![
+                switch(lua, args, &mut o.sparse_converts)?,
+                integer(lua, args, 1, 0..=INT_MAX, &mut o.sparse_ratio)?,
+                integer(lua, args, 2, 0..=INT_MAX, &mut o.sparse_safe)?,
+            ])
+        }),
     ];
-    for (name, field) in switches {
+    for (name, args_max, change) in changes {
         let options = options.clone();
-        let set = move |_: &Lua, args: MultiValue| -> Returned {
-            let mut options = options.borrow_mut();
-            let field = field(&mut options);
-            if let Some(Value::Boolean(value)) = args.front() {
-                *field = *value;
+        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+            if args.len() > args_max {
+                return Err(Failure::Argument(args_max + 1, "found too many arguments".into()));
             }
-            one(Value::Boolean(*field))
+            change(lua, &args, &mut options.borrow_mut()).map(MultiValue::from_vec)
         };
-        library.raw_set(name, fallible(lua, set)?)?;
+        library.raw_set(name, fallible(lua, run)?)?;
     }
-    let of_invalid = options.clone();
-    let invalid = move |lua: &Lua, args: MultiValue| -> Returned {
-        let mut options = of_invalid.borrow_mut();
-        match args.front() {
-            Some(Value::Boolean(true)) => options.encode_invalid = Invalid::Written,
-            Some(Value::Boolean(false)) => options.encode_invalid = Invalid::Refused,
-            Some(Value::String(text)) if *text.as_bytes() == *b"null" => options.encode_invalid = Invalid::Null,
-            _ => {}
+    Ok(())
+}
+
+/// Sets an option to an argument, if that is given. Returns the option.
+fn integer(
+    lua: &Lua,
+    args: &MultiValue,
+    index: usize,
+    range: RangeInclusive<i64>,
+    option: &mut i64,
+) -> Result<Value, Failure> {
+    match optional_number_arg(lua, args, index)?.map(|value| value as i64) {
+        Some(value) if range.contains(&value) => *option = value,
+        Some(_) => {
+            return Err(Failure::Argument(
+                1,
+                format!("expected integer between {} and {}", range.start(), range.end()),
+            ));
         }
-        match options.encode_invalid {
-            Invalid::Null => one(Value::String(lua.create_string("null")?)),
-            shown => one(Value::Boolean(shown == Invalid::Written)),
+        None => {}
+    }
+    Ok(Value::Integer(*option))
+}
+
+/// As [`integer`], for an option that is on or off.
+fn switch(lua: &Lua, args: &MultiValue, option: &mut bool) -> Result<Value, Failure> {
+    *option = choice(lua, args, &["off", "on"])?.map_or(*option, |choice| choice == 1);
+    Ok(Value::Boolean(*option))
+}
+
+/// The index of the first argument among `words`. `false` stands for the first word, and `true` for the second.
+fn choice(lua: &Lua, args: &MultiValue, words: &[&str]) -> Result<Option<usize>, Failure> {
+    match args.front() {
+        None | Some(Value::Nil) => Ok(None),
+        Some(Value::Boolean(is_on)) => Ok(Some(usize::from(*is_on))),
+        Some(_) => {
+            let given = string_arg(lua, args, 0)?.to_string_lossy();
+            let index = words.iter().position(|word| *word == given);
+            index.map(Some).ok_or_else(|| Failure::Argument(1, format!("invalid option '{given}'")))
         }
-    };
-    library.raw_set("encode_invalid_numbers", fallible(lua, invalid)?)?;
-    let of_sparse = options.clone();
-    let sparse = move |_: &Lua, args: MultiValue| -> Returned {
-        let mut options = of_sparse.borrow_mut();
-        if let Some(Value::Boolean(converts)) = args.front() {
-            options.sparse_converts = *converts;
-        }
-        let whole = |index: usize| args.get(index).and_then(number).map(|value| (value as i64).max(0));
-        options.sparse_ratio = whole(1).unwrap_or(options.sparse_ratio);
-        options.sparse_safe = whole(2).unwrap_or(options.sparse_safe);
-        Ok(MultiValue::from_vec(vec![
-            Value::Boolean(options.sparse_converts),
-            Value::Integer(options.sparse_ratio),
-            Value::Integer(options.sparse_safe),
-        ]))
-    };
-    library.raw_set("encode_sparse_array", fallible(lua, sparse)?)
+    }
 }
 
 struct Encoder<'e> {
     lua: &'e Lua,
     options: &'e Options,
+    budget: Budget<'e>,
 }
 
 impl Encoder<'_> {
-    fn write(&self, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), Failure> {
+    fn write(&mut self, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), Failure> {
+        self.budget.step(out.len())?;
         match value {
             Value::Nil => out.extend_from_slice(b"null"),
             value if value.is_null() => out.extend_from_slice(b"null"),
             Value::Boolean(value) => out.extend_from_slice(if *value { b"true" } else { b"false" }),
             Value::Integer(value) => self.write_number(out, *value as f64)?,
             Value::Number(value) => self.write_number(out, *value)?,
-            Value::String(text) => write_string(out, &text.as_bytes()),
+            Value::String(text) => self.write_string(out, &text.as_bytes())?,
             Value::Table(table) => self.write_table(out, table, depth + 1)?,
-            value => return Err(format!("Cannot serialise {}: type not supported", value.type_name()).into()),
+            value => return Err(format!("Cannot serialise {}: type not supported", type_name(value)).into()),
         }
         Ok(())
     }
@@ -191,7 +207,7 @@ impl Encoder<'_> {
             }
             return Ok(());
         }
-        if value.fract() == 0.0 && value.abs() < 1e14 && self.options.precision == 14 {
+        if value.fract() == 0.0 && value != 0.0 && value.abs() < 1e14 && self.options.precision == 14 {
             out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
         } else {
             out.extend_from_slice(general(value, self.options.precision as usize).as_bytes());
@@ -210,7 +226,7 @@ impl Encoder<'_> {
             items += 1;
         }
         let options = self.options;
-        if options.sparse_ratio > 0 && max > items * options.sparse_ratio && max > options.sparse_safe {
+        if options.sparse_ratio > 0 && max > options.sparse_ratio.saturating_mul(items) && max > options.sparse_safe {
             if !options.sparse_converts {
                 return Err("Cannot serialise table: excessively sparse array".into());
             }
@@ -219,9 +235,9 @@ impl Encoder<'_> {
         Ok(Some(max).filter(|max| *max > 0))
     }
 
-    fn write_table(&self, out: &mut Vec<u8>, table: &Table, depth: i64) -> Result<(), Failure> {
-        if depth > self.options.encode_depth_max {
-            return Err(format!("Cannot serialise, excessive depth ({depth})").into());
+    fn write_table(&mut self, out: &mut Vec<u8>, table: &Table, depth: i64) -> Result<(), Failure> {
+        if depth > self.options.encode_depth_max.min(DEPTH_MAX) {
+            return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
         if let Some(len) = self.array_len(table)? {
             for index in 1..=len {
@@ -241,22 +257,31 @@ impl Encoder<'_> {
             let key = match key {
                 Value::String(_) | Value::Integer(_) | Value::Number(_) => self.lua.coerce_string(key)?,
                 key => {
-                    let kind = key.type_name();
+                    let kind = type_name(&key);
                     return Err(format!("Cannot serialise {kind}: table key must be a number or string").into());
                 }
             };
-            write_string(out, key.as_ref().map(|key| key.as_bytes()).as_deref().unwrap_or_default());
+            self.write_string(out, key.as_ref().map(|key| key.as_bytes()).as_deref().unwrap_or_default())?;
             out.push(b':');
             self.write(out, &value, depth)?;
         }
         out.push(b'}');
         Ok(())
     }
+
+    fn write_string(&mut self, out: &mut Vec<u8>, text: &[u8]) -> Result<(), Failure> {
+        out.push(b'"');
+        for piece in text.chunks(PIECE_LEN) {
+            self.budget.step(out.len())?;
+            escape(out, piece);
+        }
+        out.push(b'"');
+        Ok(())
+    }
 }
 
-fn write_string(out: &mut Vec<u8>, text: &[u8]) {
-    out.reserve(text.len() + 2);
-    out.push(b'"');
+fn escape(out: &mut Vec<u8>, text: &[u8]) {
+    out.reserve(text.len());
     for &byte in text {
         match byte {
             b'"' | b'\\' | b'/' => out.extend_from_slice(&[b'\\', byte]),
@@ -269,7 +294,6 @@ fn write_string(out: &mut Vec<u8>, text: &[u8]) {
             _ => out.push(byte),
         }
     }
-    out.push(b'"');
 }
 
 struct Decoder<'d> {
@@ -277,7 +301,7 @@ struct Decoder<'d> {
     options: Options,
     text: &'d [u8],
     at: usize,
-    values: usize,
+    budget: Budget<'d>,
     /// Why the last token is invalid.
     failure: Option<&'static str>,
 }
@@ -345,7 +369,8 @@ impl Decoder<'_> {
             self.at += 1;
         }
         let begins_at = self.at;
-        let Some(&byte) = self.text.get(self.at) else { return (Token::End, begins_at) };
+        // As in C, a zero byte ends the text.
+        let Some(&byte @ 1..) = self.text.get(self.at) else { return (Token::End, begins_at) };
         let simple = match byte {
             b'{' => Some(Token::ObjectBegin),
             b'}' => Some(Token::ObjectEnd),
@@ -368,10 +393,11 @@ impl Decoder<'_> {
         }
         let token = match byte {
             b'"' => self.string(),
-            b'-' | b'0'..=b'9' | b'+' | b'.' | b'i' | b'I' | b'n' | b'N' => self.number(),
+            b'-' | b'0'..=b'9' | b'+' | b'i' | b'I' | b'n' | b'N' => self.number(),
             _ => self.error("invalid token"),
         };
-        (token, begins_at)
+        let at = if matches!(token, Token::Error) { self.at } else { begins_at };
+        (token, at)
     }
 
     fn number(&mut self) -> Token {
@@ -459,16 +485,13 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, (token, at): (Token, usize), depth: i64) -> Result<Value, Failure> {
-        self.values += 1;
-        if self.values.is_multiple_of(VALUES_PER_CHECK) {
-            check_memory(self.lua)?;
-        }
+        self.budget.step(0)?;
         Ok(match token {
             Token::Text(text) => Value::String(self.lua.create_string(text)?),
             Token::Number(value) => Value::Number(value),
             Token::Boolean(value) => Value::Boolean(value),
             Token::Null => Value::NULL,
-            Token::ObjectBegin | Token::ArrayBegin if depth >= self.options.decode_depth_max => {
+            Token::ObjectBegin | Token::ArrayBegin if depth >= self.options.decode_depth_max.min(DEPTH_MAX) => {
                 return Err(format!("Found too many nested data structures ({})", depth + 1).into());
             }
             Token::ObjectBegin => self.object(depth + 1)?,

@@ -10,6 +10,8 @@
 //! ```
 //! A script runs on its worker's thread, with the shards of its keys locked. Clients and replicas see it as one atomic
 //! unit. Its effects are replicated, not its text.
+//!
+//! The libraries `string`, `table` and `math` are Lua's own ([`rondache_lua`]). Those that Redis adds are in this folder.
 
 mod api;
 pub(crate) mod busy;
@@ -21,11 +23,12 @@ pub(crate) mod host;
 mod json;
 mod msgpack;
 mod numbers;
-mod patterns;
 mod structs;
 pub(crate) mod texts;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+use rondache_lua as _;
 
 pub(crate) use self::{
     busy::{Busy, Kind},

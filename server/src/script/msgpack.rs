@@ -2,9 +2,9 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{
-    host::{Failure, Returned, check_memory, fallible, number, one, string_arg, without_limit},
-    numbers::number_arg,
+use super::host::{
+    Budget, Failure, RESULTS_MAX, Returned, fallible, number, number_arg, one, optional_number_arg, string_arg,
+    without_limit,
 };
 
 /// Tables nested deeper than this are encoded as nil.
@@ -13,38 +13,38 @@ const NESTING_MAX: usize = 16;
 /// Values nested deeper than this are an error.
 const DEPTH_MAX: usize = 200;
 
-/// The number of values between two checks of the memory limit.
-const VALUES_PER_CHECK: usize = 1024;
-
 const MISSING: &str = "Missing bytes in input.";
+const TOO_MANY: &str = "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
 const MALFORMED: &str = "Bad data format in input.";
 
 /// The functions of the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", fallible(lua, pack)?)?;
-    library.raw_set("unpack", fallible(lua, |lua, args| unpack(lua, &args, None, 0))?)?;
+    library.raw_set("unpack", fallible(lua, |lua, args| unpack(lua, &args, 0, 0))?)?;
     let unpack_one = |lua: &Lua, args: MultiValue| -> Returned {
-        let offset = if args.len() > 1 { number_arg(lua, &args, 1, "unpack_one")? as i64 } else { 0 };
-        unpack(lua, &args, Some(1), offset)
+        let offset = optional_number_arg(lua, &args, 1)?.unwrap_or(0.0) as i64;
+        unpack(lua, &args, 1, offset)
     };
     library.raw_set("unpack_one", fallible(lua, unpack_one)?)?;
     let unpack_limit = |lua: &Lua, args: MultiValue| -> Returned {
-        let limit = number_arg(lua, &args, 1, "unpack_limit")? as i64;
-        let offset = if args.len() > 2 { number_arg(lua, &args, 2, "unpack_limit")? as i64 } else { 0 };
-        unpack(lua, &args, Some(limit), offset)
+        let limit = number_arg(lua, &args, 1)? as i64;
+        let offset = optional_number_arg(lua, &args, 2)?.unwrap_or(0.0) as i64;
+        unpack(lua, &args, limit, offset)
     };
     library.raw_set("unpack_limit", fallible(lua, unpack_limit)?)?;
+    library.raw_set("_NAME", "cmsgpack")?;
+    library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     Ok(library)
 }
 
 fn pack(lua: &Lua, args: MultiValue) -> Returned {
     if args.is_empty() {
-        return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
+        return Err(Failure::Argument(0, "MessagePack pack needs input.".into()));
     }
-    let mut out = Vec::new();
+    let (mut out, mut budget) = (Vec::new(), Budget::new(lua));
     for value in &args {
-        write(&mut out, value, 0)?;
+        write(&mut out, &mut budget, value, 0)?;
     }
     one(Value::String(lua.create_string(out)?))
 }
@@ -65,7 +65,8 @@ fn write_len(out: &mut Vec<u8>, kinds: [Option<u8>; 3], len: usize) {
     }
 }
 
-fn write(out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<(), Failure> {
+fn write(out: &mut Vec<u8>, budget: &mut Budget<'_>, value: &Value, depth: usize) -> Result<(), Failure> {
+    budget.step(out.len() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
     match value {
         Value::String(text) => {
             let text = text.as_bytes();
@@ -86,7 +87,7 @@ fn write(out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<(), Failure> 
             out.push(0xcb);
             out.extend_from_slice(&value.to_be_bytes());
         }
-        Value::Table(table) if depth < NESTING_MAX => write_table(out, table, depth + 1)?,
+        Value::Table(table) if depth < NESTING_MAX => write_table(out, budget, table, depth + 1)?,
         _ => out.push(0xc0),
     }
     Ok(())
@@ -108,7 +109,7 @@ fn write_integer(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(&value.to_be_bytes()[8 - len..]);
 }
 
-fn write_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Failure> {
+fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth: usize) -> Result<(), Failure> {
     let (mut count, mut max) = (0_usize, 0.0_f64);
     let mut is_array = true;
     for pair in table.pairs::<Value, Value>() {
@@ -123,7 +124,7 @@ fn write_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Fai
             0..16 => out.push(0x90 | count as u8),
             _ => write_len(out, [None, Some(0xdc), Some(0xdd)], count),
         }
-        return (1..=count).try_for_each(|index| write(out, &table.raw_get(index)?, depth));
+        return (1..=count).try_for_each(|index| write(out, budget, &table.raw_get(index)?, depth));
     }
     match count {
         0..16 => out.push(0x80 | count as u8),
@@ -131,39 +132,37 @@ fn write_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Fai
     }
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        write(out, &key, depth)?;
-        write(out, &value, depth)?;
+        write(out, budget, &key, depth)?;
+        write(out, budget, &value, depth)?;
     }
     Ok(())
 }
 
-/// Reads up to `limit` values, starting at `offset`. With a limit, the first result is the next offset, or -1 at the
-/// end.
-fn unpack(lua: &Lua, args: &MultiValue, limit: Option<i64>, offset: i64) -> Returned {
-    let text = string_arg(lua, args, 0, "unpack")?;
+/// Reads up to `limit` values, starting at `offset`. The first result is the next offset, or -1 at the end. If both
+/// arguments are 0, it reads all values, and returns only them.
+fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> Returned {
+    let text = string_arg(lua, args, 0)?;
     let text = text.as_bytes();
     let len = text.len();
-    if offset < 0 || limit.is_some_and(|limit| limit < 0) {
-        let limit = limit.unwrap_or(0);
-        return Err(format!("Invalid request to unpack with offset of {offset} and limit of {limit}.").into());
+    if offset < 0 || limit < 0 {
+        return Err(format!("Invalid request to unpack with offset of {offset} and limit of {len}.").into());
     }
     let start = usize::try_from(offset).unwrap_or(usize::MAX);
     if start > len {
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     }
-    let mut reader = Reader { lua, rest: &text[start..], values: 0 };
+    let mut reader = Reader { lua, rest: &text[start..], budget: Budget::new(lua) };
     let mut values = Vec::new();
-    let limit = limit.map(|limit| if limit == 0 { usize::MAX } else { limit as usize });
-    let read = without_limit(lua, || {
+    let limit = (limit != 0 || offset != 0).then_some(limit as usize);
+    without_limit(lua, || {
         while !reader.rest.is_empty() && limit.is_none_or(|limit| values.len() < limit) {
-            match reader.read(0) {
-                Ok(value) => values.push(value),
-                failed => return Ok(failed),
+            if values.len() == RESULTS_MAX {
+                return Err(Failure::from(TOO_MANY));
             }
+            values.push(reader.read(0)?);
         }
-        Ok(Ok(Value::Nil))
+        Ok(())
     })?;
-    read?;
     if limit.is_some() {
         let goes_on_at = if reader.rest.is_empty() { -1 } else { (len - reader.rest.len()) as i64 };
         values.insert(0, Value::Integer(goes_on_at));
@@ -174,7 +173,7 @@ fn unpack(lua: &Lua, args: &MultiValue, limit: Option<i64>, offset: i64) -> Retu
 struct Reader<'r> {
     lua: &'r Lua,
     rest: &'r [u8],
-    values: usize,
+    budget: Budget<'r>,
 }
 
 impl Reader<'_> {
@@ -212,7 +211,8 @@ impl Reader<'_> {
         for _ in 0..len {
             let (key, value) = (self.read(depth + 1)?, self.read(depth + 1)?);
             if key.is_nil() || number(&key).is_some_and(f64::is_nan) {
-                return Err(MALFORMED.into());
+                let text = if key.is_nil() { "table index is nil" } else { "table index is NaN" };
+                return Err(Failure::Value(Value::String(self.lua.create_string(text)?)));
             }
             table.raw_set(key, value)?;
         }
@@ -220,10 +220,7 @@ impl Reader<'_> {
     }
 
     fn read(&mut self, depth: usize) -> Result<Value, Failure> {
-        self.values += 1;
-        if self.values.is_multiple_of(VALUES_PER_CHECK) {
-            check_memory(self.lua)?;
-        }
+        self.budget.step(0)?;
         if depth > DEPTH_MAX {
             return Err(MALFORMED.into());
         }
@@ -243,11 +240,11 @@ impl Reader<'_> {
             0xcc => integer(u8::from_be_bytes(self.array()?).into()),
             0xcd => integer(u16::from_be_bytes(self.array()?).into()),
             0xce => integer(u32::from_be_bytes(self.array()?).into()),
-            0xcf => Ok(Value::Number(u64::from_be_bytes(self.array()?) as f64)),
             0xd0 => integer(i8::from_be_bytes(self.array()?).into()),
             0xd1 => integer(i16::from_be_bytes(self.array()?).into()),
             0xd2 => integer(i32::from_be_bytes(self.array()?).into()),
-            0xd3 => integer(i64::from_be_bytes(self.array()?)),
+            // Redis reads the largest unsigned numbers as negative ones.
+            0xcf | 0xd3 => integer(i64::from_be_bytes(self.array()?)),
             0xd9..=0xdb => self.len(1 << (kind - 0xd9)).and_then(|len| self.string(len)),
             0xdc | 0xdd => self.len(2 << (kind - 0xdc)).and_then(|len| self.list(len, depth)),
             0xde | 0xdf => self.len(2 << (kind - 0xde)).and_then(|len| self.map(len, depth)),

@@ -1,10 +1,10 @@
 //! Numbers for scripts: the library `bit`, random numbers, and C's number format.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::Cell, rc::Rc};
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::host::{Failure, Returned, fallible, one};
+use super::host::{Failure, Returned, fallible, number_arg, one};
 
 /// Formats a number like C's `%.{precision}g`, which Lua and its libraries use.
 pub(super) fn general(value: f64, precision: usize) -> String {
@@ -33,18 +33,10 @@ pub(super) fn general(value: f64, precision: usize) -> String {
     format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs())
 }
 
-/// An argument that must be a number. Strings are converted, as in Lua.
-pub(super) fn number_arg(lua: &Lua, args: &MultiValue, index: usize, name: &str) -> Result<f64, Failure> {
-    let value = args.get(index).cloned().unwrap_or(Value::Nil);
-    let found = if args.len() > index { value.type_name() } else { "no value" };
-    lua.coerce_number(value)?
-        .ok_or_else(|| format!("bad argument #{} to '{name}' (number expected, got {found})", index + 1).into())
-}
-
-/// The lowest 32 bits of a number, as a signed integer.
+/// The lowest 32 bits of a rounded number, as a signed integer. Adding 2⁵² + 2⁵¹ moves them to the end of the mantissa,
+/// as LuaBitOp does.
 fn to_bits(value: f64) -> i32 {
-    const RANGE: f64 = 4_294_967_296.0;
-    value.round_ties_even().rem_euclid(RANGE) as u32 as i32
+    (value + 6_755_399_441_055_744.0).to_bits() as i32
 }
 
 type Fold = fn(i32, i32) -> i32;
@@ -57,9 +49,9 @@ pub(super) fn bit(lua: &Lua) -> mlua::Result<Table> {
     let folds: [(&str, Fold); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, fold) in folds {
         let run = move |lua: &Lua, args: MultiValue| -> Returned {
-            let mut bits = to_bits(number_arg(lua, &args, 0, name)?);
-            for index in 1..args.len() {
-                bits = fold(bits, to_bits(number_arg(lua, &args, index, name)?));
+            let mut bits = to_bits(number_arg(lua, &args, 0)?);
+            for index in (1..args.len()).rev() {
+                bits = fold(bits, to_bits(number_arg(lua, &args, index)?));
             }
             one(Value::Integer(bits.into()))
         };
@@ -74,7 +66,7 @@ pub(super) fn bit(lua: &Lua) -> mlua::Result<Table> {
     ];
     for (name, shift) in shifts {
         let run = move |lua: &Lua, args: MultiValue| -> Returned {
-            let (bits, by) = (number_arg(lua, &args, 0, name)?, number_arg(lua, &args, 1, name)?);
+            let (bits, by) = (number_arg(lua, &args, 0)?, number_arg(lua, &args, 1)?);
             one(Value::Integer(shift(to_bits(bits), to_bits(by) as u32 & 31).into()))
         };
         library.raw_set(name, fallible(lua, run)?)?;
@@ -82,7 +74,7 @@ pub(super) fn bit(lua: &Lua) -> mlua::Result<Table> {
     let singles: [(&str, Change); 3] = [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
     for (name, change) in singles {
         let run = move |lua: &Lua, args: MultiValue| -> Returned {
-            one(Value::Integer(change(to_bits(number_arg(lua, &args, 0, name)?)).into()))
+            one(Value::Integer(change(to_bits(number_arg(lua, &args, 0)?)).into()))
         };
         library.raw_set(name, fallible(lua, run)?)?;
     }
@@ -92,35 +84,45 @@ pub(super) fn bit(lua: &Lua) -> mlua::Result<Table> {
 
 /// `bit.tohex(x [, digits])`. A negative number of digits selects uppercase.
 fn tohex(lua: &Lua, args: MultiValue) -> Returned {
-    let bits = to_bits(number_arg(lua, &args, 0, "tohex")?) as u32;
-    let digits = if args.len() > 1 { to_bits(number_arg(lua, &args, 1, "tohex")?) } else { 8 };
+    let bits = to_bits(number_arg(lua, &args, 0)?) as u32;
+    let digits = if args.len() > 1 { to_bits(number_arg(lua, &args, 1)?) } else { 8 };
     let all = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
     let shown = digits.unsigned_abs().min(8) as usize;
     one(Value::String(lua.create_string(&all[8 - shown..])?))
 }
 
-/// Adds `random` and `randomseed`. Each interpreter has its own generator.
-pub(super) fn add_random(lua: &Lua, host: &Table) -> mlua::Result<()> {
-    let rng = Rc::new(RefCell::new(fastrand::Rng::new()));
-    let of_seed = rng.clone();
+/// The state of the generator after `math.randomseed`. `None`: the script has set no seed.
+pub(super) type Seeded = Rc<Cell<Option<u64>>>;
+
+/// A number from 0 up to 1. With a seed the generator is POSIX's `lrand48`, as in Redis.
+fn draw(seeded: &Seeded) -> f64 {
+    let Some(state) = seeded.get() else { return fastrand::f64() };
+    let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);
+    seeded.set(Some(state));
+    f64::from((state >> 17) as i32 % i32::MAX) / f64::from(i32::MAX)
+}
+
+/// Adds `random` and `randomseed`.
+pub(super) fn add_random(lua: &Lua, host: &Table, seeded: &Seeded) -> mlua::Result<()> {
+    let (of_random, of_seed) = (seeded.clone(), seeded.clone());
     let random = move |lua: &Lua, args: MultiValue| -> Returned {
-        let share = rng.borrow_mut().f64();
-        let whole = |index| number_arg(lua, &args, index, "random").map(f64::trunc);
-        let (from, to, checked) = match args.len() {
+        let share = draw(&of_random);
+        let whole = |index| number_arg(lua, &args, index).map(f64::trunc);
+        let (from, to) = match args.len() {
             0 => return one(Value::Number(share)),
-            1 => (1.0, whole(0)?, 1),
-            2 => (whole(0)?, whole(1)?, 2),
+            1 => (1.0, whole(0)?),
+            2 => (whole(0)?, whole(1)?),
             _ => return Err("wrong number of arguments".into()),
         };
         if from > to {
-            return Err(format!("bad argument #{checked} to 'random' (interval is empty)").into());
+            return Err(Failure::Argument(args.len(), "interval is empty".into()));
         }
         one(Value::Number((share * (to - from + 1.0)).floor() + from))
     };
     host.raw_set("random", fallible(lua, random)?)?;
     let seed = move |lua: &Lua, args: MultiValue| -> Returned {
-        let seed = number_arg(lua, &args, 0, "randomseed")? as i64;
-        *of_seed.borrow_mut() = fastrand::Rng::with_seed(seed as u64);
+        let seed = number_arg(lua, &args, 0)? as i64 as u32;
+        of_seed.set(Some(u64::from(seed) << 16 | 0x330e));
         Ok(MultiValue::new())
     };
     host.raw_set("randomseed", fallible(lua, seed)?)

@@ -3,17 +3,12 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{
-    host::{Failure, Returned, fallible, one, string_arg},
-    numbers::number_arg,
-};
+use super::host::{Budget, Failure, RESULTS_MAX, Returned, fallible, number_arg, one, optional_number_arg, string_arg};
 
 /// The longest integer, in bytes.
 const INTEGER_LEN_MAX: usize = 32;
 /// The alignment for `!` without a number.
 const ALIGNMENT_MAX: usize = 8;
-/// The longest result.
-const PACKED_LEN_MAX: usize = 512 * 1024 * 1024;
 
 /// The functions of the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
@@ -84,14 +79,16 @@ impl<'f> Format<'f> {
                 b'!' => {
                     self.alignment = self.number()?.unwrap_or(ALIGNMENT_MAX);
                     if !self.alignment.is_power_of_two() {
-                        return Err("alignment is not a power of 2".into());
+                        return Err(format!("alignment {} is not a power of 2", self.alignment).into());
                     }
                     continue;
                 }
-                _ => return Err(format!("invalid format option '{}'", option as char).into()),
+                _ => return Err(Failure::Argument(1, format!("invalid format option '{}'", option as char))),
             };
             let alignment = if matches!(option, b'c' | b's' | b'x') { 1 } else { len.min(self.alignment) };
-            let padding = position.next_multiple_of(alignment.max(1)) - position;
+            // By a mask, as in the original. That matters for lengths such as 3.
+            let mask = alignment.max(1) - 1;
+            let padding = (mask + 1 - (position & mask)) & mask;
             return Ok(Some(Field { option, len, padding }));
         }
     }
@@ -106,14 +103,13 @@ impl<'f> Format<'f> {
 }
 
 fn pack(lua: &Lua, args: MultiValue) -> Returned {
-    let format = string_arg(lua, &args, 0, "pack")?;
+    let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
     let (mut out, mut next) = (Vec::new(), 1);
+    let mut budget = Budget::new(lua);
     while let Some(field) = format.next(out.len())? {
-        if out.len() + field.padding + field.len > PACKED_LEN_MAX {
-            return Err("the result is too long".into());
-        }
+        budget.step(out.len() + field.padding)?;
         out.resize(out.len() + field.padding, 0);
         if field.option == b'x' {
             out.push(0);
@@ -121,27 +117,26 @@ fn pack(lua: &Lua, args: MultiValue) -> Returned {
         }
         match field.option {
             b's' | b'c' => {
-                let text = string_arg(lua, &args, next, "pack")?;
+                let text = string_arg(lua, &args, next)?;
                 let text = text.as_bytes();
                 let len = if field.len == 0 { text.len() } else { field.len };
-                let part = text
-                    .get(..len)
-                    .ok_or_else(|| Failure::from(format!("bad argument #{} to 'pack' (string too short)", next + 1)))?;
+                let part = text.get(..len).ok_or_else(|| Failure::Argument(next + 1, "string too short".into()))?;
+                budget.step(out.len() + len)?;
                 out.extend_from_slice(part);
                 if field.option == b's' {
                     out.push(0);
                 }
             }
             b'f' => {
-                let value = number_arg(lua, &args, next, "pack")? as f32;
+                let value = number_arg(lua, &args, next)? as f32;
                 out.extend(format.ordered(value.to_le_bytes().to_vec()));
             }
             b'd' => {
-                let value = number_arg(lua, &args, next, "pack")?;
+                let value = number_arg(lua, &args, next)?;
                 out.extend(format.ordered(value.to_le_bytes().to_vec()));
             }
             _ => {
-                let value = number_arg(lua, &args, next, "pack")?;
+                let value = number_arg(lua, &args, next)?;
                 let bits = if value < 0.0 { value as i64 as u64 } else { value as u64 };
                 let mut bytes = bits.to_le_bytes().to_vec();
                 bytes.resize(field.len, 0);
@@ -154,30 +149,35 @@ fn pack(lua: &Lua, args: MultiValue) -> Returned {
 }
 
 fn unpack(lua: &Lua, args: MultiValue) -> Returned {
-    const SHORT: &str = "bad argument #2 to 'unpack' (data string too short)";
-    let format = string_arg(lua, &args, 0, "unpack")?;
+    let short = || Failure::Argument(2, "data string too short".into());
+    let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
-    let data = string_arg(lua, &args, 1, "unpack")?;
+    let data = string_arg(lua, &args, 1)?;
     let data = data.as_bytes();
-    let from = if args.len() > 2 { number_arg(lua, &args, 2, "unpack")? } else { 1.0 };
+    let from = optional_number_arg(lua, &args, 2)?.unwrap_or(1.0);
     if from < 1.0 {
-        return Err("bad argument #3 to 'unpack' (offset must be 1 or greater)".into());
+        return Err(Failure::Argument(3, "offset must be 1 or greater".into()));
     }
     let mut at = from as usize - 1;
+    if at > data.len() {
+        return Err(short());
+    }
     let mut values = Vec::new();
     while let Some(field) = format.next(at)? {
+        if values.len() == RESULTS_MAX {
+            return Err("stack overflow (too many results)".into());
+        }
         at = at.saturating_add(field.padding);
-        let len = match (field.option, values.last()) {
-            (b'c', Some(Value::Integer(len))) if field.len == 0 => {
-                let len = usize::try_from(*len).map_err(|_| Failure::from(SHORT))?;
-                values.pop();
-                len
+        let len = match field.option {
+            b'c' if field.len == 0 => {
+                let previous = values.pop().map(|value| lua.coerce_number(value)).transpose()?.flatten();
+                let len = previous.ok_or("format 'c0' needs a previous size")?;
+                if len > -1.0 { len as usize } else { return Err(short()) }
             }
-            (b'c', _) if field.len == 0 => return Err("format 'c0' needs a previous size".into()),
             _ => field.len,
         };
-        let bytes = data.get(at..).and_then(|rest| rest.get(..len)).ok_or(SHORT)?;
+        let bytes = data.get(at..).and_then(|rest| rest.get(..len)).ok_or_else(short)?;
         at += len;
         match field.option {
             b'x' => {}
@@ -214,14 +214,14 @@ fn number(option: u8, bytes: &[u8]) -> Value {
 }
 
 fn size(lua: &Lua, args: MultiValue) -> Returned {
-    let format = string_arg(lua, &args, 0, "size")?;
+    let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
     let mut size: usize = 0;
     while let Some(field) = format.next(size)? {
         match field.option {
-            b's' => return Err("bad argument #1 to 'size' (variable-size format in size)".into()),
-            b'c' if field.len == 0 => return Err("bad argument #1 to 'size' (variable-length format)".into()),
+            b's' => return Err(Failure::Argument(1, "option 's' has no fixed size".into())),
+            b'c' if field.len == 0 => return Err(Failure::Argument(1, "option 'c0' has no fixed size".into())),
             _ => size = size.saturating_add(field.padding + field.len),
         }
     }

@@ -10,7 +10,6 @@ use rondache_store::types::hashing::KeyedMap;
 use sha1::{Digest as _, Sha1};
 
 use super::flags::ScriptFlags;
-use crate::system::clock;
 
 /// SHA-1 of a script's text.
 pub(crate) type Digest = [u8; 20];
@@ -113,10 +112,6 @@ pub(crate) struct Texts {
     /// Counts the new scripts, as a clock for [`Script::used_at`]. Uses write nothing as long as no script is added.
     newest: AtomicU64,
     evicted: AtomicU64,
-    /// How often all scripts were flushed.
-    pub(crate) flushes: AtomicU64,
-    /// When a script was last loaded, or the scripts were flushed (by [`clock::boot_ms`]).
-    pub(crate) changed_ms: AtomicU64,
 }
 
 impl Default for Texts {
@@ -127,8 +122,6 @@ impl Default for Texts {
             by_digest: Mutex::default(),
             newest: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
-            flushes: AtomicU64::new(0),
-            changed_ms: AtomicU64::new(0),
         }
     }
 }
@@ -164,13 +157,8 @@ impl Texts {
     ) -> Arc<Script> {
         let mut scripts = self.by_digest.lock();
         if let Some(script) = scripts.get(&digest) {
-            if loaded && !script.is_loaded.swap(true, Relaxed) {
-                self.changed_ms.store(clock::boot_ms(), Relaxed);
-            }
+            script.is_loaded.fetch_or(loaded, Relaxed);
             return script.clone();
-        }
-        if loaded {
-            self.changed_ms.store(clock::boot_ms(), Relaxed);
         }
         if !loaded {
             self.make_room(&mut scripts);
@@ -205,14 +193,14 @@ impl Texts {
     /// Drops all scripts.
     pub(crate) fn flush(&self) {
         let scripts = std::mem::take(&mut *self.by_digest.lock());
-        self.flushes.fetch_add(1, Relaxed);
-        self.changed_ms.store(clock::boot_ms(), Relaxed);
         scripts.values().for_each(|script| script.is_known.store(false, Relaxed));
     }
 
-    /// The scripts from SCRIPT LOAD.
-    pub(crate) fn loaded(&self) -> Vec<Arc<Script>> {
-        self.by_digest.lock().values().filter(|script| script.is_loaded.load(Relaxed)).cloned().collect()
+    /// Drops one script.
+    pub(crate) fn remove(&self, digest: &Digest) {
+        if let Some(script) = self.by_digest.lock().remove(digest) {
+            script.is_known.store(false, Relaxed);
+        }
     }
 
     /// The number of scripts, and their memory in bytes.

@@ -505,7 +505,7 @@ impl Runner {
         ks.random.set(self.rng.u64(..));
         ks.access_policy = self.settings.access_policy();
         ks.set_rules(&self.settings.shield);
-        if session.caller.is_node() {
+        if session.caller.is_node() || node.cluster.routing.is_clustered() {
             ks.retention = self.settings.cluster.retention(clock::boot_ms());
         }
         if node.pause.holds_writes(now_ms) {

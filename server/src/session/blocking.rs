@@ -12,6 +12,8 @@
 //! A read that waits for another client's load (`store::shield`) is blocked in the same way, but only as long as its
 //! client sends nothing more.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use parking_lot::Mutex;
 use rondache_protocol::{command::Group, resp::writer::ReplyWriter};
 use rondache_store::{
@@ -23,6 +25,7 @@ use super::execute::{Executor, Tools};
 use crate::{
     clients::{
         caller::Caller,
+        hub::tracking::OWN_ORIGIN,
         session::{ReplyMode, Session},
     },
     command::{
@@ -51,10 +54,12 @@ pub(super) fn enroll(
         true => executor.node.clients.standing_in(executor.ks.reader.id, &session.client),
         false => session.client.clone(),
     };
+    let is_tracked = session.tracking.as_ref().is_some_and(|state| state.remembers());
     let waiting = BlockedCommand {
         client,
         db: session.db,
         resp: session.resp,
+        tracked_by: session.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
         command,
         is_resolved: spec.resolved.is_some(),
         args: spec.resolved.unwrap_or_else(|| args.to_owned()),
@@ -63,8 +68,14 @@ pub(super) fn enroll(
         on_timeout: spec.on_timeout,
         reader: executor.ks.reader,
         load: spec.load,
+        until: spec.until,
+        write_id: executor.ks.forwarded,
+        is_replaced: false.into(),
         answer: Mutex::default(),
     };
+    if executor.retry.is_some() {
+        executor.node.blocked.replace(executor.ks, &waiting);
+    }
     let is_silent = matches!(session.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
@@ -110,7 +121,8 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
     for ticket in line {
         let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.needs_keys) else { continue };
         let mut answer = waiting.answer.lock();
-        if answer.is_none() {
+        // A client that was killed takes nothing, although its task may not have ended the wait yet.
+        if answer.is_none() || waiting.client.mailbox.is_closing() {
             continue;
         }
         match run_again(executor, &waiting, bytes) {
@@ -151,7 +163,7 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &
     // The slot may have moved to another owner since the change.
     let is_here = !executor.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
-        _ if !is_here => Served::WaitsOn,
+        _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::WaitsOn,
         _ if waiting.needs_keys => call_again(executor, waiting, command, &args),
         None => Served::NothingLeft,
         // A value of another type does not end the wait.
@@ -176,10 +188,14 @@ const fn awaited_kind(group: Group) -> Option<Kind> {
 
 fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command: &Command, args: &Args<'_>) -> Served {
     let mut session = Session::new(waiting.client.clone(), Caller::Node);
-    (session.db, session.resp) = (waiting.db, waiting.resp);
+    (session.db, session.resp, session.tracked_by) = (waiting.db, waiting.resp, waiting.tracked_by);
+    session.refresh_mode();
     let mut reply = Vec::new();
     executor.ks.forget_written();
-    match executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply) {
+    executor.ks.forwarded = waiting.write_id;
+    let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
+    executor.ks.forwarded = None;
+    match called {
         (Ok(()), Some(_)) => Served::WaitsOn,
         (Ok(()), None) => {
             // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does

@@ -1,11 +1,15 @@
 //! The checks before a command: the connection's state, the login and the user's permissions. Only the entry node
 //! checks permissions.
 
-use rondache_protocol::command::{CommandSpec, ConnectionEffect, Flags};
+use rondache_protocol::{
+    command::{CommandSpec, ConnectionEffect, Flags},
+    slot::Database,
+};
 
 use super::{
     blocking,
     execute::{Executor, Outcome, Planned},
+    place::changes_session,
 };
 use crate::{
     acl::{call::Call, log::Context},
@@ -18,7 +22,7 @@ use crate::{
     request::{
         args::Args,
         error::{CommandError, CommandResult},
-        keys::named_subcommand,
+        keys::{Slots, named_subcommand, slots_of},
         table::LastCommand,
     },
 };
@@ -39,9 +43,7 @@ impl Executor<'_, '_> {
     ) -> Result<Option<Outcome>, CommandError> {
         let spec = command.spec;
         self.check_login(session, spec)?;
-        if let Some(refusal) = self.node.scripts.busy.refusal()
-            && !(spec.flags | named_subcommand(spec, args).flags).contains(Flags::ALLOW_BUSY)
-        {
+        if let Some(refusal) = self.node.scripts.busy.refusal(spec.flags | named_subcommand(spec, args).flags) {
             if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
                 // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
                 end(session, self.ks);
@@ -52,10 +54,14 @@ impl Executor<'_, '_> {
             return Err(refusal);
         }
         if session.is_listening_only() && !spec.connection.suits_subscribers() {
-            return Err(CommandError::err(format_args!(
-                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                spec.name
-            )));
+            let prefix = match spec.connection {
+                ConnectionEffect::Executes => "EXECABORT Transaction discarded because of:",
+                _ => "ERR",
+            };
+            let name = LastCommand::of(index, args).name();
+            let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
+            let text = format!("{prefix} Can't execute '{name}': only {allowed} are allowed in this context");
+            return Err(CommandError::Other(text.into()));
         }
         if self.is_held_back(session, spec, args) {
             return Ok(Some(Outcome::Paused));
@@ -119,10 +125,11 @@ impl Executor<'_, '_> {
             return Err(CommandError::OutOfMemory);
         }
         let db = self.node.store.database(session.queueing_db());
-        if self.is_clustered && !session.is_redirected() {
+        if self.is_clustered && !session.is_redirected(&self.node.store) {
             self.check_queued(db, spec, args)?;
+            self.check_mixed(session, db, spec, args)?;
         }
-        if session.is_redirected() {
+        if session.is_redirected(&self.node.store) {
             self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
@@ -135,6 +142,28 @@ impl Executor<'_, '_> {
         self.reply(session, out).simple("QUEUED");
         self.apply_reply_mode(session, reply_from, out);
         Ok(Some(Outcome::Done))
+    }
+
+    /// Refuses a transaction that has keys and also changes the session: the keys' owner does not have the session.
+    fn check_mixed(
+        &self,
+        session: &mut Session,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> CommandResult {
+        let is_watching = session.watch.is_some() || session.watched_elsewhere != Slots::None;
+        let Some(transaction) = &mut session.transaction else { return Ok(()) };
+        let changes_session = changes_session(named_subcommand(spec, args));
+        transaction.changes_session |= changes_session;
+        transaction.has_keys |= is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
+        if transaction.has_keys && transaction.changes_session {
+            return Err(CommandError::err(
+                "a transaction with keys cannot change the state of its connection in a cluster: send HELLO, SUBSCRIBE, \
+                 CLIENT TRACKING and their like before MULTI",
+            ));
+        }
+        Ok(())
     }
 
     /// Whether CLIENT PAUSE delays the command.

@@ -195,11 +195,11 @@ impl<'e, 's> Executor<'e, 's> {
         planned: &Planned<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
-        self.reads_copy = self.reads_copies && reads_only(spec) && may_read_copies(session);
+        let is_redirected = session.is_redirected(&self.node.store);
+        self.reads_copy = self.reads_copies && reads_only(spec) && !is_redirected && may_read_copies(session);
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
-        let is_routed = !session.is_redirected() || spec.waits_for_replicas();
-        let counts_here = session.adds_up_nodes && session.counts_one_node(spec);
-        if self.is_clustered && is_routed && session.transaction.is_none() && !counts_here {
+        let is_routed = !is_redirected || spec.waits_for_replicas();
+        if self.is_clustered && is_routed && session.transaction.is_none() {
             match self.place(spec, planned)? {
                 Place::Here => {}
                 place => return Ok(Some(Outcome::Remote(place))),
@@ -223,11 +223,11 @@ impl<'e, 's> Executor<'e, 's> {
         if self.ks.has_given_up && self.ks.take_given_up() {
             return Err(self.node.scripts.busy.refusal_of_shard());
         }
-        if session.is_redirected() {
+        if is_redirected {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
                 return Ok(Some(Outcome::Remote(Place::Owner(slot))));
             }
-        } else if self.is_clustered && session.transaction.is_none() && !counts_here {
+        } else if self.is_clustered && session.transaction.is_none() {
             // Routes change only while their shards are locked, so the result stays valid from here on.
             match self.place(spec, planned)? {
                 Place::Here if self.reads_copy => self.ks.expiry_role = ExpiryRole::Copy,
@@ -337,7 +337,7 @@ impl<'e, 's> Executor<'e, 's> {
         let changes_before = self.ks.counts.changes;
         let (reply_from, bytes_before) = (out.len(), self.reply_bytes(out));
         let mut ctx = Ctx {
-            reply: ReplyWriter::new(out, session.resp),
+            reply: self.node.memory.reply_writer(out, session.resp),
             strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
             ks: self.ks,
             session,
@@ -422,7 +422,9 @@ impl<'e, 's> Executor<'e, 's> {
         if self.node.watches_commands() {
             self.node.observe_command(session, command.spec, args);
         }
-        let (result, _) = self.call(session, command, args, HashedKeys::default(), Waiting::Never, out);
+        let result = self.node.check_growth(self.ks, command.spec.flags);
+        let result =
+            result.and_then(|()| self.call(session, command, args, HashedKeys::default(), Waiting::Never, out).0);
         self.stats.count_call(table::counter_of(index, command.spec, args));
         if let Err(error) = result {
             out.truncate(reply_from);
@@ -624,10 +626,7 @@ fn reads_only(spec: &CommandSpec) -> bool {
 /// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
 /// invalidations and watches are only correct for values that were read from the owner.
 fn may_read_copies(session: &Session) -> bool {
-    session.tracking.is_none()
-        && session.watch.is_none()
-        && session.watched_elsewhere == Slots::None
-        && !session.is_redirected()
+    session.tracking.is_none() && session.watch.is_none() && session.watched_elsewhere == Slots::None
 }
 
 /// The steps after a command of a connection with special state.
@@ -635,8 +634,9 @@ fn may_read_copies(session: &Session) -> bool {
 fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, out: &mut Vec<u8>) {
     let configures =
         |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
-    // CLIENT CACHING applies to one command or transaction. A transaction that runs at another node is over here.
-    if (session.transaction.is_none() || goes_elsewhere)
+    // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
+    if session.transaction.is_none()
+        && !goes_elsewhere
         && let Some(tracking) = &mut session.tracking
         && !planned.index.is_some_and(configures)
     {

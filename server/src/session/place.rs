@@ -1,7 +1,7 @@
 //! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
 
 use rondache_protocol::{
-    command::{CommandSpec, Flags, Group, Merge, Spread},
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
     slot::Database,
 };
 use rondache_store::scan::SlotCursor;
@@ -155,4 +155,20 @@ impl Executor<'_, '_> {
         }
         Ok(())
     }
+}
+
+/// Whether a command without keys concerns the client's connection or its node, so that it must run at the entry node.
+pub(super) fn concerns_entry_node(spec: &CommandSpec) -> bool {
+    match spec.group {
+        Group::Connection => !matches!(spec.connection, ConnectionEffect::Probes | ConnectionEffect::Selects),
+        Group::PubSub => !spec.flags.contains(Flags::MAY_REPLICATE),
+        Group::Server | Group::Cluster => true,
+        _ => false,
+    }
+}
+
+/// Whether a command changes how the later commands of its connection are run, or their replies written.
+pub(super) const fn changes_session(spec: &CommandSpec) -> bool {
+    use ConnectionEffect::{Configures, LogsIn, Monitors, Subscribes};
+    matches!(spec.connection, Configures | LogsIn | Monitors | Subscribes)
 }

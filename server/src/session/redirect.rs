@@ -84,7 +84,8 @@ fn moved_to_own_port(node: &Node, session: &Session, slot: u16) -> CommandError 
 }
 
 fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
-    CommandError::Other(format!("MOVED {slot} {addr}").into())
+    // Clients expect an IPv6 address without brackets.
+    CommandError::Other(format!("MOVED {slot} {}:{}", addr.ip(), addr.port()).into())
 }
 
 /// The slot of a command's keys. `None` if there are no keys.

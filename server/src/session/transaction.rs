@@ -7,7 +7,7 @@ use rondache_protocol::{
 
 use super::{
     execute::{Executor, Outcome},
-    place::Place,
+    place::{Place, concerns_entry_node},
 };
 use crate::{
     acl::{call::Call, log::Context},
@@ -50,13 +50,18 @@ fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item 
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
-        if !self.is_clustered || session.is_redirected() {
+        if !self.is_clustered || session.is_redirected(&self.node.store) {
             return Ok(Place::Here);
         }
         let watched = session.watched_slots(&self.node.store);
-        let mut slots = watched;
+        let (mut slots, mut has_own_part) = (watched, false);
         for queued in looked_up(transaction, self.node.store.database(session.db)) {
-            slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
+            let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
+            has_own_part |= own == Slots::None && concerns_entry_node(queued.command.spec);
+        }
+        if has_own_part && slots != Slots::None && !self.caller.is_node() {
+            // The commands without keys form a unit that runs here.
+            slots = Slots::Many;
         }
         let place = self.place_unit(slots, watched)?;
         if place == Place::Units {
@@ -141,7 +146,7 @@ impl Executor<'_, '_> {
                 return Ok(executed);
             }
         }
-        if session.is_redirected() {
+        if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
             self.ks.expiry_role = self.check_redirect_queued(session, queued)?;
         }

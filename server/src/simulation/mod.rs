@@ -4,7 +4,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `clients` | clients, and the replies that they got |
-//! | `faults` | the faults of a run |
+//! | `scenarios` | the faults of a run |
 //! | `node` | the parts of one node, put together |
 //! | `partition` | a cluster that is cut in two, and which replies its minority may send |
 //! | `shield` | an application under a rule of the shield, while owners change |
@@ -17,114 +17,137 @@
 //!
 //! *Modelled* parts: the network; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus
 //! port; threads, which take turns here; and placements, because the real ones need 16384 slots. Clients send GET, SET,
-//! INCR and DEL, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Only reads
-//! under a rule of the shield block.
+//! INCR and DEL, the same for hashes, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Two of them
+//! wait in BLPOP, one caches values, and an operator changes the catalog.
 //!
 //! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib simulation::` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
 mod clients;
-mod faults;
 mod node;
 mod partition;
+mod scenarios;
 mod shield;
 mod wires;
 mod world;
 
+use std::{collections::BTreeSet, sync::Mutex};
+
 use rondache_cluster::simulation;
 
-use self::{faults::Scenario, world::World};
+use self::{
+    scenarios::Scenario,
+    world::{
+        Promise::{Linearizable, NoLie, OldKeysStay},
+        Situation::{self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, Outdated, TwoOwners},
+        World,
+    },
+};
 
-/// Seeds that have found a bug.
-const REGRESSIONS: &[u64] = &[
-    25, 39, 41, 420, 543, 578, 946, 1196, 1225, 1_000_030, 1_000_034, 1_000_544, 1_000_561, 1_000_692, 1_000_695,
-    1_001_243, 2_000_006, 2_000_040, 2_000_331, 2_000_347, 2_000_414, 2_000_419, 2_000_450, 2_000_844, 3_000_060,
-    3_000_067, 3_000_084, 4_001_222, 4_001_692, 5_000_021, 9_000_139, 2_000_540, 2_001_966, 3_000_547, 4_000_513,
-    4_001_330, 4_001_600, 6_000_403, 6_000_491, 6_000_806, 6_001_698, 6_001_996, 5352, 3_005_499, 9_004_497, 9_005_351,
-];
 /// Seeds per scenario, unless the environment asks for more.
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 6;
 
-/// Runs one cluster with its faults. Returns a digest of the trace.
-fn run(seed: u64, scenario: Scenario) -> u64 {
-    let mut random = fastrand::Rng::with_seed(seed);
-    let mut world = World::new(seed, scenario.options(&mut random));
-    world.start(random.usize(3..6));
+/// Runs one cluster with its faults.
+fn run(seed: u64, scenario: Scenario) -> World {
+    let mut world = World::new(seed, scenario.options(&mut fastrand::Rng::with_seed(seed)));
     scenario.play(&mut world);
-    world.trace()
+    world
 }
 
-fn run_all(number: u64, scenario: Scenario) {
-    simulation::run_all(number, REGRESSIONS, SEEDS, |seed| run(seed, scenario));
+/// Runs the seeds of a scenario. Each of the `situations` must be reached by one of them.
+fn run_all(scenario: Scenario, situations: &[Situation]) {
+    let reached = Mutex::new(BTreeSet::new());
+    let count = simulation::run_all(scenario as u64, SEEDS, |seed| {
+        let mut world = run(seed, scenario);
+        reached.lock().unwrap().append(&mut world.reached);
+        world.trace()
+    });
+    let reached = reached.into_inner().unwrap();
+    assert!(count < SEEDS || situations.iter().all(|wanted| reached.contains(wanted)), "only {reached:?} was reached");
 }
 
 #[test]
 fn single_faults_cause_no_error_and_no_inconsistent_read() {
-    run_all(0, Scenario::Calm);
+    run_all(Scenario::Calm, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
-fn replicas_equal_their_owners_after_any_faults() {
-    run_all(1, Scenario::Rough);
+fn no_faults_cost_more_than_the_guarantees_say() {
+    run_all(Scenario::Rough, &[Failover, TwoOwners, Checked(NoLie)]);
 }
 
 #[test]
 fn clients_of_the_others_see_no_error_when_a_node_is_cut_off() {
-    run_all(2, Scenario::Isolation);
+    run_all(Scenario::Isolation, &[TwoOwners, Checked(Linearizable)]);
 }
 
 #[test]
 fn acknowledged_writes_survive_a_partition_whose_minority_refuses_writes() {
-    run_all(3, Scenario::Majority);
+    run_all(Scenario::Majority, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn commands_on_several_keys_and_pipelines_survive_single_faults() {
-    run_all(4, Scenario::Several);
+    run_all(Scenario::Several, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn reads_from_replicas_are_at_most_seconds_old() {
-    run_all(5, Scenario::Replicas);
+    run_all(Scenario::Replicas, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn node_that_falters_and_then_dies_costs_no_key() {
-    run_all(6, Scenario::Faltering);
+    run_all(Scenario::Faltering, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn survivors_make_replicas_again_until_one_is_left() {
-    run_all(7, Scenario::Dwindling);
+    run_all(Scenario::Dwindling, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
-    run_all(8, Scenario::Parted);
+    run_all(Scenario::Parted, &[Checked(Linearizable)]);
 }
 
 #[test]
 fn replicas_equal_their_owners_after_evictions_and_any_faults() {
-    run_all(9, Scenario::Pressure);
+    run_all(Scenario::Pressure, &[Eviction, Failover]);
 }
 
 #[test]
 fn nodes_become_one_cluster_after_a_restart_of_all() {
-    run_all(10, Scenario::Blackout);
+    run_all(Scenario::Blackout, &[Checked(NoLie)]);
 }
 
 #[test]
 fn node_that_starts_its_cluster_again_yields_to_the_living_one() {
-    run_all(11, Scenario::FalseStart);
+    run_all(Scenario::FalseStart, &[TwoOwners, Checked(Linearizable)]);
 }
 
 #[test]
 fn replica_follows_its_owner_again_after_a_claim_whose_row_was_lost() {
-    run_all(12, Scenario::LostClaim);
+    run_all(Scenario::LostClaim, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn nothing_that_either_side_of_a_partition_deleted_comes_back() {
+    run_all(Scenario::Split, &[TwoOwners, EmptyBeginning, Outdated, Forgotten, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn node_that_returns_just_before_a_death_serves_no_old_value() {
+    run_all(Scenario::Returning, &[Failover, EmptyBeginning, Checked(NoLie)]);
+}
+
+#[test]
+fn node_that_is_cut_off_again_and_again_revives_no_key() {
+    run_all(Scenario::Flapping, &[TwoOwners, Outdated, Checked(OldKeysStay)]);
 }
 
 #[test]
 fn one_seed_gives_one_trace() {
-    assert_eq!(run(1_000_007, Scenario::Rough), run(1_000_007, Scenario::Rough));
-    assert_ne!(run(1_000_007, Scenario::Rough), run(1_000_008, Scenario::Rough));
+    let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace());
+    assert!(first == again && first != other);
 }

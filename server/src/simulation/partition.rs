@@ -6,7 +6,7 @@ use rondache_linearizable::Action;
 
 use super::{
     clients::{Subject, Told},
-    faults::SETTLE_MS,
+    scenarios::SETTLE_MS,
     world::World,
 };
 
@@ -19,11 +19,11 @@ pub(super) fn cut_in_two(world: &mut World) {
     let count = world.random.usize(1..=hosts.len() / 2);
     let side = BTreeSet::from_iter(world.random.choose_multiple(hosts.iter().copied(), count));
     let without_quorum = if count * 2 < hosts.len() { side.clone() } else { BTreeSet::from_iter(hosts) };
-    world.is_lossy |= count > world.options.write_acks;
-    let owners = world.executors();
     world.history.cut_off.clone_from(&without_quorum);
     let cut_ms = world.now_ms;
     let is_one_way = world.random.u8(..4) == 0;
+    // A node that still receives rows gives its slots up.
+    let owners = if is_one_way { BTreeMap::new() } else { world.executors() };
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..4 * NOTICED_MS);
     world.run(ms);
@@ -33,8 +33,6 @@ pub(super) fn cut_in_two(world: &mut World) {
     let ms = world.random.u64(0..3_000);
     world.run(ms);
     world.settle(SETTLE_MS);
-    world.history.cut_off.clear();
-    world.history.told.clear();
 }
 
 /// Checks the replies of nodes without a quorum, to requests that were sent after all of them had noticed it. They must
@@ -45,7 +43,7 @@ fn check_told(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u
         if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
             continue;
         }
-        let is_owner = ask.slots().iter().all(|slot| owners.get(slot) == Some(host));
+        let is_owner = ask.slots().iter().all(|slot| owners.get(&world.options.slot_of(*slot)) == Some(host));
         let is_right = match outcome {
             Err(error) => error.starts_with("CLUSTERDOWN ") && (ask.is_write() || !is_owner),
             Ok(_) if ask.is_write() => false,

@@ -7,14 +7,12 @@ use rondache_cluster::simulation;
 use super::{
     SEEDS,
     clients::look_aside::{CONVERGED_MS, WAIT_MS},
-    faults::SETTLE_MS,
+    scenarios::SETTLE_MS,
     world::{Options, World},
 };
 
 /// The number of these runs among the scenarios.
 const SCENARIO: u64 = 20;
-/// Seeds that have found a bug.
-const REGRESSIONS: [u64; 2] = [20_000_833, 20_003_625];
 /// The time for which a change of owner may delay any request. A read may also wait once at each owner.
 const HANDOFF_MS: u64 = 250;
 const CRASH_MS: u64 = 1_000;
@@ -22,7 +20,7 @@ const CUT_MS: u64 = 3_500;
 
 #[test]
 fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
-    simulation::run_all(SCENARIO, &REGRESSIONS, SEEDS, |seed| {
+    simulation::run_all(SCENARIO, SEEDS, |seed| {
         let mut world =
             World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
         world.let_clients(false);

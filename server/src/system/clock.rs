@@ -1,6 +1,6 @@
 //! The node's clocks. The store does not read them. Its callers pass the time in.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// The Unix time in ms.
 #[must_use]
@@ -29,10 +29,24 @@ pub fn boot_ms() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
+/// [`Instant::now`] for code that the simulation runs.
+#[must_use]
+pub fn instant() -> Instant {
+    #[cfg(test)]
+    if let Some(times) = simulated::times() {
+        return simulated::instant_at(times.boot_ms);
+    }
+    Instant::now()
+}
+
 /// Simulated clocks. Each thread has its own.
 #[cfg(test)]
 pub(crate) mod simulated {
-    use std::cell::Cell;
+    use std::{
+        cell::Cell,
+        sync::LazyLock,
+        time::{Duration, Instant},
+    };
 
     /// The times that the simulated clocks show.
     #[derive(Clone, Copy, Debug)]
@@ -48,6 +62,13 @@ pub(crate) mod simulated {
     /// Sets this thread's clocks. `None`: use the machine's clocks again.
     pub(crate) fn set(times: Option<Times>) {
         TIMES.set(times);
+    }
+
+    /// The instant of a simulated boot time. It is a year ahead of the machine's clock, so the machine's speed cannot
+    /// decide a comparison of the two.
+    pub(crate) fn instant_at(boot_ms: u64) -> Instant {
+        static BOOT: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_hours(365 * 24));
+        *BOOT + Duration::from_millis(boot_ms)
     }
 
     pub(super) fn times() -> Option<Times> {

@@ -1,10 +1,12 @@
 //! Operations on all keys of a database: sizes, FLUSHALL, SWAPDB.
 
+use rondache_protocol::bus::changes::{ALL_DATABASES, Kind};
+
 use super::{
     DATABASES, SHARDS,
     entry::EntryBox,
     keyspace::Keyspace,
-    replicate::{ShardSlots, append_flush, content::Dropped},
+    replicate::{ShardSlots, append_flush, changes::Listed, content::Dropped},
     shard::{Db, Shard},
     shield::load::Moment,
     waiters::WatchFlag,
@@ -165,6 +167,7 @@ impl Keyspace<'_> {
         // A whole database is emptied with its shard locked, maybe in a transaction. So its effect is recorded like that
         // of any other command, in its place among theirs.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
+        let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
         self.for_each_shard_of(db, |shard_index, shard| {
             let slots = shard.served_slots();
             flushed_slots.extend_from_slice(&slots.bits().to_le_bytes());
@@ -187,6 +190,13 @@ impl Keyspace<'_> {
             let before = dropped.len;
             shard.drop_slots(slots, db, &mut dropped);
             evictor.forget(shard_index, dropped.len - before);
+            let only = db.and_then(|db| shard.database(db).whole_slot());
+            for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
+                if is_listed && only.is_none_or(|only| only == slot) {
+                    let (seq, db) = (shard.position(slot).seq + 1, db.map_or(ALL_DATABASES, |db| db as u8));
+                    shard.list_change(Listed { hash: 0, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
+                }
+            }
             if !is_whole {
                 append_flush(shard, shard_index, db, now_ms, &mut wakes);
             }

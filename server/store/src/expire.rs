@@ -78,9 +78,10 @@ impl Sweeper {
         if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(Moment::at(now_ms))) {
             *loads = None;
         }
-        let retention = ks.retention;
+        let (retention, limits) = (ks.retention, ks.store().changes());
         if let Some(slots) = &mut ks.shard_mut(self.shard).slots {
             slots.recent.trim(retention);
+            slots.trim_changes(limits);
         }
         if ks.expiry_role == ExpiryRole::Copy || ks.shard(self.shard).owned_slots().is_empty() {
             return swept;

@@ -4,8 +4,7 @@
 //! whole load again. Shortening each TTL by a random share spreads the reloads over time. A TTL is never lengthened,
 //! because its writer relies on the limit.
 //!
-//! Jitter is applied once, before the effect is recorded, so that all replicas have the same deadline. Deadlines that
-//! are given as points in time, and the TTLs of locks (`SET … NX`), get no jitter.
+//! Jitter is applied once, before the effect is recorded, so that all replicas have the same deadline.
 
 /// How relative TTLs are shortened: by `ttl-jitter` or a rule's `JITTER`, and `ttl-jitter-min`.
 #[derive(Clone, Copy, Debug)]

@@ -60,6 +60,9 @@ pub const DATABASES: usize = 16;
 /// Frees keys where no client waits for it.
 pub type Disposer = Box<dyn Fn(Flushed) + Send + Sync>;
 
+/// How often a thread that waits for a shard checks whether a script holds shards for too long.
+const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+
 /// All keys of a node.
 pub struct Store {
     shards: Box<[ShardCell]>,
@@ -71,12 +74,14 @@ pub struct Store {
     records_effects: AtomicBool,
     /// Whether a script holds shards for too long.
     is_overdue: AtomicBool,
+    stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
     wide_shards: shield::loads::WideShards,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
+    pub(crate) changes: replicate::changes::ChangeLimits,
 }
 
 impl Store {
@@ -92,10 +97,12 @@ impl Store {
             disposer: OnceLock::new(),
             records_effects: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
+            stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
             wide_shards: shield::loads::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
+            changes: Default::default(),
         }
     }
 
@@ -178,6 +185,18 @@ impl Store {
         self.is_overdue.store(is_overdue, Ordering::Relaxed);
     }
 
+    /// Sets the function that [`Store::stand_in`] calls. It must not lock a shard.
+    pub fn set_stand_in(&self, stand_in: fn()) {
+        self.stand_in.get_or_init(|| stand_in);
+    }
+
+    /// Lets the calling thread do urgent work while it runs an overdue script, or waits for one of its shards.
+    pub fn stand_in(&self) {
+        if let Some(stand_in) = self.stand_in.get().filter(|_| self.is_overdue()) {
+            stand_in();
+        }
+    }
+
     pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue.load(Ordering::Relaxed)
     }
@@ -210,6 +229,16 @@ impl Store {
     /// Locks a shard.
     #[inline]
     pub fn lock(&self, shard: usize) -> ShardGuard<'_> {
-        self.shards[shard].lock()
+        self.try_lock(shard).unwrap_or_else(|| self.wait_for(shard))
+    }
+
+    #[cold]
+    fn wait_for(&self, shard: usize) -> ShardGuard<'_> {
+        loop {
+            if let Some(guard) = self.lock_for(shard, LOOK_INTERVAL) {
+                return guard;
+            }
+            self.stand_in();
+        }
     }
 }

@@ -63,6 +63,19 @@ pub(crate) struct FieldDeadlines {
 }
 
 impl Db {
+    /// The memory of the keys and their table in bytes. Beyond a few hundred keys it is estimated from a sample.
+    #[must_use]
+    pub fn estimate_bytes(&self, rng: &mut fastrand::Rng) -> usize {
+        const SAMPLES: usize = 256;
+        let len = self.table.len();
+        if len <= SAMPLES {
+            return self.entries().map(|entry| entry.memory_usage()).sum();
+        }
+        let sample = (0..SAMPLES).filter_map(|_| self.table.sample(rng.u64(..)));
+        let bytes: usize = sample.map(|place| self.table.entry(place).memory_usage()).sum();
+        bytes / SAMPLES * len + self.table.memory_usage()
+    }
+
     pub(crate) fn new(database: Database, seed: u64, stagger: u32) -> Self {
         Self {
             table: Table::new(seed, stagger, database.whole_slot().is_some()),
@@ -97,13 +110,6 @@ impl Db {
         let shard = usize::from(slot) % super::SHARDS;
         let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
         self.table.insert(hash, entry, meta);
-    }
-
-    /// Resets the eviction state of every key.
-    pub(crate) fn clear_marks(&self) {
-        for bucket in (0..self.table.bucket_count()).map(|at| self.table.bucket(at)) {
-            bucket.occupied().for_each(|lane| bucket.set_meta(lane, 0));
-        }
     }
 
     pub(crate) fn count_deadline(&mut self, old: Option<u64>, new: Option<u64>) {

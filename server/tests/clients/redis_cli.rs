@@ -160,12 +160,10 @@ fn it_follows_the_cluster_on_either_port() {
 fn cluster_check_succeeds() {
     let Some(cli) = Cli::start() else { return };
     cli.fill();
-    for port in [cli.node.port().to_string(), redirect_port(&cli)] {
-        let mut command = Command::new(&cli.program);
-        command.args(["--cluster", "check", &format!("127.0.0.1:{port}")]);
-        let output = programs::run(&mut command, b"");
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{text}");
-        assert!(text.contains("[OK] All 16384 slots covered") && text.contains("[OK] All nodes agree"), "{text}");
-    }
+    let mut command = Command::new(&cli.program);
+    command.args(["--cluster", "check", &format!("127.0.0.1:{}", redirect_port(&cli))]);
+    let output = programs::run(&mut command, b"");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("[OK] All 16384 slots covered") && text.contains("[OK] All nodes agree"), "{text}");
 }

@@ -9,7 +9,8 @@ from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 from redis.exceptions import ResponseError
 
-PORT, PROTOCOL = int(sys.argv[1]), int(sys.argv[2])
+MAIN_PORT, PROTOCOL = int(sys.argv[1]), int(sys.argv[2])
+PORT = int(redis.Redis(port=MAIN_PORT, decode_responses=True).config_get("redirect-listen")["redirect-listen"].rsplit(":")[-1])
 
 
 def cluster(**options):
@@ -22,11 +23,10 @@ class ClusterOfOne(unittest.TestCase):
         self.addCleanup(self.c.close)
         self.c.flushall()
 
-    def test_it_finds_the_redirect_port_by_the_main_port(self):
+    def test_it_finds_the_redirect_port(self):
         nodes = self.c.get_primaries()
         self.assertEqual(len(nodes), 1)
-        redirect = int(redis.Redis(port=PORT, decode_responses=True).config_get("redirect-listen")["redirect-listen"].rsplit(":")[-1])
-        self.assertEqual(nodes[0].port, redirect)
+        self.assertEqual(nodes[0].port, PORT)
         self.assertTrue(self.c.nodes_manager.slots_cache)
         self.assertEqual(len(self.c.nodes_manager.slots_cache), 16384)
 

@@ -157,7 +157,7 @@ fn its_cluster_client_works_with_a_single_node() {
     let node = NodeProcess::alone(&[]);
     block_on(async {
         for protocol in ["resp2", "resp3"] {
-            let url = format!("redis://127.0.0.1:{}/?protocol={protocol}", node.port());
+            let url = format!("redis://{}/?protocol={protocol}", node.listening("redirect-listen"));
             let client = redis::cluster::ClusterClient::new(vec![url]).expect("a well-formed address");
             let mut connection = client.get_async_connection().await.expect("a connection");
             for number in 0..300 {

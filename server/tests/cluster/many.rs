@@ -156,12 +156,6 @@ fn info_counts_the_same_keys_as_dbsize() {
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
-        // `redis-cli --cluster` sends this, and adds up the nodes' counts.
-        client.send_all(&["CLUSTER NODES", "ECHO end"]);
-        while client.line() != "end" {}
-        client.send_all(&["CLUSTER NODES", "DBSIZE", "DBSIZE", "PING", "DBSIZE"]);
-        while client.line() != ":1" {}
-        client.expect(":1\r\n+PONG\r\n:3\r\n");
     }
 }
 

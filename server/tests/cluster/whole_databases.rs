@@ -93,3 +93,15 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     client.send_all(&["SELECT 3", "KEYS *"]);
     client.expect("+OK\r\n*1\r\n$1\r\nb\r\n");
 }
+
+#[test]
+fn database_0_can_be_whole() {
+    let formed = Formed::start(2, |settings| settings.cluster.whole_databases = WholeDatabases::from_bits(1));
+    for at in 0..2 {
+        for mut client in [formed.connect(at), formed.connect_redirecting(at)] {
+            client.call("EVAL redis.call('set','a',1);redis.call('rename','a','b') 0", "$-1|");
+            client.call("RENAME b c|DBSIZE|GETDEL c", "+OK|:1|$1|1|");
+            client.call("RONDACHE SLOTS", "$-1|");
+        }
+    }
+}

@@ -315,3 +315,13 @@ fn unknown_subcommand_is_no_denial() {
     assert!(refusal(&mut connect_as(&node, "+get"), "CLIENT NEWER ON").contains("unknown subcommand"));
     assert!(!node.wire().text("ACL LOG").contains("\"client\""));
 }
+
+#[test]
+fn rules_may_name_commands_that_only_other_servers_have() {
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    let rules = "+@all -save +psync -bgsave|schedule -cluster|syncslots -JSON.SET -@search";
+    assert_eq!(wire.text(&format!("ACL SETUSER u {rules}")), "OK");
+    assert!(wire.text("ACL GETUSER u").contains(&rules.to_ascii_lowercase()));
+    assert!(wire.ask("ACL SETUSER u -safe").contains("Unknown command"));
+}

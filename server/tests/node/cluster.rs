@@ -9,15 +9,8 @@ use std::{
 
 use rondache_test_kit::process::NodeProcess;
 
-/// The port that a parameter names, such as `redirect-listen`.
-fn port_of(node: &NodeProcess, parameter: &str) -> u16 {
-    let (_, addr): (String, String) =
-        redis::cmd("CONFIG").arg("GET").arg(parameter).query(&mut node.connect()).unwrap();
-    addr.rsplit_once(':').unwrap().1.parse().unwrap()
-}
-
 fn redirecting(node: &NodeProcess) -> redis::Connection {
-    let port = port_of(node, "redirect-listen");
+    let port = node.listening("redirect-listen").port();
     redis::Client::open(format!("redis://127.0.0.1:{port}/")).unwrap().get_connection().unwrap()
 }
 
@@ -57,9 +50,9 @@ fn tool(port: u16, command: &str, args: &[&str]) -> Output {
 #[test]
 fn cluster_slots_lists_the_redirect_port() {
     let node = NodeProcess::alone(&[]);
-    let slots: Vec<(u16, u16, Holder)> = words("CLUSTER SLOTS").query(&mut node.connect()).unwrap();
+    let slots: Vec<(u16, u16, Holder)> = words("CLUSTER SLOTS").query(&mut redirecting(&node)).unwrap();
     let [(0, 16_383, (host, port, id, _))] = &slots[..] else { panic!("{slots:?}") };
-    assert_eq!((host.as_str(), *port, id.len()), ("127.0.0.1", port_of(&node, "redirect-listen"), 40));
+    assert_eq!((host.as_str(), *port, id.len()), ("127.0.0.1", node.listening("redirect-listen").port(), 40));
 }
 
 #[test]
@@ -79,10 +72,35 @@ fn only_the_redirect_port_has_the_rules_of_redis_cluster() {
 }
 
 #[test]
+fn main_port_looks_like_one_redis() {
+    let node = NodeProcess::alone(&[]);
+    let port = node.listening("redirect-listen").port();
+    let refusal = format!("-ERR This instance has cluster support disabled. Cluster clients connect to port {port}");
+    let mut main = node.wire();
+    for line in ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO", "ASKING"] {
+        assert_eq!(main.ask(line), refusal, "{line}");
+    }
+    main.call("CONFIG GET cluster-enabled", "*2|$15|cluster-enabled|$2|no|");
+    assert!(main.text("INFO").contains("cluster_enabled:0"));
+    assert!(words("INFO").query::<String>(&mut redirecting(&node)).unwrap().contains("cluster_enabled:1"));
+    let slots: Vec<(u16, u16, Holder)> = words("RONDACHE SLOTS").query(&mut node.connect()).unwrap();
+    assert_eq!(slots[0].2.1, port);
+}
+
+#[test]
+fn info_names_an_eviction_policy_only_with_a_memory_limit() {
+    let node = NodeProcess::alone(&[]);
+    let mut main = node.wire();
+    assert!(main.text("INFO memory").contains("maxmemory_policy:noeviction"));
+    main.call("CONFIG SET maxmemory 100mb", "+OK|");
+    assert!(main.text("INFO memory").contains("maxmemory_policy:allkeys-s3fifo"));
+}
+
+#[test]
 fn admin_port_serves_all_paths() {
     let node = NodeProcess::alone(&[]);
     words("SET k v").exec(&mut node.connect()).unwrap();
-    let port = port_of(&node, "admin-listen");
+    let port = node.listening("admin-listen").port();
     assert!(get(port, "/livez").starts_with("HTTP/1.1 200 OK"));
     assert!(get(port, "/readyz").ends_with("ready\n"));
     let metrics = get(port, "/metrics");
@@ -104,7 +122,7 @@ fn admin_port_serves_all_paths() {
 #[test]
 fn endless_http_header_uses_little_memory() {
     let node = NodeProcess::alone(&[]);
-    let port = port_of(&node, "admin-listen");
+    let port = node.listening("admin-listen").port();
     let answer = http(port, &format!("GET /livez HTTP/1.1\r\nx: {}", "y".repeat(1 << 20)));
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{answer}");
     assert!(get(port, "/livez").starts_with("HTTP/1.1 200"));
@@ -131,7 +149,7 @@ fn weight_command_changes_the_weight() {
     assert!(tool(node.port(), "weight", &["0.25"]).status.success());
     assert_eq!(String::from_utf8_lossy(&tool(node.port(), "weight", &[]).stdout), "0.25\n");
     let refused = tool(node.port(), "weight", &["heavy"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("must be a decimal number"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("must be auto, or a decimal number"), "{refused:?}");
 }
 
 #[test]

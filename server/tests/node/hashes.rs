@@ -48,21 +48,6 @@ fn hset_wants_pairs() {
 }
 
 #[test]
-fn fields_of_one_command_share_a_jittered_deadline() {
-    let node = NodeProcess::alone(&[]);
-    let mut client = node.connect();
-    call::<()>(&mut client, "CONFIG SET ttl-jitter 50");
-    call::<i64>(&mut client, "HSET h a 1 b 2");
-    call::<Vec<i64>>(&mut client, "HEXPIRE h 1000000 FIELDS 2 a b");
-    let deadlines: Vec<i64> = call(&mut client, "HPEXPIRETIME h FIELDS 2 a b");
-    assert_eq!(deadlines[0], deadlines[1]);
-    let ttls: Vec<i64> = call(&mut client, "HTTL h FIELDS 1 a");
-    assert!((400_000..=1_000_000).contains(&ttls[0]), "{ttls:?}");
-    call::<Vec<i64>>(&mut client, "HEXPIREAT h 4000000000 FIELDS 1 a");
-    assert_eq!(call::<Vec<i64>>(&mut client, "HEXPIRETIME h FIELDS 1 a"), [4_000_000_000]);
-}
-
-#[test]
 fn invalid_field_deadlines_are_refused() {
     let node = NodeProcess::alone(&[]);
     let mut client = node.connect();

@@ -159,7 +159,7 @@ fn scans_and_flushes_work_inside_a_transaction() {
 fn reports_on_the_keyspace_work_inside_a_transaction() {
     let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
-    for report in ["INFO", "INFO memory", "INFO keyspace", "MEMORY STATS", "CLUSTER STATUS"] {
+    for report in ["INFO", "INFO memory", "INFO keyspace", "MEMORY STATS", "RONDACHE STATUS"] {
         for line in ["MULTI", "SET a 1", "SET b 2", report] {
             call::<()>(connection, line);
         }

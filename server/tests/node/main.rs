@@ -11,6 +11,7 @@ mod foreign_requests;
 mod geo;
 mod hashes;
 mod info;
+mod jitter;
 mod keys;
 mod lists;
 mod memory;

@@ -3,14 +3,18 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Ipv4Addr, TcpStream},
+    process::Command,
     time::{Duration, Instant},
 };
 
 use redis::Connection;
-use rondache_test_kit::process::NodeProcess;
+use rondache_test_kit::{
+    ports,
+    process::{NodeProcess, binary},
+};
 
-/// The allocator's per-thread caches of freed blocks may add this much to the used memory.
-const CACHES_BYTES: u64 = 2 * 1024 * 1024;
+/// The memory of the process that does not belong to its node.
+const PROCESS_BYTES: u64 = 256 * 1024;
 
 /// Long enough for a busy machine to free flushed keys.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -44,12 +48,22 @@ fn key_count(connection: &mut Connection) -> usize {
     redis::cmd("DBSIZE").query(connection).expect("DBSIZE")
 }
 
+/// A node whose allocator has no per-thread caches. It would count the freed blocks in them as allocated.
+fn node_without_caches(arguments: &[&str]) -> NodeProcess {
+    let mut command = Command::new(binary());
+    command.env("_RJEM_MALLOC_CONF", "tcache:false");
+    let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+    let mut node = NodeProcess::start_with(command, (Ipv4Addr::LOCALHOST, ports::free()).into(), &arguments);
+    node.wait_ready();
+    node
+}
+
 /// Fails unless `used_memory` reaches a value within 2 % of the allocator's figure.
 fn assert_used_memory_is_true(connection: &mut Connection, after: &str) {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let [used, allocated] = info(connection, ["used_memory", "allocator_allocated"]);
-        if used.abs_diff(allocated) <= allocated / 50 + CACHES_BYTES {
+        if used.abs_diff(allocated) <= allocated / 50 + PROCESS_BYTES {
             return;
         }
         assert!(Instant::now() < deadline, "used_memory is {used}, allocated are {allocated} bytes, after: {after}");
@@ -74,7 +88,7 @@ fn used_memory_equals_the_allocators_figure() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let node = NodeProcess::alone(&["--maxmemory", "48mb", "--threads", "3"]);
+    let node = node_without_caches(&["--maxmemory", "48mb", "--threads", "3"]);
     let mut connections: Vec<Connection> = (0..3).map(|_| node.connect()).collect();
     let mut steps = String::new();
     for _ in 0..60 {
@@ -181,7 +195,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 fn replies_that_clients_do_not_read_evict_no_key() {
-    let node = NodeProcess::alone(&["--maxmemory", "64mb"]);
+    let node = node_without_caches(&["--maxmemory", "64mb"]);
     let mut connection = node.connect();
     set_all(&mut connection, 0..20_000, 1000);
     redis::cmd("SET").arg("big").arg(vec![b'b'; BIG]).query::<()>(&mut connection).expect("there is room");
@@ -213,7 +227,7 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
 
 #[test]
 fn large_collection_is_freed_in_the_background() {
-    let node = NodeProcess::alone(&[]);
+    let node = node_without_caches(&[]);
     let (mut connection, mut wire) = (node.connect(), node.wire());
     for (removal, count) in ["UNLINK set", "PEXPIRE set 1", "FLUSHALL ASYNC", "SET set v"].into_iter().zip(1..) {
         for_keys(&mut connection, 0..50_000, |member| redis::cmd("SADD").arg("set").arg(member).clone());

@@ -147,7 +147,8 @@ fn a_demo_runs_several_nodes_until_it_is_interrupted() {
     let first = 20_000 + (std::process::id() % 500) as u16;
     let (port, (mut process, text)) =
         (first..).step_by(500).take(12).find_map(|port| Some((port, demo_on(port)?))).unwrap();
-    assert!(text.starts_with(&format!("2 nodes on ports {port}, {}.", port + 1)), "{text}");
+    assert!(text.contains("540 to 550 s  █") && text.contains("590 to 600 s  █"), "{text}");
+    assert!(text.contains(&format!("2 nodes on ports {port}, {}.", port + 1)), "{text}");
     for port in [port, port + 1] {
         Wire::connect(([127, 0, 0, 1], port).into()).call("PING", "+PONG|");
     }

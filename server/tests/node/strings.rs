@@ -90,53 +90,6 @@ fn getex_changes_the_ttl_only_on_request() {
 }
 
 #[test]
-fn jitter_shortens_relative_ttls_and_spreads_them() {
-    let node = NodeProcess::alone(&[]);
-    let connection = &mut node.connect();
-    call::<()>(connection, "CONFIG SET ttl-jitter 50");
-    let ttls: Vec<i64> = (0..200)
-        .map(|number| {
-            call::<()>(connection, &format!("SET k{number} v EX 1000"));
-            integer(connection, &format!("PTTL k{number}"))
-        })
-        .collect();
-    assert!(ttls.iter().all(|ttl_ms| (490_000..=1_000_000).contains(ttl_ms)), "{ttls:?}");
-    let (shortest, longest) = (ttls.iter().min().unwrap(), ttls.iter().max().unwrap());
-    assert!(longest - shortest > 250_000, "the TTLs hardly differ: {ttls:?}");
-}
-
-#[test]
-fn jitter_does_not_apply_to_locks_short_ttls_and_absolute_deadlines() {
-    let node = NodeProcess::alone(&[]);
-    let connection = &mut node.connect();
-    call::<()>(connection, "CONFIG SET ttl-jitter 90");
-    for number in 0..20 {
-        call::<()>(connection, &format!("SET lock{number} v NX EX 1000"));
-        assert!(integer(connection, &format!("PTTL lock{number}")) > 900_000);
-        call::<()>(connection, &format!("SET k{number} v PX 9999"));
-        assert!(integer(connection, &format!("PTTL k{number}")) > 5_000);
-        call::<()>(connection, &format!("SET k{number} v EXAT 33177117420"));
-        assert_eq!(integer(connection, &format!("EXPIRETIME k{number}")), 33_177_117_420);
-    }
-}
-
-#[test]
-fn longest_matching_jitter_rule_applies() {
-    let node = NodeProcess::alone(&[]);
-    let connection = &mut node.connect();
-    let rules = "session: LEASE 0 JITTER 0 session:guest: LEASE 0 JITTER 90";
-    let _: () = redis::cmd("CONFIG").arg(&["SET", "shield-rules", rules]).query(connection).unwrap();
-    let mut shortest_ms = i64::MAX;
-    for number in 0..50 {
-        call::<()>(connection, &format!("SETEX session:{number} 1000 v"));
-        assert!(integer(connection, &format!("PTTL session:{number}")) > 990_000);
-        call::<()>(connection, &format!("SETEX session:guest:{number} 1000 v"));
-        shortest_ms = shortest_ms.min(integer(connection, &format!("PTTL session:guest:{number}")));
-    }
-    assert!(shortest_ms < 850_000, "{shortest_ms}");
-}
-
-#[test]
 fn counters_refuse_to_overflow() {
     let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();

@@ -241,13 +241,13 @@ fn cluster_clients_get_the_ports_of_their_kind() {
     let with_tls = secured.port("cluster clients with TLS are redirected on ");
     let plain = secured.port("cluster clients are redirected on ");
     let mut wire = secured.connect();
-    wire.send_bytes(b"CLUSTER SLOTS\r\nQUIT\r\n");
+    wire.send_bytes(b"RONDACHE SLOTS\r\nQUIT\r\n");
     let mut listed = String::new();
     wire.reader().read_to_string(&mut listed).expect("an orderly end");
     assert!(listed.contains(&format!(":{with_tls}\r\n")) && !listed.contains(&format!(":{plain}\r\n")), "{listed}");
     assert!(listed.contains(&format!("\r\n{}\r\n", secured.tls_port())), "the main port: {listed}");
     let mut stream = TcpStream::connect(("127.0.0.1", secured.node.port())).unwrap();
-    stream.write_all(b"CLUSTER SLOTS\r\n").unwrap();
+    stream.write_all(b"RONDACHE SLOTS\r\n").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let mut listed = String::new();
     stream.read_to_string(&mut listed).unwrap();

@@ -118,12 +118,14 @@ impl AvalancheArgs {
     }
 }
 
-/// This project's server gets the jitter as a setting. The smallest TTL that is jittered is lowered, so that short
-/// demonstrations work too. Other servers have no such setting: there the fleet's clients add the jitter.
+/// This project's server gets the jitter as a setting, for any size of values and for short demonstrations. Other
+/// servers have no such setting: there the fleet's clients add the jitter.
 fn with_jitter(spec: &ServerSpec, percent: u32) -> ServerSpec {
     match spec.dialect {
         Dialect::Rondache => {
-            let arguments = ["--ttl-jitter", &percent.to_string(), "--ttl-jitter-min", "1s"].map(str::to_owned);
+            let percent = percent.to_string();
+            let arguments =
+                ["--ttl-jitter", &percent, "--ttl-jitter-min", "1s", "--ttl-jitter-min-size", "0"].map(str::to_owned);
             spec.with_arguments(&arguments)
         }
         Dialect::Redis | Dialect::Verbatim => spec.clone(),

@@ -42,11 +42,11 @@ pub(super) enum Driver {
 impl Driver {
     pub(super) async fn connect(contender: Contender, seeds: &[String]) -> Result<Self> {
         let wrong = |error: &dyn std::fmt::Display| failed(contender.name(), error);
+        let own = rondache_client::Client::builder().seeds(seeds).build().await.map_err(|error| wrong(&error))?;
+        // The others are cluster clients, which start at the redirect ports.
+        let seeds = own.nodes();
         match contender {
-            Contender::Rondache => {
-                let built = rondache_client::Client::builder().seeds(seeds).build().await;
-                Ok(Self::Rondache(built.map_err(|error| wrong(&error))?))
-            }
+            Contender::Rondache => Ok(Self::Rondache(own)),
             Contender::Redis => {
                 let urls: Vec<String> = seeds.iter().map(|seed| format!("redis://{seed}")).collect();
                 let client = redis::cluster::ClusterClient::new(urls).map_err(|error| wrong(&error))?;

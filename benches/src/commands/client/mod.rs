@@ -42,7 +42,7 @@ pub struct ClientArgs {
     #[arg(value_enum)]
     cases: Vec<Case>,
     /// This project's server
-    #[arg(long, default_value = "target/release/rondache")]
+    #[arg(long, default_value = "target/dist/rondache")]
     rondache: PathBuf,
     /// Tasks that share a client
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]

@@ -165,6 +165,8 @@ pub enum Invalidation<'a> {
     /// One key, changed by a client that does not want invalidations for its own writes (NOLOOP). The client is named
     /// by the origin that numbers its requests, and its id there.
     KeyBy((u64, u64), &'a [u8]),
+    /// None: a client, named as above, has read this key and may cache it.
+    ReadBy((u64, u64), &'a [u8]),
 }
 
 mod what {
@@ -172,6 +174,7 @@ mod what {
     pub(super) const ALL: u8 = 1;
     pub(super) const KEY: u8 = 2;
     pub(super) const KEY_BY: u8 = 3;
+    pub(super) const READ_BY: u8 = 4;
 }
 
 impl<'a> Invalidation<'a> {
@@ -184,8 +187,8 @@ impl<'a> Invalidation<'a> {
                 buf.push(what::KEY);
                 buf.extend_from_slice(key);
             }
-            Self::KeyBy((origin, client), key) => {
-                buf.push(what::KEY_BY);
+            Self::KeyBy((origin, client), key) | Self::ReadBy((origin, client), key) => {
+                buf.push(if matches!(self, Self::KeyBy(..)) { what::KEY_BY } else { what::READ_BY });
                 buf.extend_from_slice(&origin.to_le_bytes());
                 buf.extend_from_slice(&client.to_le_bytes());
                 buf.extend_from_slice(key);
@@ -204,6 +207,7 @@ impl<'a> Invalidation<'a> {
             what::ALL => reader.end().map(|()| Self::All),
             what::KEY => Ok(Self::Key(reader.0)),
             what::KEY_BY => Ok(Self::KeyBy((reader.u64()?, reader.u64()?), reader.0)),
+            what::READ_BY => Ok(Self::ReadBy((reader.u64()?, reader.u64()?), reader.0)),
             other => Err(ForwardError::UnknownInvalidation(other)),
         }
     }

@@ -27,6 +27,8 @@ pub struct Manner {
     pub reads_copy: bool,
     /// Whether the client receives no invalidations for its own writes (NOLOOP).
     pub is_noloop: bool,
+    /// Whether the peer reports the keys that the requests read, for the client's cache.
+    pub is_tracked: bool,
     /// How long ago the entry node received the requests, in milliseconds.
     pub age_ms: u32,
     /// The client whose state at the peer the requests use, or 0.
@@ -53,6 +55,8 @@ mod flag {
 
     /// The group begins with the id of a user. This bit is in the byte of the database, whose number needs only four bits.
     pub(super) const USER: u8 = 1 << 7;
+    /// This bit is there, too.
+    pub(super) const TRACKED: u8 = 1 << 6;
 }
 
 /// Writes a FORWARD payload, group by group.
@@ -112,7 +116,8 @@ impl ForwardEncoder {
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
         let has_user = if manner.user == 0 { 0 } else { flag::USER };
-        buf.extend_from_slice(&[manner.db | has_user, flags, 0, 0]);
+        let is_tracked = if manner.is_tracked { flag::TRACKED } else { 0 };
+        buf.extend_from_slice(&[manner.db | has_user | is_tracked, flags, 0, 0]);
         buf.extend_from_slice(&manner.age_ms.to_le_bytes());
         buf.extend_from_slice(&client.to_le_bytes());
         buf.extend_from_slice(&number.to_le_bytes());
@@ -197,7 +202,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };
     let has_reader = flags & flag::READER != 0;
     let manner = Manner {
-        db: db & !flag::USER,
+        db: db & !(flag::USER | flag::TRACKED),
         is_resp3: flags & flag::RESP3 != 0,
         no_touch: flags & flag::NO_TOUCH != 0,
         is_retry: flags & flag::RETRY != 0,
@@ -205,6 +210,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
         is_watched: flags & flag::WATCHED != 0,
         reads_copy: flags & flag::READS_COPY != 0,
         is_noloop: flags & flag::NOLOOP != 0,
+        is_tracked: db & flag::TRACKED != 0,
         age_ms,
         client: if has_reader { 0 } else { client },
         reader: if has_reader { client >> 1 } else { 0 },

@@ -4,7 +4,7 @@ use snow::{HandshakeState, TransportState};
 
 use super::{
     AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, PSK_PLACE, Peer, Refusal, check_clusters, framed,
-    kind, noise, records,
+    kind, noise, padding, records,
 };
 use crate::bus::{codec, frame::Frame, record::Records, secret::ClusterKey};
 
@@ -65,8 +65,8 @@ impl Accepter {
             read = self.noise.read_message(frame.payload, &mut said);
             self.local.key = key;
         }
-        let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret))?;
-        let HelloBody { version, purpose, cluster, from } =
+        let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret { mine: self.local.cluster }))?;
+        let HelloBody { version, purpose, cluster, from, .. } =
             codec::decode(&said[..len]).map_err(|_| HelloError::Refusing(Refusal::NotRondache))?;
         let peer = Peer { identity: from, cluster, version, purpose };
         Ok(Accepted { peer, local: self.local, noise: self.noise.into_transport_mode()? })
@@ -100,7 +100,7 @@ impl Accepted {
     /// # Errors
     /// Encryption failed, which is not expected.
     pub fn admit(mut self) -> Result<(Peer, Vec<u8>, Option<Records>), HelloError> {
-        let body = AnswerBody { cluster: self.local.cluster, from: self.local.identity };
+        let body = AnswerBody { cluster: self.local.cluster, from: self.local.identity, padding: padding() };
         let answer = self.answer(&Ok(body))?;
         Ok((self.peer, answer, records(self.noise, &self.local.key)))
     }
@@ -115,7 +115,7 @@ impl Accepted {
 
     fn answer(&mut self, body: &Result<AnswerBody, Refusal>) -> Result<Vec<u8>, HelloError> {
         let mut sealed = [0; HELLO_LEN_MAX];
-        // The body is a few numbers and a short name, so encoding cannot fail.
+        // The body is shorter than a message may be, so encoding cannot fail.
         let len = self.noise.write_message(&codec::encode(body).unwrap_or_default(), &mut sealed)?;
         Ok(framed(kind::ANSWER, &sealed[..len]))
     }

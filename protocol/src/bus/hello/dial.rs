@@ -4,7 +4,7 @@ use snow::TransportState;
 
 use super::{
     AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, Peer, Purpose, Refusal, check_clusters, framed,
-    kind, noise, records,
+    kind, noise, padding, records,
 };
 use crate::bus::{codec, frame::Frame, identity::Identity, record::Records};
 
@@ -55,8 +55,8 @@ impl Dialer {
         let mut said = [0; HELLO_LEN_MAX];
         noise.read_message(ephemeral, &mut said).map_err(|_| not_rondache)?;
         let (purpose, cluster, from) = (self.purpose, self.local.cluster, self.local.identity);
-        let body = codec::encode(&HelloBody { version, purpose, cluster, from });
-        // The body is a few numbers, so encoding cannot fail.
+        let body = codec::encode(&HelloBody { version, purpose, cluster, from, padding: padding() });
+        // The body is shorter than a message may be, so encoding cannot fail.
         let len = noise.write_message(&body.unwrap_or_default(), &mut said)?;
         Ok((Asking { dialer: self, version, noise: noise.into_transport_mode()? }, framed(kind::HELLO, &said[..len])))
     }
@@ -84,9 +84,9 @@ impl Asking {
         let Dialer { local, purpose, expected } = self.dialer;
         let mut said = [0; HELLO_LEN_MAX];
         let read = self.noise.read_message(frame.payload, &mut said);
-        let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret))?;
+        let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret { mine: local.cluster }))?;
         let answer: Result<AnswerBody, Refusal> = codec::decode(&said[..len]).unwrap_or(Err(Refusal::Unclear));
-        let AnswerBody { cluster, from } = answer.map_err(HelloError::Refused)?;
+        let AnswerBody { cluster, from, .. } = answer.map_err(HelloError::Refused)?;
         let check = || {
             if from == local.identity {
                 return Err(Refusal::Itself);

@@ -15,6 +15,9 @@
 //!
 //! A cluster without a secret stays on one machine. Its handshake is the same, and what follows is not encrypted.
 //!
+//! **Padding.** Hello and Answer each fill a packet of the largest size. So a path that loses large packets, because
+//! its MTU is wrong, fails in the handshake, and not in the middle of the data.
+//!
 //! **Versions.** The magic and the range of versions come first in `Greeting`, and must never move.
 
 mod accept;
@@ -42,10 +45,13 @@ use super::{
 pub const MAGIC: [u8; 8] = *b"RONDACHE";
 
 /// The oldest and the newest version of the bus protocol that this program supports.
-pub const VERSIONS: (u16, u16) = (1, 1);
+pub const VERSIONS: (u16, u16) = (3, 3);
 
 /// The longest payload of a handshake frame.
-pub const HELLO_LEN_MAX: usize = 4096;
+pub const HELLO_LEN_MAX: usize = 10 * 1024;
+
+/// Hello and Answer are this much longer than they need to be, which is more than a jumbo frame carries.
+const PADDING_LEN: usize = 9000;
 
 /// The longest name of a cluster, a node or a zone, in bytes.
 pub const NAME_LEN_MAX: usize = 64;
@@ -66,8 +72,8 @@ mod kind {
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// One question and its answer, such as "may I join?" or "are you alive?". The only purpose for which a node needs
-    /// no cluster yet.
+    /// One question and its answer, such as "may I join?" or "are you alive?". The only purpose for which both nodes
+    /// need not be in the same cluster.
     Ask,
     /// The dialer's control messages.
     Control,
@@ -125,6 +131,7 @@ struct HelloBody {
     purpose: Purpose,
     cluster: Option<ClusterId>,
     from: Identity,
+    padding: String,
 }
 
 /// The accepter's encrypted message, if it does not refuse.
@@ -132,14 +139,19 @@ struct HelloBody {
 struct AnswerBody {
     cluster: Option<ClusterId>,
     from: Identity,
+    padding: String,
+}
+
+fn padding() -> String {
+    " ".repeat(PADDING_LEN)
 }
 
 /// Checks that both nodes are in the same cluster, if the purpose requires it.
 fn check_clusters(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpose: Purpose) -> Result<(), Refusal> {
     match (mine, theirs) {
+        _ if purpose == Purpose::Ask => Ok(()),
         (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::OtherClusterId { mine }),
         (Some(_), Some(_)) => Ok(()),
-        _ if purpose == Purpose::Ask => Ok(()),
         _ => Err(Refusal::NoCluster),
     }
 }

@@ -25,7 +25,7 @@ pub enum Refusal {
         /// The newest one.
         max: u16,
     },
-    /// The clusters have different ids. Clusters never merge.
+    /// The clusters have different ids.
     #[error("it belongs to another cluster: the refusing side's is {mine}")]
     OtherClusterId {
         /// The refusing side's cluster.
@@ -33,7 +33,11 @@ pub enum Refusal {
     },
     /// The keys differ. A key is derived from the secret and the cluster's name.
     #[error("its cluster-secret or its cluster-name is another")]
-    WrongSecret,
+    WrongSecret {
+        /// The refusing side's cluster. A restarted node needs it to tell its own cluster from another one
+        /// at the address of a former member.
+        mine: Option<ClusterId>,
+    },
     /// One side is not a member of a cluster yet.
     #[error("one of both sides has not joined a cluster yet")]
     NoCluster,
@@ -76,13 +80,13 @@ impl Refusal {
     }
 
     /// Decodes a refusal that arrived unencrypted. Anybody on the network may have forged it, so the result is always a
-    /// refusal that leads to a log line and to nothing else.
+    /// refusal that does no more harm than a lost connection.
     pub(super) fn from_clear(frame: Frame<'_>) -> Self {
         match codec::decode(frame.payload) {
             Ok(
                 refusal @ (Self::NotRondache
                 | Self::NoCommonVersion { .. }
-                | Self::WrongSecret
+                | Self::WrongSecret { .. }
                 | Self::NoSecret
                 | Self::PasswordWithoutSecret),
             ) => refusal,

@@ -8,6 +8,8 @@ use crate::bus::{
     record::{self, PAYLOAD_LEN_MAX, RECORD_LEN_MAX},
 };
 
+const WRONG_SECRET: Refusal = Refusal::WrongSecret { mine: Some(ClusterId(9)) };
+
 fn local(id: u128, cluster: Option<u128>, secret: &str) -> Local {
     Local {
         identity: Identity { generation: 1000, id: NodeId(id) },
@@ -96,10 +98,10 @@ fn highest_common_version_is_chosen() {
 
 #[test]
 fn different_secret_or_cluster_name_is_refused() {
-    assert_eq!(refusal(local(1, Some(9), "a"), local(2, Some(9), "b"), Purpose::Forward), Refusal::WrongSecret);
+    assert_eq!(refusal(local(1, Some(9), "a"), local(2, Some(9), "b"), Purpose::Forward), WRONG_SECRET);
     let mut other_name = local(1, Some(9), "a");
     other_name.key = ClusterKey::new("bank", "a");
-    assert_eq!(refusal(other_name, local(2, Some(9), "a"), Purpose::Ask), Refusal::WrongSecret);
+    assert_eq!(refusal(other_name, local(2, Some(9), "a"), Purpose::Ask), WRONG_SECRET);
 }
 
 #[test]
@@ -109,12 +111,12 @@ fn accepter_reveals_nothing_about_the_secret_before_the_dialer_proves_it() {
     let (accepter, greeting) = Accepter::start(local(2, Some(9), "b")).expect("randomness");
     let (_, hello) =
         Dialer::new(local(1, Some(9), "a"), Purpose::Ask, None).on_frame(parse(&greeting)).expect("any secret");
-    assert_eq!(accepter.on_frame(parse(&hello)).unwrap_err(), HelloError::Refusing(Refusal::WrongSecret));
+    assert_eq!(accepter.on_frame(parse(&hello)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
 }
 
 #[test]
 fn different_cluster_with_equal_name_and_secret_is_refused() {
-    let other_id = refusal(local(1, Some(8), "s"), local(2, Some(9), "s"), Purpose::Ask);
+    let other_id = refusal(local(1, Some(8), "s"), local(2, Some(9), "s"), Purpose::Control);
     assert_eq!(other_id, Refusal::OtherClusterId { mine: ClusterId(9) });
 }
 
@@ -161,7 +163,7 @@ fn replayed_hello_is_refused() {
     let greeted = || Accepter::start(local(2, Some(9), "s")).expect("randomness");
     let dialer = Dialer::new(local(1, Some(9), "s"), Purpose::Control, None);
     let (_, replayed) = dialer.on_frame(parse(&greeted().1)).expect("a greeting");
-    assert_eq!(greeted().0.on_frame(parse(&replayed)).unwrap_err(), HelloError::Refusing(Refusal::WrongSecret));
+    assert_eq!(greeted().0.on_frame(parse(&replayed)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
 }
 
 proptest! {

@@ -12,12 +12,14 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+use serde::{Deserialize, Serialize};
+
 pub use self::{
     ack::{Ack, Acks, Refusal, SHARE_ALL, put_ack},
     record::{
-        Effect, EffectHead, EffectWords, Entry, PART_LEN_MAX, Record, Records, Row, Write, put_caught_up, put_digest,
-        put_drop, put_effect, put_effect_words, put_entry, put_fill_begin, put_fill_end, put_handoff, put_heartbeat,
-        put_lead, put_part, put_word, put_words_count, put_wrote,
+        Effect, EffectHead, EffectWords, Entry, Fill, PART_LEN_MAX, Record, Records, Rejoin, Write, put_caught_up,
+        put_changes, put_digest, put_drop, put_effect, put_effect_words, put_entry, put_fill_begin, put_fill_end,
+        put_heartbeat, put_lead, put_part, put_word, put_words_count, put_wrote,
     },
 };
 use crate::slot::SLOTS;
@@ -46,7 +48,7 @@ pub enum ReplicateError {
 }
 
 /// A position in a slot's sequence of writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotPosition {
     /// The owner's epoch.
     pub epoch: u64,

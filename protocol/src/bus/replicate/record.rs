@@ -2,7 +2,10 @@
 
 use super::{Reader, ReplicateError, SlotPosition};
 use crate::{
-    bus::identity::{Identity, NodeId, WriteId},
+    bus::{
+        changes::{Change, HISTORY_LEN_MAX, History, Kind},
+        identity::WriteId,
+    },
     resp::request::ArgRange,
 };
 
@@ -16,12 +19,12 @@ mod kind {
     pub(super) const FILL_BEGIN: u8 = 4;
     pub(super) const FILL_END: u8 = 5;
     pub(super) const LEAD: u8 = 6;
-    pub(super) const HANDOFF: u8 = 7;
     pub(super) const DROP: u8 = 8;
     pub(super) const DIGEST: u8 = 9;
     pub(super) const HEARTBEAT: u8 = 10;
     pub(super) const PART: u8 = 11;
     pub(super) const CAUGHT_UP: u8 = 12;
+    pub(super) const CHANGES: u8 = 13;
 }
 
 /// Flag of an effect: the id of the remote write that caused it follows.
@@ -30,8 +33,6 @@ const HAS_WRITE: u8 = 1;
 const HAS_DEADLINE: u8 = 1;
 /// Flag of a part: it is the record's last.
 const IS_LAST: u8 = 1;
-/// The largest number of replicas that a row may name.
-const REPLICAS_MAX: u16 = 1024;
 
 /// A remote write and its reply. Replicas keep both, so that they can answer a retry after a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,23 +130,29 @@ pub struct Entry<'a> {
     pub payload: &'a [u8],
 }
 
-/// A slot's row of the slot table, as part of a handoff.
+/// The start of a slot's copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct Fill<'a> {
     /// The slot.
     pub slot: u16,
-    /// Grows by one with each new owner.
-    pub epoch: u64,
-    /// Counts the owner's changes of the row within the epoch.
-    pub version: u32,
-    /// The epoch of the last ownership that a quorum confirmed.
-    pub firm_epoch: u64,
-    /// The number of failovers without a quorum since then.
-    pub provisional: u32,
-    /// The owner.
-    pub owner: Identity,
-    /// The replicas in sync.
-    pub replicas: Vec<Identity>,
+    /// The owner's position.
+    pub at: SlotPosition,
+    /// The epochs of the owner's data.
+    pub history: History,
+    /// `None`: all keys follow, and the receiver drops what it holds of the slot.
+    pub rejoin: Option<Rejoin<'a>>,
+}
+
+/// A copy for a node that has most of the keys already.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejoin<'a> {
+    /// The position that the receiver has reported. With any other it refuses.
+    pub from: SlotPosition,
+    /// The keys that the receiver drops, and that follow if the owner has them: their databases, and the high halves of
+    /// their hashes.
+    pub keys: Vec<(u8, u32)>,
+    /// The slot's row, encoded.
+    pub row: &'a [u8],
 }
 
 /// One record.
@@ -165,13 +172,8 @@ pub enum Record<'a> {
         /// The write.
         write: Write<'a>,
     },
-    /// The owner starts to copy a slot. The replica drops what it holds of the slot.
-    FillBegin {
-        /// The slot.
-        slot: u16,
-        /// The owner's position.
-        at: SlotPosition,
-    },
+    /// The owner starts to copy a slot.
+    FillBegin(Box<Fill<'a>>),
     /// The slot is copied completely. The replica now holds all that the owner holds.
     FillEnd {
         /// The slot.
@@ -188,8 +190,6 @@ pub enum Record<'a> {
         /// The new owner's position before. A replica with another position is out of sync.
         before: SlotPosition,
     },
-    /// Hands the slot over: the receiver owns it from here on.
-    Handoff(Row),
     /// The node is no longer to be a replica of the slot.
     Drop {
         /// The slot.
@@ -218,7 +218,17 @@ pub enum Record<'a> {
         /// The part's bytes.
         bytes: &'a [u8],
     },
-    /// The owner has parked the slot for a handoff. Nothing of the slot follows before the handoff or another effect.
+    /// Entries of the owner's change list that the replica may lack: those from before it was filled, and deletions of
+    /// missing keys. If it becomes the owner, and then meets a rival, it has to report them.
+    Changes {
+        /// The slot.
+        slot: u16,
+        /// The owner's epoch.
+        epoch: u64,
+        /// The entries, oldest first.
+        changes: Vec<Change>,
+    },
+    /// The owner has parked the slot, and waits for the acknowledgement of this record.
     CaughtUp {
         /// The slot.
         slot: u16,
@@ -259,10 +269,9 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
         kind::EFFECT => Record::Effect(read_effect(&mut reader)?),
         kind::ENTRY => Record::Entry(read_entry(&mut reader)?),
         kind::WROTE => Record::Wrote { slot: reader.slot()?, epoch: reader.u64()?, write: read_write(&mut reader)? },
-        kind::FILL_BEGIN => Record::FillBegin { slot: reader.slot()?, at: read_position(&mut reader)? },
+        kind::FILL_BEGIN => Record::FillBegin(Box::new(read_fill(&mut reader)?)),
         kind::FILL_END => Record::FillEnd { slot: reader.slot()?, at: read_position(&mut reader)? },
         kind::LEAD => Record::Lead { slot: reader.slot()?, epoch: reader.u64()?, before: read_position(&mut reader)? },
-        kind::HANDOFF => Record::Handoff(read_row(&mut reader)?),
         kind::DROP => Record::Drop { slot: reader.slot()?, epoch: reader.u64()? },
         kind::DIGEST => {
             Record::Digest { slot: reader.slot()?, at: read_position(&mut reader)?, digest: reader.u128()? }
@@ -273,6 +282,9 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
             Record::Part { is_last, bytes: std::mem::take(&mut reader.0) }
         }
         kind::CAUGHT_UP => Record::CaughtUp { slot: reader.slot()? },
+        kind::CHANGES => {
+            Record::Changes { slot: reader.slot()?, epoch: reader.u64()?, changes: read_changes(&mut reader)? }
+        }
         unknown => return Err(ReplicateError::UnknownKind(unknown)),
     };
     if reader.is_empty() { Ok(record) } else { Err(ReplicateError::TooLong(kind)) }
@@ -280,10 +292,6 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
 
 fn read_position(reader: &mut Reader<'_>) -> Result<SlotPosition, ReplicateError> {
     Ok(SlotPosition { epoch: reader.u64()?, seq: reader.u64()? })
-}
-
-fn read_identity(reader: &mut Reader<'_>) -> Result<Identity, ReplicateError> {
-    Ok(Identity { generation: reader.u64()?, id: NodeId(reader.u128()?) })
 }
 
 fn read_write<'a>(reader: &mut Reader<'a>) -> Result<Write<'a>, ReplicateError> {
@@ -312,16 +320,31 @@ fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<Entry<'a>, ReplicateError> 
     Ok(Entry { slot, epoch, db, deadline_ms, access, key, payload })
 }
 
-fn read_row(reader: &mut Reader<'_>) -> Result<Row, ReplicateError> {
-    let (slot, epoch, version) = (reader.slot()?, reader.u64()?, reader.u32()?);
-    let (firm_epoch, provisional) = (reader.u64()?, reader.u32()?);
-    let owner = read_identity(reader)?;
-    let count = reader.u16()?;
-    if count > REPLICAS_MAX {
-        return Err(ReplicateError::Field(kind::HANDOFF));
+fn read_fill<'a>(reader: &mut Reader<'a>) -> Result<Fill<'a>, ReplicateError> {
+    let (slot, at, epochs) = (reader.slot()?, read_position(reader)?, reader.u8()?);
+    if usize::from(epochs) > HISTORY_LEN_MAX {
+        return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
-    let replicas = (0..count).map(|_| read_identity(reader)).collect::<Result<_, _>>()?;
-    Ok(Row { slot, epoch, version, firm_epoch, provisional, owner, replicas })
+    let history = History((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
+    if reader.is_empty() {
+        return Ok(Fill { slot, at, history, rejoin: None });
+    }
+    let (from, row, mut keys) = (read_position(reader)?, reader.bytes()?, Vec::new());
+    while !reader.is_empty() {
+        keys.push((reader.u8()?, reader.u32()?));
+    }
+    Ok(Fill { slot, at, history, rejoin: Some(Rejoin { from, keys, row }) })
+}
+
+fn read_changes(reader: &mut Reader<'_>) -> Result<Vec<Change>, ReplicateError> {
+    let mut changes = Vec::new();
+    while !reader.is_empty() {
+        let (hash, seq, age_ms, db, number) = (reader.u64()?, reader.u64()?, reader.u32()?, reader.u8()?, reader.u8()?);
+        let kind =
+            [Kind::Absent, Kind::Edit, Kind::Replace, Kind::Flush].into_iter().find(|kind| *kind as u8 == number);
+        changes.push(Change { hash, seq, age_ms, db, kind: kind.ok_or(ReplicateError::Field(kind::CHANGES))? });
+    }
+    Ok(changes)
 }
 
 /// Writes a record: its length, its kind, and the fields that `fields` appends.
@@ -341,11 +364,6 @@ fn put_position(buf: &mut Vec<u8>, at: SlotPosition) {
 fn put_bytes(buf: &mut Vec<u8>, bytes: &[u8]) {
     buf.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     buf.extend_from_slice(bytes);
-}
-
-fn put_identity(buf: &mut Vec<u8>, identity: &Identity) {
-    buf.extend_from_slice(&identity.generation.to_le_bytes());
-    buf.extend_from_slice(&identity.id.0.to_le_bytes());
 }
 
 fn put_write(buf: &mut Vec<u8>, write: &Write<'_>) {
@@ -418,21 +436,30 @@ pub fn put_wrote(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &Write<'_>) {
     });
 }
 
-fn put_at(buf: &mut Vec<u8>, kind: u8, slot: u16, at: SlotPosition) {
-    put(buf, kind, |buf| {
-        buf.extend_from_slice(&slot.to_le_bytes());
-        put_position(buf, at);
-    });
-}
-
 /// Appends the start of a slot's copy.
-pub fn put_fill_begin(buf: &mut Vec<u8>, slot: u16, at: SlotPosition) {
-    put_at(buf, kind::FILL_BEGIN, slot, at);
+pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &Fill<'_>) {
+    put(buf, kind::FILL_BEGIN, |buf| {
+        buf.extend_from_slice(&fill.slot.to_le_bytes());
+        put_position(buf, fill.at);
+        buf.push(fill.history.0.len() as u8);
+        fill.history.0.iter().for_each(|start| put_position(buf, *start));
+        if let Some(Rejoin { from, keys, row }) = &fill.rejoin {
+            put_position(buf, *from);
+            put_bytes(buf, row);
+            for (db, hash) in keys {
+                buf.push(*db);
+                buf.extend_from_slice(&hash.to_le_bytes());
+            }
+        }
+    });
 }
 
 /// Appends the end of a slot's copy.
 pub fn put_fill_end(buf: &mut Vec<u8>, slot: u16, at: SlotPosition) {
-    put_at(buf, kind::FILL_END, slot, at);
+    put(buf, kind::FILL_END, |buf| {
+        buf.extend_from_slice(&slot.to_le_bytes());
+        put_position(buf, at);
+    });
 }
 
 /// Appends the start of a new owner's epoch.
@@ -441,21 +468,6 @@ pub fn put_lead(buf: &mut Vec<u8>, slot: u16, epoch: u64, before: SlotPosition) 
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
         put_position(buf, before);
-    });
-}
-
-/// Appends a handoff.
-pub fn put_handoff(buf: &mut Vec<u8>, row: &Row) {
-    put(buf, kind::HANDOFF, |buf| {
-        buf.extend_from_slice(&row.slot.to_le_bytes());
-        buf.extend_from_slice(&row.epoch.to_le_bytes());
-        buf.extend_from_slice(&row.version.to_le_bytes());
-        buf.extend_from_slice(&row.firm_epoch.to_le_bytes());
-        buf.extend_from_slice(&row.provisional.to_le_bytes());
-        put_identity(buf, &row.owner);
-        let replicas = &row.replicas[..row.replicas.len().min(usize::from(REPLICAS_MAX))];
-        buf.extend_from_slice(&(replicas.len() as u16).to_le_bytes());
-        replicas.iter().for_each(|replica| put_identity(buf, replica));
     });
 }
 
@@ -492,4 +504,22 @@ pub fn put_part(buf: &mut Vec<u8>, bytes: &[u8], is_last: bool) {
 /// Appends a marker. Its acknowledgement means that the replica has applied all effects of a parked slot.
 pub fn put_caught_up(buf: &mut Vec<u8>, slot: u16) {
     put(buf, kind::CAUGHT_UP, |buf| buf.extend_from_slice(&slot.to_le_bytes()));
+}
+
+/// Appends those changes that outdate other values. Appends nothing if there are none.
+pub fn put_changes(buf: &mut Vec<u8>, slot: u16, epoch: u64, changes: &[Change]) {
+    let mut outdating = changes.iter().filter(|change| change.kind.outdates()).peekable();
+    if outdating.peek().is_none() {
+        return;
+    }
+    put(buf, kind::CHANGES, |buf| {
+        buf.extend_from_slice(&slot.to_le_bytes());
+        buf.extend_from_slice(&epoch.to_le_bytes());
+        for change in outdating {
+            buf.extend_from_slice(&change.hash.to_le_bytes());
+            buf.extend_from_slice(&change.seq.to_le_bytes());
+            buf.extend_from_slice(&change.age_ms.to_le_bytes());
+            buf.extend_from_slice(&[change.db, change.kind as u8]);
+        }
+    });
 }

@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::bus::identity::{Identity, NodeId, WriteId};
+use crate::bus::changes::{Change, Kind};
+use crate::bus::identity::WriteId;
 
 fn decode(bytes: &[u8]) -> Vec<Record<'_>> {
     Records::new(bytes).collect::<Result<_, _>>().unwrap()
@@ -40,20 +41,14 @@ fn entry_is_decoded_unchanged() {
 }
 
 #[test]
-fn handoff_carries_its_row() {
-    let identity = |id| Identity { generation: 5, id: NodeId(id) };
-    let row = Row {
-        slot: 9,
-        epoch: 8,
-        version: 7,
-        firm_epoch: 6,
-        provisional: 5,
-        owner: identity(1),
-        replicas: vec![identity(2), identity(3)],
-    };
-    let mut buf = Vec::new();
-    put_handoff(&mut buf, &row);
-    assert_eq!(decode(&buf), [Record::Handoff(row)]);
+fn start_of_a_copy_is_decoded_unchanged() {
+    let at = SlotPosition { epoch: 8, seq: 7 };
+    let history = crate::bus::changes::History(vec![at, SlotPosition { epoch: 1, seq: 0 }]);
+    for rejoin in [None, Some(Rejoin { from: at, keys: vec![(0, 5), (15, u32::MAX)], row: b"row" })] {
+        let (fill, mut buf) = (Fill { slot: 9, at, history: history.clone(), rejoin }, Vec::new());
+        put_fill_begin(&mut buf, &fill);
+        assert_eq!(decode(&buf), [Record::FillBegin(Box::new(fill))]);
+    }
 }
 
 #[test]
@@ -61,7 +56,6 @@ fn markers_are_decoded_unchanged() {
     let at = SlotPosition { epoch: 1, seq: 2 };
     let write = Write { id: WriteId { origin: 1, number: 2 }, reply: Some(b"+OK\r\n") };
     let mut buf = Vec::new();
-    put_fill_begin(&mut buf, 1, at);
     put_fill_end(&mut buf, 1, at);
     put_lead(&mut buf, 1, 9, at);
     put_drop(&mut buf, 1, 9);
@@ -69,10 +63,12 @@ fn markers_are_decoded_unchanged() {
     put_part(&mut buf, b"piece", true);
     put_caught_up(&mut buf, 1);
     put_wrote(&mut buf, 1, 9, &write);
+    let change = |kind| Change { hash: 1, seq: 2, age_ms: 3, db: 4, kind };
+    put_changes(&mut buf, 1, 9, &[change(Kind::Touch)]);
+    put_changes(&mut buf, 1, 9, &[change(Kind::Absent), change(Kind::Lapse)]);
     assert_eq!(
         decode(&buf),
         [
-            Record::FillBegin { slot: 1, at },
             Record::FillEnd { slot: 1, at },
             Record::Lead { slot: 1, epoch: 9, before: at },
             Record::Drop { slot: 1, epoch: 9 },
@@ -80,6 +76,7 @@ fn markers_are_decoded_unchanged() {
             Record::Part { is_last: true, bytes: b"piece" },
             Record::CaughtUp { slot: 1 },
             Record::Wrote { slot: 1, epoch: 9, write },
+            Record::Changes { slot: 1, epoch: 9, changes: vec![change(Kind::Absent)] },
         ]
     );
 }

@@ -36,6 +36,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::ADMIN, C::DANGEROUS])
         .docs("Returns that the node is a master, and which nodes replicate its slots.", "O(N) for N nodes"),
+    command("rondache", -2, "7.4.0")
+        .flags(&[F::WHOLE_KEYSPACE])
+        .docs("Container for Rondache's own commands about the cluster, which work at every port.", "By subcommand")
+        .subcommands(RONDACHE),
 ];
 
 /// Commands that change the slot assignment by hand in Redis.
@@ -75,9 +79,6 @@ const CLUSTER: &[CommandSpec] = &[
         .syntax("key")
         .flags(&[F::STALE])
         .docs("Returns the slot of a key.", "O(N) for N bytes of the key"),
-    command("leave", 2, "7.4.0")
-        .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
-        .docs("Hands the node's slots over to other nodes, and ends it (an extension).", "O(1)"),
     command("links", 2, "7.0.0")
         .flags(&[F::STALE])
         .tips(&["nondeterministic_output"])
@@ -121,12 +122,30 @@ const CLUSTER: &[CommandSpec] = &[
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists the owner and the replicas of each range of slots.", "O(N) for N ranges of slots"),
+];
+
+const RONDACHE: &[CommandSpec] = &[
+    command("forget", -3, "7.4.0")
+        .syntax("[FORCE] member [member ...]")
+        .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
+        .docs(
+            "Removes dead members, by name, address or id, so that no slot and no quorum waits for them.",
+            "O(N) for N members",
+        ),
+    command("help", 2, "7.4.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
+    command("leave", 2, "7.4.0")
+        .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
+        .docs("Hands the node's slots over to other nodes, and ends it.", "O(1)"),
+    command("slots", 2, "7.4.0")
+        .flags(&[F::LOADING, F::STALE])
+        .tips(&["nondeterministic_output"])
+        .docs("Lists the slots as CLUSTER SLOTS does, or returns null if database 0 is whole.", "O(N) for N ranges"),
     command("status", 2, "7.4.0")
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
-        .docs("Returns the state of the cluster as JSON (an extension).", "O(N) for N ranges of slots"),
+        .docs("Returns the state of the cluster as JSON.", "O(N) for N ranges of slots"),
     command("weight", -2, "7.4.0")
         .syntax("[weight]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
-        .docs("Returns or changes the node's weight (an extension).", "O(1)"),
+        .docs("Returns or changes the node's weight.", "O(1)"),
 ];

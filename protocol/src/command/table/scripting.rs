@@ -152,8 +152,4 @@ const SCRIPT: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT])
         .acl(&[C::SCRIPTING])
         .docs("Answers the text of a script.", "O(1)"),
-    command("sync", 3, "7.0.0")
-        .flags(&[F::ADMIN, F::NOSCRIPT])
-        .acl(&[C::SCRIPTING])
-        .docs("Nodes ask each other by it for scripts and functions that they lack.", "O(N) for N scripts"),
 ];

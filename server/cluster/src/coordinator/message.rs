@@ -3,16 +3,11 @@
 use rondache_protocol::bus::identity::Identity;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    super::{
-        plane::{Claim, Held, Position},
-        table::exchange::RowBatch,
-    },
-    placement::Placement,
-};
+use super::placement::Placement;
+use crate::{ownership::Message, table::exchange::RowBatch};
 
-/// The largest number of slots in one message.
-pub const SLOTS_PER_MESSAGE_MAX: usize = 4096;
+/// A batch of [`CoordinatorMessage::Slots`] ends when it has this many changes.
+pub const CHANGES_PER_BATCH_MAX: usize = 64 * 1024;
 
 /// A message from one coordinator to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,31 +20,8 @@ pub enum CoordinatorMessage {
     Ranges(Ranges),
     /// A placement.
     Placement(Placement),
-    /// Asks for the receiver's data of these slots, whose owner is dead.
-    Compare(Question),
-    /// The answer to [`Self::Compare`].
-    Compared(Answer),
-    /// The receiver has the latest data of these slots, whose owner is dead, and should take them over.
-    Take(Vec<SlotEpoch>),
-    /// The receiver's rows name the sender as a replica of these slots, but it holds none.
-    NotSynced(Vec<SlotEpoch>),
-    /// The sender is alive, and the receiver took these slots from it provisionally. Which of the two keeps them? The
-    /// answer is [`Self::Kept`], or [`Self::Rows`] that give slots back.
-    Reclaim(Vec<Reclaimed>),
-    /// Slots that the sender keeps.
-    Kept(RowBatch),
-    /// The sender's provisional claims. Does the receiver know better ones?
-    Confirm {
-        /// Counts the sender's rounds.
-        round: u64,
-        /// The claims.
-        rows: RowBatch,
-    },
-    /// The receiver's claims of that round are the best that the sender knows.
-    Confirmed {
-        /// The round.
-        round: u64,
-    },
+    /// Messages about single slots.
+    Slots(Vec<Message>),
     /// Has the receiver answered all earlier messages of the sender?
     Fence {
         /// Counts the sender's rounds.
@@ -60,8 +32,6 @@ pub enum CoordinatorMessage {
         /// The round.
         round: u64,
     },
-    /// The sender refuses the receiver's effects of the slot, because it has followed a claim of this later epoch.
-    Ahead(SlotEpoch),
 }
 
 /// Digests of a table and a placement.
@@ -80,57 +50,6 @@ pub struct Ranges {
     pub ranges: Vec<u8>,
     /// Their rows.
     pub rows: Vec<RowBatch>,
-}
-
-/// A slot in the epoch of one owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotEpoch {
-    /// The slot.
-    pub slot: u16,
-    /// The owner's epoch.
-    pub epoch: u64,
-}
-
-/// Which nodes are asked what they hold of a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Scope {
-    /// The replicas in the slot's row.
-    Replicas,
-    /// All members, because no replica is left.
-    Members,
-}
-
-/// See [`CoordinatorMessage::Compare`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
-    /// The dead owner.
-    pub gone: Identity,
-    /// Which other nodes are asked.
-    pub scope: Scope,
-    /// Its slots.
-    pub slots: Vec<SlotEpoch>,
-}
-
-/// See [`CoordinatorMessage::Compared`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    /// The dead owner.
-    pub gone: Identity,
-    /// As in the question.
-    pub scope: Scope,
-    /// The sender's data. If a slot is missing here, the question has to be repeated for it.
-    pub held: Vec<(u16, Held)>,
-}
-
-/// See [`CoordinatorMessage::Reclaim`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reclaimed {
-    /// The slot.
-    pub slot: u16,
-    /// The sender's claim.
-    pub claim: Claim,
-    /// The sender's epoch and count of effects.
-    pub position: Position,
 }
 
 /// The receivers of a message.

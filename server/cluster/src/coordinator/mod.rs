@@ -4,60 +4,79 @@
 //! come out. So a whole cluster of coordinators runs in a deterministic simulation.
 //!
 //! ```text
-//!     view ──┐                        ┌── own / follow / start_replica / park / hand_off ──► data plane
+//!     view ──┐                        ┌── orders ──────────────────────────────────────────► data plane
 //!  messages ─┼──► Coordinator ────────┤
 //!    events ─┘  table, placement      └── rows, digests, placements, questions ────────────► other coordinators
 //! ```
 //!
 //! | module | holds |
 //! |---|---|
-//! | `state` | what this node does with each slot: one state per slot |
-//! | `rows` | rows of other nodes: how they arrive, which win, and what they change here |
+//! | `slots` | runs [`crate::ownership::step`] for each slot |
+//! | `exchange` | compares the slot table with those of other members |
 //! | [`placement`] | which nodes should own and replicate each slot, and when that is decided anew |
-//! | `reconcile` | the owner's work: replicas are made and dropped until they are as planned |
-//! | `handoff` | a slot goes from a living owner to a replica |
-//! | `failover` | a slot whose owner is dead gets a new one |
-//! | `claims` | provisional claims: a quorum confirms them, or the slot goes back to its former owner |
-//! | `epochs` | an owner moves past the epoch of a claim that has lost |
-//! | `spares` | how long a node keeps the data of a slot that it has lost |
+//! | `reconcile` | the owner's work: replicas are made and dropped, and slots handed off, until they are as planned |
 //! | [`progress`] | table and placement side by side; figures for operators |
 //! | [`message`] | the messages between coordinators |
 //! | [`settings`] | the durations and limits of all this |
 
-mod claims;
-mod epochs;
-mod failover;
-mod handoff;
+mod exchange;
 pub mod message;
 pub mod placement;
 pub mod progress;
 mod reconcile;
-mod rows;
 pub mod settings;
-#[cfg(test)]
-mod simulation;
-mod spares;
-mod state;
+mod slots;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use rondache_protocol::bus::identity::Identity;
+use hashbrown::HashMap;
+use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
     message::{CoordinatorMessage, Outgoing, To},
     placement::{Placement, Placer},
     progress::Failovers,
-    settings::{PartitionPolicy, Settings},
-    state::Open,
+    settings::Settings,
 };
-use super::{
-    member::{MemberInfo, View},
-    plane::{Claim, DataPlane, Follow, PlaneEvent, Row, Start},
-    table::SlotTable,
+use crate::{
+    member::{Health, MemberInfo, Standing, View},
+    ownership::{Input, PartitionPolicy},
+    plane::{DataPlane, Event, Order},
+    table::{Claim, Row, SlotTable},
 };
+
+/// Facts about the members, derived from a view once for all slots.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Members {
+    /// Each member's generation and standing.
+    standings: HashMap<NodeId, (u64, Standing)>,
+    /// The live members without this node.
+    others: Vec<Identity>,
+    quorum: usize,
+    misses_members: bool,
+}
+
+impl Members {
+    fn of(view: &View, me: Identity) -> Self {
+        let (counted, live) = (view.counted(), view.live().map(|member| member.info.identity));
+        let others: Vec<Identity> = live.filter(|member| *member != me).collect();
+        let standings = view.standings().map(|(member, standing)| (member.info.identity, standing));
+        let standings = standings.map(|(node, standing)| (node.id, (node.generation, standing))).collect();
+        Self { standings, quorum: counted / 2 + 1, misses_members: counted > others.len() + 1, others }
+    }
+
+    fn standing(&self, node: &Identity) -> Standing {
+        match self.standings.get(&node.id) {
+            Some((generation, standing)) if *generation == node.generation => *standing,
+            Some((generation, _)) if *generation > node.generation => Standing::Gone,
+            _ => Standing::Unknown,
+        }
+    }
+
+    fn has_quorum(&self) -> bool {
+        (1..=self.others.len() + 1).contains(&self.quorum)
+    }
+}
 
 /// The surroundings of a coordinator while it handles one input.
 pub struct Io<'a> {
@@ -89,28 +108,13 @@ pub struct Coordinator {
     /// Chooses the members with which tables are exchanged.
     random: fastrand::Rng,
     view: Arc<View>,
-    /// Whether the view has a quorum. Kept here because it is needed for every slot.
-    has_quorum: bool,
+    members: Members,
     table: SlotTable,
-    states: state::SlotStates,
+    slots: slots::Slots,
     placement: Option<Placement>,
     publishing: placement::Publishing,
-    exchange: rows::TableExchange,
+    exchange: exchange::TableExchange,
     reconcile: reconcile::Reconcile,
-    /// Comparisons under way, by the dead owner and by the group of nodes that is asked.
-    compares: BTreeMap<(Identity, message::Scope), failover::Compare>,
-    confirm: claims::Confirm,
-    superseded: epochs::Superseded,
-    ahead: epochs::Ahead,
-    /// Slots whose rows this node has changed and not broadcast yet.
-    changed: BTreeSet<u16>,
-    /// Slots whose row names this node as a replica although it holds none.
-    not_synced: BTreeSet<u16>,
-    spares: spares::Spares,
-    /// The slot that was checked last for `not_synced`, `spares` and `ahead`.
-    checked_slot: u16,
-    /// Whether this node has become the owner of a slot in [`Self::changed`] since the last broadcast.
-    has_new_owner: bool,
     is_leaving: bool,
     /// Whether this node has announced that it is gone. From then on it accepts no slot.
     has_departed: bool,
@@ -134,22 +138,13 @@ impl Coordinator {
             placer,
             random: fastrand::Rng::with_seed(seed),
             view: Arc::default(),
-            has_quorum: false,
+            members: Members::default(),
             table: SlotTable::new(settings.slots),
-            states: state::SlotStates::new(settings.slots),
+            slots: slots::Slots::new(settings.slots),
             placement: None,
             publishing: placement::Publishing::default(),
-            exchange: rows::TableExchange::default(),
+            exchange: exchange::TableExchange::default(),
             reconcile: reconcile::Reconcile::default(),
-            compares: BTreeMap::new(),
-            confirm: claims::Confirm::default(),
-            superseded: epochs::Superseded::default(),
-            ahead: epochs::Ahead::default(),
-            changed: BTreeSet::new(),
-            not_synced: BTreeSet::new(),
-            spares: spares::Spares::default(),
-            checked_slot: 0,
-            has_new_owner: false,
             is_leaving: false,
             has_departed: false,
             failovers: Failovers::default(),
@@ -160,57 +155,44 @@ impl Coordinator {
     /// Starts as a node that is about to join. Its requests wait until it knows the owners.
     pub fn join(&mut self, io: &mut Io<'_>) {
         for slot in 0..self.settings.slots {
-            io.plane.follow(slot, 0, None, Follow::Forward);
+            io.plane.order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
+            io.plane.order(slot, Order::Discard);
         }
     }
 
     /// Starts as the first node of a new cluster, which owns every slot.
     pub fn found(&mut self, io: &mut Io<'_>) {
-        self.own_all(io, Claim { firm_epoch: 1, provisional: 0 });
+        self.own_all(io, Claim::firm(1));
     }
 
     /// Restarts an existing cluster if no other member can be reached. This node owns every slot, with claims that lose
     /// to those of any living member.
     pub fn found_again(&mut self, io: &mut Io<'_>) {
-        self.own_all(io, Claim { firm_epoch: 0, provisional: 1 });
+        self.own_all(io, Claim { firm: 0, provisional: 1, is_empty: true });
     }
 
     fn own_all(&mut self, io: &mut Io<'_>, claim: Claim) {
         for slot in 0..self.settings.slots {
-            let row = Row { slot, epoch: 1, version: 1, claim, owner: self.me, replicas: Vec::new() };
-            self.own(io, row, Start::Warm, None);
+            self.found_slot(io, &Row::first(slot, self.me, claim));
         }
-        self.flush(io);
     }
 
     /// Takes a new view of the members, which must contain this node.
     pub fn view_changed(&mut self, io: &mut Io<'_>, view: Arc<View>) {
-        let had_quorum = self.has_quorum;
-        let before = self.see(view);
-        if self.has_quorum != had_quorum {
-            self.update_doubts(io);
-        }
+        let before = std::mem::replace(&mut self.members, Members::of(&view, self.me));
+        let view_before = std::mem::replace(&mut self.view, view);
         self.publishing.put_off(io.now_ms + self.settings.placement_debounce_ms);
-        let has_same_members = before.live().map(identity_of).eq(self.view.live().map(identity_of));
-        // A dead member that turns out to have left on purpose no longer counts, so there may be a quorum now.
-        let has_same_count = before.members.len() == self.view.members.len() && had_quorum == self.has_quorum;
-        if has_same_members && has_same_count {
+        if self.members == before {
             return;
         }
         self.put_off_replicas_without_quorum(io.now_ms);
-        self.confirm.restart(io.now_ms + self.settings.confirm_wait_ms);
         self.publishing.await_another(io.now_ms + self.settings.placement_wait_ms);
-        self.exchange_with_new(io, &before);
-        self.check_owners(io);
-        self.take_orphans(io);
+        self.exchange_with_new(io, &view_before);
+        let is_changed = |node: &&Identity| before.standing(node) != self.members.standing(node);
+        let changed: Vec<Identity> = self.table.nodes().iter().filter(is_changed).copied().collect();
+        self.pass_members(io, |node| changed.contains(node));
         self.reconsider_all();
         self.flush(io);
-    }
-
-    /// Replaces the view and returns the previous one.
-    fn see(&mut self, view: Arc<View>) -> Arc<View> {
-        self.has_quorum = view.has_quorum();
-        std::mem::replace(&mut self.view, view)
     }
 
     /// Handles a message from another member's coordinator.
@@ -219,59 +201,52 @@ impl Coordinator {
             CoordinatorMessage::Rows(rows) => rows.rows().for_each(|row| self.learn(io, from, row)),
             CoordinatorMessage::Digest(digest) => self.on_digest(io, from, &digest),
             CoordinatorMessage::Ranges(ranges) => self.on_ranges(io, from, &ranges),
-            CoordinatorMessage::Placement(placement) => self.learn_placement(io.now_ms, placement),
-            CoordinatorMessage::Compare(question) => self.on_compare(io, from, &question),
-            CoordinatorMessage::Compared(answer) => self.on_compared(io, from, &answer),
-            CoordinatorMessage::Take(slots) => self.on_take(io, from, &slots),
-            CoordinatorMessage::NotSynced(slots) => self.on_not_synced(io, from, &slots),
-            CoordinatorMessage::Reclaim(claims) => self.on_reclaim(io, from, &claims),
-            CoordinatorMessage::Kept(rows) => rows.rows().for_each(|row| self.on_kept(io, row)),
-            CoordinatorMessage::Confirm { round, rows } => self.on_confirm(io, from, round, &rows),
-            CoordinatorMessage::Confirmed { round } => self.on_confirmed(io, from, round),
+            CoordinatorMessage::Placement(placement) => self.learn_placement(io, placement),
+            CoordinatorMessage::Slots(messages) => {
+                messages.into_iter().for_each(|message| self.on_slot_message(io, from, message));
+            }
             CoordinatorMessage::Fence { round } => io.send(from, CoordinatorMessage::Fenced { round }),
             CoordinatorMessage::Fenced { round } => self.on_fenced(from, round),
-            CoordinatorMessage::Ahead(at) => self.on_ahead(io, at),
         }
-        self.send_reclaims(io);
-        self.send_not_synced(io);
     }
 
     /// Handles an event of the data plane.
-    pub fn plane_event(&mut self, io: &mut Io<'_>, event: PlaneEvent) {
-        match event {
-            PlaneEvent::ReplicaSynced { slot, epoch, to } => self.replica_synced(io, slot, epoch, to),
-            PlaneEvent::ReplicaLost { slot, epoch, to } => self.replica_lost(io, slot, epoch, to),
-            PlaneEvent::CaughtUp { slot, epoch, replica } => self.caught_up(io, slot, epoch, replica),
-            PlaneEvent::HandoffArrived { row } => self.receive_handoff(io, row),
-        }
+    pub fn plane_event(&mut self, io: &mut Io<'_>, slot: u16, event: Event) {
+        self.input(io, slot, Input::Event(event));
     }
 
     /// Does what is due. Call it every 10 to 50 ms: changed rows are broadcast then.
     pub fn tick(&mut self, io: &mut Io<'_>) {
-        self.tick_conflicts(io);
-        self.tick_compares(io);
-        self.take_orphans(io);
-        self.tick_handoffs(io);
+        self.tick_slots(io);
         self.tick_members(io);
         self.tick_reconcile(io);
         self.tick_publishing(io);
-        self.tick_confirm(io);
         self.tick_exchange(io);
-        self.tick_checks(io);
-        self.tick_superseded(io);
         self.flush(io);
     }
 
-    /// Whether this node has become the owner of slots and has not broadcast that yet. Requests may wait for the
-    /// broadcast.
+    /// Whether [`Coordinator::flush`] should be called before the next tick, because requests may wait for it.
     #[must_use]
-    pub fn has_new_owner(&self) -> bool {
-        self.has_new_owner
+    pub fn has_urgent_news(&self) -> bool {
+        self.slots.is_urgent
     }
 
-    /// Broadcasts changed rows without waiting for the next [`Coordinator::tick`].
-    pub fn announce(&mut self, io: &mut Io<'_>) {
-        self.flush(io);
+    /// Whether no member is suspect or missing, and no slot waits for another node. Only then is it certain that no
+    /// other node will need this one's older changes.
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        !self.members.misses_members && self.is_quiet()
+    }
+
+    /// Whether no member is suspect, and no slot waits for another node.
+    fn is_quiet(&self) -> bool {
+        let is_well = self.view.live().all(|member| member.health == Health::Alive);
+        is_well && self.slots.open().all(|slot| self.is_moving(slot))
+    }
+
+    /// Whether the slot is being handed off, or its handoff has not been accepted yet.
+    fn is_moving(&self, slot: u16) -> bool {
+        self.slots.get(slot).is_handing_off() || self.table.row(slot).is_some_and(|row| row.version == 0)
     }
 
     /// Hands all slots off, as fast as other members can take them. The caller also tells the members, by
@@ -282,17 +257,19 @@ impl Coordinator {
         self.tick(io);
     }
 
-    /// Whether this node may stop after [`Coordinator::leave`]: it owns nothing and the new owners have announced
-    /// themselves, or there is no other member. This may never happen, for example if no member can take slots. So the
-    /// caller limits how long it waits.
+    /// For how many slots this node is still needed after [`Coordinator::leave`]: as their owner, or as a replica until
+    /// they have another. Without a quorum, or a member with a weight, replicas are not replaced, so these do not count. The number may never
+    /// reach 0, for example if no member can take slots. So the caller limits how long it waits.
     #[must_use]
-    pub fn has_left(&self) -> bool {
-        let is_idle = [Open::Handoff, Open::HandedOff].into_iter().all(|open| self.states.count(open) == 0);
-        self.is_leaving && is_idle && (self.owned() == 0 || !self.has_others())
+    pub fn slots_held(&self) -> usize {
+        let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
+        let is_replaced = self.members.has_quorum() && self.other_holders() > 0;
+        let is_needed = |slot: &u16| is_replica(*slot) && (is_replaced || self.is_moving(*slot));
+        self.owned() + (0..self.settings.slots).filter(is_needed).count()
     }
 
     /// Call this before the members are told that the node is gone. From then on it accepts no slot. If an owner is
-    /// handing one off to it, that owner remains a replica and takes the slot back.
+    /// handing one off to it, that owner is a replica and takes the slot back.
     pub fn depart(&mut self) {
         self.has_departed = true;
     }
@@ -301,18 +278,23 @@ impl Coordinator {
     /// needs a quorum.
     #[must_use]
     pub fn may_write(&self) -> bool {
-        self.settings.policy == PartitionPolicy::Available || self.has_quorum
+        self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
     /// How many replicas each slot can have with the present members. Returns 0 as long as no replicas are made:
     /// without a quorum, until some seconds have passed since the last change of members.
     #[must_use]
     pub fn replicas_possible(&self) -> usize {
-        if !self.has_quorum && !self.replicas_without_quorum() {
+        if !self.members.has_quorum() && !self.replicas_without_quorum() {
             return 0;
         }
+        self.other_holders().min(self.settings.replicas)
+    }
+
+    /// The other members to which a placement gives slots.
+    fn other_holders(&self) -> usize {
         let holds = |info: &MemberInfo| info.identity != self.me && !info.is_leaving && info.weight > 0;
-        self.view.live().filter(|member| holds(&member.info)).count().min(self.settings.replicas)
+        self.view.live().filter(|member| holds(&member.info)).count()
     }
 
     /// Makes the missing replicas of these slots first, because writes wait for them.
@@ -349,95 +331,22 @@ impl Coordinator {
         self.settings.handoffs_max = handoffs_max;
     }
 
+    /// Sets which slots hold whole databases.
+    pub fn set_whole_slots(&mut self, slots: Vec<u16>) {
+        self.settings.whole_slots = slots;
+    }
+
     /// Sets what happens without a quorum.
     pub fn set_policy(&mut self, policy: PartitionPolicy) {
         self.settings.policy = policy;
     }
 
     fn owns(&self, slot: u16) -> bool {
-        self.states.owns(slot)
-    }
-
-    /// Whether any other member is alive.
-    fn has_others(&self) -> bool {
-        self.view.live().any(|member| member.info.identity != self.me)
+        self.slots.get(slot).is_owner()
     }
 
     /// Whether the member can be given slots and replicas.
     fn may_receive(&self, node: &Identity) -> bool {
         self.view.get(node).is_some_and(|member| member.may_serve() && !member.info.is_leaving)
-    }
-
-    /// Broadcasts the rows that this node changed.
-    fn flush(&mut self, io: &mut Io<'_>) {
-        self.has_new_owner = false;
-        for rows in self.table.batches(std::mem::take(&mut self.changed)) {
-            io.broadcast(CoordinatorMessage::Rows(rows));
-        }
-    }
-}
-
-fn identity_of(member: &super::member::Member) -> Identity {
-    member.info.identity
-}
-
-/// A data plane that accepts every order, and views, for unit tests.
-#[cfg(test)]
-mod testing {
-    use std::sync::Arc;
-
-    use rondache_protocol::bus::identity::Identity;
-
-    use crate::{
-        member::{Health, Member, MemberInfo, View},
-        plane::{DataPlane, Follow, Held, Position, Row, Start},
-    };
-
-    /// Accepts every order, and records some.
-    #[derive(Debug, Default)]
-    pub(super) struct AcceptingPlane {
-        /// The position of every slot.
-        pub(super) position: Position,
-        /// Whether its data is a spare, not a replica.
-        pub(super) is_spare: bool,
-        /// The slots whose data it was ordered to drop.
-        pub(super) dropped: Vec<u16>,
-        /// The slots that it was ordered to own, with their epochs.
-        pub(super) owned: Vec<(u16, u64)>,
-        /// The replicas that it was ordered to make.
-        pub(super) copying: Vec<(u16, Identity)>,
-    }
-
-    impl DataPlane for AcceptingPlane {
-        fn own(&mut self, slot: u16, epoch: u64, _: Start, _: &[Identity]) {
-            self.owned.push((slot, epoch));
-        }
-
-        fn follow(&mut self, slot: u16, _: u64, _: Option<Identity>, follow: Follow) {
-            self.dropped.extend((follow == Follow::Forward).then_some(slot));
-        }
-
-        fn start_replica(&mut self, slot: u16, to: Identity) {
-            self.copying.push((slot, to));
-        }
-
-        fn stop_replica(&mut self, _: u16, _: Identity) {}
-        fn park(&mut self, _: u16) {}
-        fn unpark(&mut self, _: u16) {}
-        fn hand_off(&mut self, _: &Row) {}
-
-        fn held(&self, _: u16) -> Option<Held> {
-            Some(match self.position {
-                Position { epoch: 0, .. } => Held::Nothing,
-                at if self.is_spare => Held::Spare(at),
-                at => Held::Replica(at),
-            })
-        }
-    }
-
-    /// A view with these members.
-    pub(super) fn see<const N: usize>(members: [(&MemberInfo, Health); N]) -> Arc<View> {
-        let members = members.map(|(info, health)| (info.identity.id, Member { info: info.clone(), health }));
-        Arc::new(View { version: 1, members: members.into() })
     }
 }

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Coordinator, Io, message::CoordinatorMessage};
 use crate::{
-    member::MemberInfo,
-    placement::{Candidate, Holders, place},
+    member::{MemberInfo, Standing},
+    ownership::Input,
+    placement::{Candidate, Holders, memory, place},
     table::SlotTable,
 };
 
@@ -139,16 +140,21 @@ pub struct BalancedPlacer;
 
 impl Placer for BalancedPlacer {
     fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>> {
-        let candidate = |info: &&MemberInfo| Candidate {
+        let present = |slot| table.owner(slot).into_iter().chain(table.replicas(slot)).collect();
+        let division = memory::divide(members, present, replicas);
+        let candidate = |(info, weight): (&&MemberInfo, u32)| Candidate {
             identity: info.identity,
-            weight: info.weight,
+            weight,
             zone: info.zone.clone(),
             is_leaving: info.is_leaving,
         };
-        let nodes: Vec<Candidate> = members.iter().map(candidate).collect();
+        let nodes: Vec<Candidate> = members.iter().zip(division.weights).map(candidate).collect();
         let rows = (0..table.slots()).filter_map(|slot| table.row(slot));
         let placement = place(&nodes, &Holders::of_rows(rows), replicas);
         let holders = |slot| {
+            if let Some((_, holders)) = division.whole_databases.iter().find(|(of, _)| *of == slot) {
+                return holders.clone();
+            }
             // With the usual spare capacity, these lists would take 2 MiB.
             let mut holders = Vec::with_capacity(placement.holders(slot).count());
             holders.extend(placement.holders(slot));
@@ -189,10 +195,16 @@ impl Coordinator {
         }
         let is_mine = self.view.oldest().is_some_and(|oldest| oldest.info.identity == self.me);
         let is_due = self.publishing.due_ms.is_some_and(|due_ms| io.now_ms >= due_ms);
-        if is_due && is_mine && self.table.is_complete() && !self.awaits_unknown_owners(io.now_ms) {
+        if is_due && is_mine && self.table.is_complete() && !self.awaits_unknown_owners() {
             self.publishing.due_ms = None;
             self.publish(io);
         }
+    }
+
+    /// Whether slots belong to members that are not in the view yet. A new placement would treat them as dead.
+    fn awaits_unknown_owners(&self) -> bool {
+        let mut owners = self.slots.open().filter_map(|slot| Some((self.slots.get(slot), self.table.owner(slot)?)));
+        owners.any(|(state, owner)| self.members.standing(&owner) == Standing::Unknown && state.may_meet_unknown())
     }
 
     /// Whether the placement is outdated because it leaves out a living member. No slot should move by it. Such a
@@ -208,7 +220,8 @@ impl Coordinator {
 
     /// Follows a placement that is later than this node's. If another member made it, the oldest member checks it,
     /// because it may have been made for fewer members.
-    pub(super) fn learn_placement(&mut self, now_ms: u64, placement: Placement) {
+    pub(super) fn learn_placement(&mut self, io: &mut Io<'_>, placement: Placement) {
+        let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
             if placement.publisher() != self.me {
                 self.publishing.put_off(now_ms + self.settings.placement_debounce_ms);
@@ -219,6 +232,8 @@ impl Coordinator {
             }
             self.placement = Some(placement);
             self.reconsider_all();
+            let orphans: Vec<u16> = self.slots.open().filter(|slot| self.slots.get(*slot).is_orphan()).collect();
+            orphans.into_iter().for_each(|slot| self.input(io, slot, Input::Members));
         }
     }
 
@@ -231,7 +246,7 @@ impl Coordinator {
             return;
         }
         io.broadcast(CoordinatorMessage::Placement(placement.clone()));
-        self.learn_placement(io.now_ms, placement);
+        self.learn_placement(io, placement);
     }
 
     /// Requests a new placement if no slot has moved towards the present one, because it may want something impossible.

@@ -2,7 +2,7 @@
 
 use rondache_protocol::bus::identity::Identity;
 
-use super::{Coordinator, placement::Placement, state::Open};
+use super::{Coordinator, placement::Placement};
 use crate::{plane::Start, table::SlotTable};
 
 /// The slot table and the placement side by side, for walks over all slots.
@@ -111,15 +111,10 @@ pub struct Failovers {
 }
 
 impl Failovers {
-    pub(super) fn count(&mut self, is_firm: bool, start: Start) {
-        if is_firm {
-            self.firm += 1;
-        } else {
-            self.provisional += 1;
-        }
-        if start == Start::Cold {
-            self.cold += 1;
-        }
+    pub(super) fn count(&mut self, has_quorum: bool, start: Start) {
+        let count = if has_quorum { &mut self.firm } else { &mut self.provisional };
+        *count += u64::from(start != Start::Continued);
+        self.cold += u64::from(start == Start::Empty);
     }
 }
 
@@ -140,8 +135,8 @@ pub struct Progress {
     pub short_of_replicas: usize,
     /// Slots without an owner.
     pub orphans: usize,
-    /// Own slots with a provisional claim.
-    pub provisional: usize,
+    /// Slots that wait for another node: orphans, and those whose owner or data is not settled.
+    pub open: usize,
     /// Failovers since the start.
     pub failovers: Failovers,
     /// The number of the present placement. 0: there is none.
@@ -154,7 +149,7 @@ impl Coordinator {
     /// How many slots this node owns.
     #[must_use]
     pub fn owned(&self) -> usize {
-        self.states.owned()
+        self.slots.owned
     }
 
     /// The state of this node's slots. This walks over all slots, so do not call it in every tick.
@@ -162,8 +157,8 @@ impl Coordinator {
     pub fn progress(&self) -> Progress {
         let mut progress = Progress {
             copying: self.reconcile.copying(),
-            orphans: self.states.count(Open::Orphan),
-            provisional: self.states.count(Open::Provisional),
+            orphans: self.slots.open().filter(|slot| self.slots.get(*slot).is_orphan()).count(),
+            open: self.slots.open().count(),
             failovers: self.failovers,
             placement: self.placement.as_ref().map_or(0, |placement| placement.number()),
             ..Progress::default()
@@ -176,7 +171,7 @@ impl Coordinator {
                 progress.moving_out += usize::from(survey.is_to_move(slot));
                 progress.short_of_replicas += usize::from(!survey.are_replicas_as_planned(slot));
             }
-            progress.copied += usize::from(self.states.is_replica(slot));
+            progress.copied += usize::from(survey.holders(slot).skip(1).any(|replica| Some(replica) == me));
             let planned = survey.planned(slot).next();
             progress.moving_in += usize::from(planned.is_some() && planned == me && !self.owns(slot));
         }
@@ -199,7 +194,7 @@ mod tests {
     use super::*;
     use crate::{
         coordinator::{placement::BalancedPlacer, settings::Settings},
-        plane::{Claim, Row},
+        table::{Claim, Row},
     };
 
     fn node(id: u128) -> Identity {
@@ -212,8 +207,7 @@ mod tests {
         for (slot, nodes) in (0..).zip(rows) {
             let mut nodes = nodes.iter().copied().map(node);
             let (owner, replicas) = (nodes.next().unwrap(), nodes.collect());
-            let claim = Claim { firm_epoch: 1, provisional: 0 };
-            coordinator.table.merge(&Row { slot, epoch: 1, version: 1, claim, owner, replicas });
+            coordinator.table.merge(&Row { replicas, ..Row::first(slot, owner, Claim::firm(1)) });
         }
         let placement: Vec<Vec<Identity>> =
             placement.iter().map(|nodes| nodes.iter().copied().map(node).collect()).collect();

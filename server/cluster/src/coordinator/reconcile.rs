@@ -11,13 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_protocol::bus::identity::Identity;
 
-use super::{
-    Coordinator, Io,
-    failover::OwnerState,
-    settings::PartitionPolicy,
-    state::{Open, SlotSet},
+use super::{Coordinator, Io, slots::SlotSet};
+use crate::{
+    ownership::{Input, PartitionPolicy},
+    plane::Event,
+    table::{HOLDERS_MAX, Row},
 };
-use crate::{plane::Row, table::REPLICAS_MAX};
 
 /// How often this node's share of the parked slots is computed.
 const HANDOFFS_SHARED_MS: u64 = 200;
@@ -30,12 +29,8 @@ pub(super) struct Reconcile {
     /// Own slots to compare with the placement. Slots that wait for an event are not in it.
     todo: SlotSet,
     cursor: u16,
-    /// Replicas that are being made, by slot.
-    copying: BTreeMap<u16, Vec<Identity>>,
-    /// How many of them are on each node.
+    /// How many replicas are being made on each node.
     per_peer: BTreeMap<Identity, usize>,
-    /// Replicas on members that this node has not met yet, and since when it looks for them.
-    unknown_replicas: BTreeMap<Identity, u64>,
     /// Nodes that get nothing new for a while, and until when. They have just lost a replica, or handed off a slot that
     /// the placement wants on them.
     paused_until_ms: BTreeMap<Identity, u64>,
@@ -56,14 +51,6 @@ impl Reconcile {
         self.todo.insert(slot);
     }
 
-    /// Drops the work for a slot. Called when this node's ownership ends, or continues in a later epoch.
-    pub(super) fn forget(&mut self, slot: u16) {
-        self.todo.remove(slot);
-        for to in self.copying.remove(&slot).unwrap_or_default() {
-            self.count_down(to);
-        }
-    }
-
     /// How many replicas are being made.
     pub(super) fn copying(&self) -> usize {
         self.per_peer.values().sum()
@@ -77,32 +64,12 @@ impl Reconcile {
         self.paused_until_ms.get(peer).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    fn is_copying(&self, slot: u16, to: &Identity) -> bool {
-        self.copying.get(&slot).is_some_and(|peers| peers.contains(to))
-    }
-
-    fn begun(&mut self, slot: u16, to: Identity) {
-        self.copying.entry(slot).or_default().push(to);
-        *self.per_peer.entry(to).or_default() += 1;
-    }
-
-    /// Returns whether the replica was being made.
-    fn ended(&mut self, slot: u16, to: Identity) -> bool {
-        let Some(peers) = self.copying.get_mut(&slot) else { return false };
-        let Some(at) = peers.iter().position(|peer| *peer == to) else { return false };
-        peers.swap_remove(at);
-        if peers.is_empty() {
-            self.copying.remove(&slot);
-        }
-        self.count_down(to);
-        true
-    }
-
-    fn count_down(&mut self, to: Identity) {
-        if let Some(count) = self.per_peer.get_mut(&to) {
-            *count -= 1;
-            if *count == 0 {
-                self.per_peer.remove(&to);
+    /// Records the nodes that a slot was filling before a step, and is filling after it.
+    pub(super) fn count_fills(&mut self, before: &[Identity], after: &[Identity]) {
+        after.iter().for_each(|to| *self.per_peer.entry(*to).or_default() += 1);
+        for to in before {
+            if self.per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
+                self.per_peer.remove(to);
             }
         }
     }
@@ -120,9 +87,6 @@ impl Coordinator {
 
     pub(super) fn tick_reconcile(&mut self, io: &mut Io<'_>) {
         self.reconcile.paused_until_ms.retain(|_, until_ms| io.now_ms < *until_ms);
-        if self.reconcile.todo.is_empty() {
-            self.reconcile.unknown_replicas.clear();
-        }
         if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now_ms) && !self.is_leaving) {
             return;
         }
@@ -164,32 +128,32 @@ impl Coordinator {
         let mut planned = placement.nodes(slot);
         let Some(owner) = planned.next() else { return false };
         let is_replica = |node: &Identity| self.table.replicas(slot).any(|replica| replica == *node);
-        let has_lost_replicas = || self.table.replicas(slot).any(|replica| !self.view.is_alive(&replica));
-        let must_wait = if owner == self.me {
+        if owner == self.me {
             let mut missing = planned.filter(|node| !is_replica(node)).peekable();
             missing.peek().is_some() && missing.all(|node| self.must_wait_to_copy(now_ms, slot, &node))
         } else if is_replica(&owner) {
             self.has_no_handoff_left() || self.reconcile.is_paused(&owner, now_ms)
         } else {
             self.must_wait_to_copy(now_ms, slot, &owner)
-        };
-        must_wait && !has_lost_replicas()
+        }
     }
 
     /// Whether the replica is neither being made nor can be started now.
     fn must_wait_to_copy(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        !self.reconcile.is_copying(slot, to) && !self.has_room(now_ms, to)
+        !self.slots.get(slot).filling().contains(to) && !self.has_room(now_ms, to)
     }
 
     /// Whether another replica can be started on the node now.
     fn has_room(&self, now_ms: u64, to: &Identity) -> bool {
         let under_way = self.reconcile.per_peer.get(to).copied().unwrap_or_default();
-        under_way < self.settings.copying_per_peer_max && !self.reconcile.is_paused(to, now_ms)
+        // A node that may hand off more slots at once is idle.
+        under_way < self.settings.copying_per_peer_max.max(self.settings.handoffs_max)
+            && !self.reconcile.is_paused(to, now_ms)
     }
 
     /// Whether no further slot may be parked now.
     fn has_no_handoff_left(&self) -> bool {
-        self.states.count(Open::Handoff) >= self.reconcile.handoffs_max
+        self.slots.handoffs >= self.reconcile.handoffs_max
     }
 
     /// This node's share of the slots that may be parked at once. All owners with slots to hand off share them evenly.
@@ -198,82 +162,30 @@ impl Coordinator {
         (self.settings.handoffs_max / owners).max(HANDOFFS_MIN)
     }
 
-    /// Stops making replicas on dead nodes.
-    pub(super) fn stop_copying_to_the_dead(&mut self, io: &mut Io<'_>) {
-        let is_gone = |to: &Identity| !self.view.is_alive(to);
-        let peers = self.reconcile.copying.iter().flat_map(|(slot, peers)| peers.iter().map(|to| (*slot, *to)));
-        let gone: Vec<(u16, Identity)> = peers.filter(|(_, to)| is_gone(to)).collect();
-        for (slot, to) in gone {
-            self.reconcile.ended(slot, to);
-            io.plane.stop_replica(slot, to);
+    /// Pauses handoffs to the former owner if the placement wants the slot there. The former owner is leaving, or
+    /// follows a later placement that this node does not know yet. Without the pause, this node would hand the slot
+    /// back at once.
+    pub(super) fn pause_former_owner(&mut self, now_ms: u64, row: &Row) {
+        let planned = self.placement.as_ref().and_then(|placement| placement.owner(row.slot));
+        if let Some(former_owner) = planned.filter(|planned| row.replicas.first() == Some(planned)) {
+            self.reconcile.pause(former_owner, now_ms + self.settings.hand_back_pause_ms);
         }
     }
 
-    /// Stops making replicas of a slot.
-    pub(super) fn stop_copying(&mut self, io: &mut Io<'_>, slot: u16) {
-        for to in self.reconcile.copying.get(&slot).cloned().unwrap_or_default() {
-            self.reconcile.ended(slot, to);
-            io.plane.stop_replica(slot, to);
-        }
-    }
-
-    /// Handles a replica that is in sync: lists it in the slot's row.
-    pub(super) fn replica_synced(&mut self, io: &mut Io<'_>, slot: u16, epoch: u64, to: Identity) {
-        let Some(row) = self.own_row(slot, epoch) else { return };
-        let was_awaited = self.reconcile.ended(slot, to);
-        match (was_awaited, row.replicas.contains(&to)) {
-            (true, false) if self.view.is_alive(&to) => {}
-            (false, true) => return,
-            // It was started before this node's claim became uncertain.
-            _ => return io.plane.stop_replica(slot, to),
-        }
-        let replicas = row.replicas.iter().copied().chain([to]).collect();
-        self.change_replicas(row, replicas);
-        io.plane.list_replica(slot, to);
-    }
-
-    /// Handles the loss of a replica, in sync or not.
-    pub(super) fn replica_lost(&mut self, io: &mut Io<'_>, slot: u16, epoch: u64, to: Identity) {
-        let Some(row) = self.own_row(slot, epoch) else { return };
-        self.reconcile.pause(to, io.now_ms + self.settings.lost_replica_pause_ms);
-        let was_copying = self.reconcile.ended(slot, to);
-        let was_replica = row.replicas.contains(&to);
-        if was_copying || was_replica {
-            io.plane.stop_replica(slot, to);
-        }
-        if was_replica {
-            let replicas = row.replicas.iter().copied().filter(|replica| *replica != to).collect();
-            self.change_replicas(row, replicas);
-            self.lost_while_parked(io, slot, to);
-        }
-        self.reconcile.consider(slot);
-    }
-
-    /// The slot's row, if this node owns the slot in that epoch.
-    pub(super) fn own_row(&self, slot: u16, epoch: u64) -> Option<Row> {
-        self.table.row(slot).filter(|row| self.owns(slot) && row.epoch == epoch)
-    }
-
-    /// Whether the slot may be moved and replicated now. That needs a quorum and a firm claim.
+    /// Whether the slot may be moved and replicated now. That needs a quorum that has confirmed the row.
     fn may_rebalance(&self, row: &Row) -> bool {
-        self.has_quorum && row.claim.provisional == 0
+        self.members.has_quorum() && self.slots.get(row.slot).is_settled(row)
     }
 
     /// Does the next step for a slot. Returns `false` if there is no room for it now.
     fn step(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
-        if !self.states.executes(slot) {
-            return true;
-        }
-        let Some(row) = self.table.row(slot) else { return true };
-        let (gone, replicas): (Vec<Identity>, Vec<Identity>) =
-            row.replicas.iter().partition(|replica| self.is_replica_gone(io.now_ms, replica));
-        if !gone.is_empty() {
-            gone.iter().for_each(|replica| io.plane.stop_replica(slot, *replica));
-            self.change_replicas(row, replicas);
+        let Some(row) = self.table.row(slot).filter(|_| self.slots.get(slot).is_serving()) else { return true };
+        let mut fed = row.replicas.iter().chain(self.slots.get(slot).filling());
+        if let Some(to) = fed.find(|node| self.is_unreachable(node)).copied() {
+            self.input(io, slot, Input::Event(Event::Lost { epoch: row.epoch, to }));
             return false;
         }
-        let has_unknown_replicas = replicas.iter().any(|replica| self.reconcile.unknown_replicas.contains_key(replica));
-        self.step_towards_placement(io, row) && !has_unknown_replicas
+        self.step_towards_placement(io, row)
     }
 
     fn step_towards_placement(&mut self, io: &mut Io<'_>, row: Row) -> bool {
@@ -301,24 +213,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether a replica counts as lost. A member that this node has not met yet was named by the former owner, which
-    /// knew it. It may hold the only other copy of the data.
-    fn is_replica_gone(&mut self, now_ms: u64, replica: &Identity) -> bool {
-        let state = self.owner_state(replica);
-        if state != OwnerState::Unknown {
-            self.reconcile.unknown_replicas.remove(replica);
-            return state == OwnerState::Gone || self.is_unreachable(replica);
-        }
-        let since_ms = *self.reconcile.unknown_replicas.entry(*replica).or_insert(now_ms);
-        now_ms >= since_ms + self.settings.unknown_member_ms
-    }
-
     /// Starts replicas of a slot. Returns whether all of them are being made.
     fn start_replicas(&mut self, io: &mut Io<'_>, row: &Row, missing: Vec<Identity>) -> bool {
         let able: Vec<Identity> = missing.into_iter().filter(|to| self.may_receive(to)).collect();
         let mut are_under_way = true;
         for to in able {
-            are_under_way &= self.start_replica(io, row, to);
+            let Some(row) = self.table.row(row.slot) else { break };
+            are_under_way &= self.start_replica(io, &row, to);
         }
         are_under_way
     }
@@ -329,12 +230,11 @@ impl Coordinator {
         if !missing.is_empty() {
             return self.start_replicas(io, &row, missing);
         }
-        self.stop_copying(io, row.slot);
-        if row.replicas != wanted {
-            for replica in row.replicas.iter().filter(|replica| !wanted.contains(replica)) {
-                io.plane.stop_replica(row.slot, *replica);
-            }
-            self.change_replicas(row, wanted.to_vec());
+        // A node that was cut off plans too few replicas. Its placement may win for a moment after the partition.
+        let filling = self.slots.get(row.slot).filling().len();
+        let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.replicas_possible());
+        if is_enough && (row.replicas != wanted || filling > 0) {
+            self.input(io, row.slot, Input::Keep(wanted.to_vec()));
         }
         true
     }
@@ -344,9 +244,8 @@ impl Coordinator {
         let planned = nodes.iter().find(|node| **node != self.me && self.may_receive(node)).copied();
         let in_sync = row.replicas.iter().find(|replica| self.may_receive(replica)).copied();
         let any_member = || {
-            let live: Vec<Identity> = self.view.live().map(super::identity_of).collect();
             let others: Vec<Identity> =
-                live.into_iter().filter(|node| *node != self.me && self.may_receive(node)).collect();
+                self.members.others.iter().copied().filter(|node| self.may_receive(node)).collect();
             others.get(usize::from(row.slot) % others.len().max(1)).copied()
         };
         let new_owner = planned.filter(|node| row.replicas.contains(node)).or(in_sync).or(planned).or_else(any_member);
@@ -361,40 +260,41 @@ impl Coordinator {
         if self.has_no_handoff_left() || self.reconcile.is_paused(&new_owner, io.now_ms) {
             return false;
         }
-        self.stop_copying(io, row.slot);
-        self.begin_handoff(io, row, new_owner);
+        // The new owner would not know that the data may be behind.
+        if self.slots.thawed.contains(row.slot) && !self.is_leaving {
+            return false;
+        }
+        // Its learners would have to start again.
+        if self.is_leaving || row.learners.is_empty() {
+            self.input(io, row.slot, Input::HandOff(new_owner));
+        }
         true
     }
 
     /// Starts a replica if there is room for it. Returns whether it is being made.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
-        let slot = row.slot;
-        if self.reconcile.is_copying(slot, &to) {
+        let filling = self.slots.get(row.slot).filling();
+        // A learner asks to be taken in by itself.
+        if filling.contains(&to) || row.names(&to) {
             return true;
         }
-        let under_way = self.reconcile.copying.get(&slot).map_or(0, Vec::len);
-        if row.replicas.len() + under_way >= REPLICAS_MAX {
-            self.drop_unplanned_replica(io, row);
+        if 1 + row.replicas.len() + filling.len() >= HOLDERS_MAX {
+            self.drop_unplanned_replicas(io, row);
             return false;
         }
-        if !self.has_room(io.now_ms, &to) {
-            return false;
+        let has_room = self.has_room(io.now_ms, &to);
+        if has_room {
+            self.input(io, row.slot, Input::Replicate(to));
         }
-        self.reconcile.begun(slot, to);
-        io.plane.start_replica(slot, to);
-        true
+        has_room
     }
 
-    /// Drops a replica from a row that has no place for another one.
-    fn drop_unplanned_replica(&mut self, io: &mut Io<'_>, row: &Row) {
-        let planned: Vec<Identity> =
-            self.placement.as_ref().map(|placement| placement.nodes(row.slot).collect()).unwrap_or_default();
-        if let Some(replica) = row.replicas.iter().rfind(|replica| !planned.contains(replica)) {
-            io.plane.stop_replica(row.slot, *replica);
-            let replicas = row.replicas.iter().filter(|other| *other != replica).copied().collect();
-            self.change_replicas(row.clone(), replicas);
-        } else {
-            self.stop_copying(io, row.slot);
+    /// Makes room in a row that has no place for another replica.
+    fn drop_unplanned_replicas(&mut self, io: &mut Io<'_>, row: &Row) {
+        let is_planned = |node: &Identity| self.placement.iter().any(|plan| plan.nodes(row.slot).any(|n| n == *node));
+        if let Some(unplanned) = row.replicas.iter().rfind(|replica| !is_planned(replica)) {
+            let kept = row.replicas.iter().filter(|replica| *replica != unplanned).copied().collect();
+            self.input(io, row.slot, Input::Keep(kept));
         }
     }
 
@@ -409,7 +309,7 @@ impl Coordinator {
         let unreachable: BTreeSet<Identity> =
             io.plane.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
         let may_copy = self.settings.policy == PartitionPolicy::Available && io.now_ms >= self.reconcile.alone_from_ms;
-        let is_alone = !self.has_quorum && may_copy;
+        let is_alone = !self.members.has_quorum() && may_copy;
         if unreachable != self.reconcile.unreachable || is_alone != self.reconcile.is_alone {
             (self.reconcile.unreachable, self.reconcile.is_alone) = (unreachable, is_alone);
             self.reconsider_all();
@@ -438,10 +338,9 @@ impl Coordinator {
         let count = wanted.len();
         wanted.retain(|node| !self.is_unreachable(node));
         if wanted.len() < count {
-            let can_stand_in = |node: &Identity| {
-                *node != self.me && self.may_receive(node) && !self.is_unreachable(node) && !wanted.contains(node)
-            };
-            let mut stand_ins: Vec<Identity> = self.view.live().map(super::identity_of).filter(can_stand_in).collect();
+            let can_stand_in =
+                |node: &Identity| self.may_receive(node) && !self.is_unreachable(node) && !wanted.contains(node);
+            let mut stand_ins: Vec<Identity> = self.members.others.iter().copied().filter(can_stand_in).collect();
             let turn = usize::from(row.slot) % stand_ins.len().max(1);
             stand_ins.rotate_left(turn);
             // Prefer members that already hold a replica.
@@ -449,73 +348,5 @@ impl Coordinator {
             wanted.extend(stand_ins.into_iter().take(count - wanted.len()));
         }
         wanted
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        coordinator::{
-            placement::{BalancedPlacer, Placement},
-            settings::Settings,
-            testing::{AcceptingPlane, see},
-        },
-        member::Health::{Alive, Dead},
-        simulation::info,
-    };
-
-    const SLOT: u16 = 3;
-
-    /// Member 1, which owns all slots.
-    struct Owner {
-        coordinator: Coordinator,
-        plane: AcceptingPlane,
-    }
-
-    impl Owner {
-        fn new() -> Self {
-            let settings = Settings { slots: 8, ..Settings::default() };
-            let coordinator = Coordinator::new(info(1, 1).identity, settings, Box::new(BalancedPlacer), 1);
-            let mut owner = Self { coordinator, plane: AcceptingPlane::default() };
-            owner.at(1, |coordinator, io| coordinator.found(io));
-            owner
-        }
-
-        fn at(&mut self, now_ms: u64, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
-            let out = &mut Vec::new();
-            act(&mut self.coordinator, &mut Io { now_ms, plane: &mut self.plane, out });
-        }
-    }
-
-    #[test]
-    fn replica_on_unknown_member_stays_until_it_should_be_known() {
-        let (mut owner, unknown) = (Owner::new(), info(2, 1).identity);
-        owner.coordinator.see(see([(&info(1, 1), Alive)]));
-        let row = owner.coordinator.table.row(SLOT).expect("the founder owns every slot");
-        owner.coordinator.change_replicas(row, vec![unknown]);
-        let unknown_member_ms = owner.coordinator.settings.unknown_member_ms;
-        owner.at(2, Coordinator::tick);
-        owner.at(1 + unknown_member_ms, Coordinator::tick);
-        assert!(owner.coordinator.table.replicas(SLOT).eq([unknown]));
-        owner.at(2 + unknown_member_ms, Coordinator::tick);
-        assert_eq!(owner.coordinator.table.replicas(SLOT).count(), 0);
-    }
-
-    #[test]
-    fn replicas_are_made_once_a_dead_member_turns_out_to_have_left() {
-        let [me, other, third, mut fourth] = [1, 2, 3, 4].map(|id| info(id, 1));
-        let mut owner = Owner::new();
-        let planned = vec![vec![me.identity, other.identity]; 8];
-        owner.coordinator.placement = Some(Placement::new(1, me.identity, &planned));
-        let view = see([(&me, Alive), (&other, Alive), (&third, Dead), (&fourth, Dead)]);
-        owner.at(2, |coordinator, io| coordinator.view_changed(io, view));
-        owner.at(3, Coordinator::tick);
-        assert_eq!(owner.plane.copying, [], "two of four are no majority");
-        fourth.is_leaving = true;
-        let view = see([(&me, Alive), (&other, Alive), (&third, Dead), (&fourth, Dead)]);
-        owner.at(4, |coordinator, io| coordinator.view_changed(io, view));
-        owner.at(5, Coordinator::tick);
-        assert!(owner.plane.copying.contains(&(SLOT, other.identity)));
     }
 }

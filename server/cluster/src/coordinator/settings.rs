@@ -2,15 +2,7 @@
 
 use rondache_protocol::slot::SLOTS;
 
-/// The behaviour of a node without a quorum.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PartitionPolicy {
-    /// It serves, and takes slots over provisionally.
-    #[default]
-    Available,
-    /// It refuses writes and takes no slot over.
-    Majority,
-}
+use crate::ownership::PartitionPolicy;
 
 /// The coordinator's settings.
 #[derive(Clone, Debug)]
@@ -19,6 +11,8 @@ pub struct Settings {
     pub slots: u16,
     /// How many replicas each slot has besides its owner (`replicas`).
     pub replicas: usize,
+    /// The slots that hold whole databases.
+    pub whole_slots: Vec<u16>,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
     /// A placement is made this long after the last change of members, so that several changes cause one placement.
@@ -27,27 +21,12 @@ pub struct Settings {
     pub placement_wait_ms: u64,
     /// How often the placement is checked. A new one is made if no slot has moved towards it.
     pub placement_check_ms: u64,
-    /// How long the replicas of a dead owner wait for each other's answers.
-    pub compare_ms: u64,
-    /// How long a slot's commands may wait for its replicas to catch up. Replicas that have not are dropped.
-    pub park_ms: u64,
-    /// After this long without an announcement by a slot's new owner, the former owner sends it the row again. A new
-    /// owner that still has not received the handoff then treats the slot as an orphan.
-    pub handoff_wait_ms: u64,
-    /// A slot without a replica begins empty after this long at the earliest: a better row may be on its way.
-    pub cold_wait_ms: u64,
-    /// How long an owner may be unknown before it counts as dead.
-    pub unknown_member_ms: u64,
     /// Survivors without a quorum make replicas this long after the last change of members.
     pub survivors_ms: u64,
-    /// How long the commands of a disputed slot wait for the other owner's answer.
-    pub conflict_ms: u64,
-    /// Provisional claims become firm at the earliest this long after the last change of members.
-    pub confirm_wait_ms: u64,
     /// How often tables are compared with those of a random member.
     pub digest_ms: u64,
-    /// No replica is started for this long on a member that has just lost one.
-    pub lost_replica_pause_ms: u64,
+    /// A member gets nothing new for this long after it has lost a replica, or was too slow for a handoff.
+    pub avoid_ms: u64,
     /// Nothing is handed back for this long to a member that has handed off what the placement wants on it.
     pub hand_back_pause_ms: u64,
     /// The largest number of replicas that are being made on one member.
@@ -65,20 +44,14 @@ impl Default for Settings {
         Self {
             slots: SLOTS,
             replicas: 1,
+            whole_slots: Vec::new(),
             policy: PartitionPolicy::default(),
             placement_debounce_ms: 400,
             placement_wait_ms: 2_000,
             placement_check_ms: 10_000,
-            compare_ms: 300,
-            park_ms: 200,
-            handoff_wait_ms: 1_000,
-            cold_wait_ms: 500,
-            unknown_member_ms: 5_000,
             survivors_ms: 5_000,
-            conflict_ms: 500,
-            confirm_wait_ms: 1_000,
             digest_ms: 1_000,
-            lost_replica_pause_ms: 200,
+            avoid_ms: 200,
             hand_back_pause_ms: 1_000,
             copying_per_peer_max: 128,
             handoffs_max: 64,

@@ -55,6 +55,11 @@ impl Refusals {
         self.found_ms.contains_key(&(of, by))
     }
 
+    /// Whether any member has found that lately.
+    pub(super) fn has_any(&self, of: Identity, now_ms: u64) -> bool {
+        self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < FINDING_MS)
+    }
+
     /// Whether `of` is dead: two members found its address refusing, or one if there is no other member that could
     /// check. Members whose own address refuses this node (`me`) cannot check. `live` are the live members without `of`
     /// and `me`.
@@ -256,7 +261,12 @@ mod tests {
     fn state(renewal: u32, suspect_since_ms: Option<u64>) -> MemberState {
         let identity = Identity { generation: 1, id: NodeId(2) };
         let bus = SocketAddr::from(([127, 0, 0, 1], 1));
-        MemberState { gossip_id: GossipId { identity, renewal, bus }, suspect_since_ms, dead_since_ms: None }
+        MemberState {
+            gossip_id: GossipId { identity, renewal, bus },
+            suspect_since_ms,
+            dead_since_ms: None,
+            has_refused: false,
+        }
     }
 
     fn reported_deaths(state: &MemberState) -> ReportedDeaths {

@@ -158,11 +158,14 @@ pub(super) struct MemberState {
     pub(super) gossip_id: GossipId,
     pub(super) suspect_since_ms: Option<u64>,
     pub(super) dead_since_ms: Option<u64>,
+    /// Whether its address has refused a connection around the time of its death.
+    pub(super) has_refused: bool,
 }
 
 impl MemberState {
     pub(super) fn health(&self) -> Health {
         match (self.dead_since_ms, self.suspect_since_ms) {
+            (Some(_), _) if self.has_refused => Health::Ended,
             (Some(_), _) => Health::Dead,
             (None, Some(_)) => Health::Suspect,
             (None, None) => Health::Alive,
@@ -197,16 +200,29 @@ impl MemberStates {
 
     pub(super) fn up(&mut self, gossip_id: GossipId) {
         self.has_changed = true;
-        self.all.insert(gossip_id.identity.id, MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: None });
+        self.all.insert(
+            gossip_id.identity.id,
+            MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: None, has_refused: false },
+        );
     }
 
     pub(super) fn down(&mut self, gossip_id: GossipId, since_ms: u64) {
-        let state = MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: Some(since_ms) };
+        let state =
+            MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: Some(since_ms), has_refused: false };
         self.has_changed = true;
         let known = self.all.entry(gossip_id.identity.id).or_insert(state);
         if known.gossip_id.age() <= gossip_id.age() {
-            *known =
-                MemberState { dead_since_ms: Some(known.dead_since_ms.unwrap_or(since_ms).min(since_ms)), ..state };
+            let dead_since_ms = Some(known.dead_since_ms.unwrap_or(since_ms).min(since_ms));
+            let has_refused = known.has_refused && known.gossip_id.identity == gossip_id.identity;
+            *known = MemberState { dead_since_ms, has_refused, ..state };
+        }
+    }
+
+    /// Marks the dead members whose addresses have refused connections.
+    pub(super) fn mark_ended(&mut self, has_refused: impl Fn(Identity) -> bool) {
+        for state in self.all.values_mut().filter(|state| state.health() == Health::Dead) {
+            state.has_refused = has_refused(state.gossip_id.identity);
+            self.has_changed |= state.has_refused;
         }
     }
 
@@ -228,18 +244,19 @@ impl MemberStates {
         }
     }
 
-    /// Forgets the members that have been dead for long enough, and returns their ids.
+    /// Forgets the members that have been dead for long enough, and returns their ids. Those that `stays` tells stay.
     pub(super) fn forget(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,
         forget_after: Duration,
         now_ms: u64,
+        stays: impl Fn(&NodeId) -> bool,
     ) -> Vec<NodeId> {
         let is_over = |(id, state): (&NodeId, &MemberState)| {
             let forget_after_ms = forget_after_ms(infos.get(id), forget_after);
             let is_over =
                 state.dead_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= forget_after_ms);
-            is_over.then_some(*id)
+            (is_over && !stays(id)).then_some(*id)
         };
         let over: Vec<NodeId> = self.all.iter().filter_map(is_over).collect();
         for id in &over {

@@ -29,7 +29,10 @@ use std::{net::SocketAddr, sync::Arc};
 
 use foca::{Foca, Member as FocaMember, OwnedNotification, State, Timer};
 use rand::{SeedableRng, rngs::StdRng};
-use rondache_protocol::bus::{codec, identity::Identity};
+use rondache_protocol::bus::{
+    codec,
+    identity::{Identity, NodeId},
+};
 
 pub use self::gossip::Tuning;
 use self::{
@@ -37,7 +40,7 @@ use self::{
     exchange::{Entry, Exchange, digest},
     gossip::{FocaRuntime, GossipCodec, GossipId, without_scope},
 };
-use crate::member::{Health, Member, MemberInfo, View};
+use crate::member::{Health, Member, MemberInfo, Standing, View};
 
 /// [`Membership::tick`] must be called at least this often (ms).
 const TICK_MS: u64 = 100;
@@ -233,6 +236,22 @@ impl Membership {
         self.end_call();
     }
 
+    /// Stops counting a dead member, as if it had left. Gossip carries that to the other members. Returns `false` if
+    /// the member is not dead.
+    pub fn forget(&mut self, now_ms: u64, id: NodeId) -> bool {
+        self.begin_call(now_ms);
+        let is_dead = self.states.get(id).is_some_and(|state| !state.is_live());
+        let info = self.directory.with(|known| known.infos.get(&id).cloned()).filter(|_| is_dead);
+        if let Some(info) = info.as_ref().filter(|info| !info.is_leaving) {
+            let left = MemberInfo { is_leaving: true, version: info.version.saturating_add(1), ..info.clone() };
+            self.directory.with(|known| known.put(&left));
+            self.broadcast(&GossipItem::Info(left));
+            self.gossip_now();
+        }
+        self.end_call();
+        info.is_some()
+    }
+
     /// The members as this node sees them.
     pub fn view(&mut self) -> Arc<View> {
         if std::mem::take(&mut self.is_stale) {
@@ -310,6 +329,10 @@ impl Membership {
             OwnedNotification::Rename(_, gossip_id) => self.states.rename(gossip_id),
             OwnedNotification::Rejoin(_) => {
                 self.refuted_deaths += 1;
+                // The others may have forgotten this node, by an info with the next version.
+                self.me.version = self.me.version.saturating_add(2);
+                self.broadcast(&GossipItem::Info(self.me.clone()));
+                self.is_stale = true;
                 self.reconnect(Ok(()));
             }
             OwnedNotification::Active | OwnedNotification::Idle | OwnedNotification::Defunct => {}
@@ -367,8 +390,15 @@ impl Membership {
     /// Forgets members that died long ago, adapts foca's settings to the cluster's size, and requests missing infos.
     fn maintain(&mut self) {
         let now_ms = self.runtime.now_ms;
+        // A node that is cut off would otherwise end up with a quorum of its own.
+        let view = self.view();
+        let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
+        let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
+        let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
         self.directory.with(|known| {
-            let forgotten = self.states.forget(&known.infos, self.tuning.forget_after, now_ms);
+            self.states.mark_ended(|member| known.refusals.has_any(member, now_ms));
+            let forgotten =
+                self.states.forget(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));
         });
         let live = self.states.live().count() + 1;
@@ -389,11 +419,11 @@ impl Membership {
         }
     }
 
-    /// Foca announces itself to dead members now and then, but not while it knows no live member. After a partition
-    /// that isolated every single node, the nodes find each other through this function.
+    /// Foca announces itself to dead members now and then, but not while it knows no live member, and not after
+    /// `forget-after`. A node without a quorum then finds the others through this function.
     fn announce_to_dead(&mut self) {
         let now_ms = self.runtime.now_ms;
-        if now_ms < self.announce_due_ms || self.states.live().next().is_some() {
+        if now_ms < self.announce_due_ms || self.view.has_quorum() && self.states.live().next().is_some() {
             return;
         }
         self.announce_due_ms = now_ms + gossip::ANNOUNCE_TO_DEAD_PERIOD.as_millis() as u64;

@@ -170,6 +170,12 @@ impl Sealer {
         Some([&MAGIC[..], &nonce, &sealed].concat())
     }
 
+    /// The sender that a datagram names. It is genuine only if the datagram opens.
+    #[must_use]
+    pub fn sender(datagram: &[u8]) -> Option<NodeId> {
+        Some(NodeId(u128::from_be_bytes(*datagram.strip_prefix(&MAGIC)?.first_chunk()?)))
+    }
+
     /// The payload of a datagram.
     ///
     /// # Errors
@@ -180,9 +186,8 @@ impl Sealer {
         if datagram.len() > DATAGRAM_LEN_MAX || sealed.len() < TAG_LEN {
             return Err(SealError::NotGossip);
         }
-        let value = u128::from_be_bytes(*nonce.first_chunk().ok_or(SealError::NotGossip)?);
         let number = u64::from_be_bytes(*nonce.last_chunk().ok_or(SealError::NotGossip)?);
-        let from = NodeId(value);
+        let from = Self::sender(datagram).ok_or(SealError::NotGossip)?;
         // Checked first, because it costs less than decryption. But only genuine datagrams are recorded.
         if self.received.get(&from).is_some_and(|received| received.has(number)) {
             return Err(SealError::Repeated);

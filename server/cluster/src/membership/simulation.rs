@@ -191,6 +191,11 @@ impl Network {
         self.change(at, |info| info.addrs.bus.set_ip(IpAddr::V4(ip)));
     }
 
+    pub(super) fn forget(&mut self, at: usize, id: NodeId) -> bool {
+        let now_ms = self.now_ms();
+        self.nodes[at].membership.forget(now_ms, id)
+    }
+
     pub(super) fn depart(&mut self, at: usize) {
         self.nodes[at].membership.depart(self.now_ms);
         self.collect(at);

@@ -148,17 +148,22 @@ fn member_that_leaves_is_dead_at_once_and_soon_forgotten() {
 }
 
 #[test]
-fn members_that_stay_dead_are_forgotten() {
+fn dead_members_are_forgotten_only_with_a_quorum_or_by_an_operator() {
     let mut net = Network::new(6, 5);
     net.run_ms(500);
     for victim in [2, 3, 4] {
         net.crash(victim);
     }
-    net.run_ms(10_000);
-    assert!(!net.view(0).has_quorum());
-    net.run_ms(FORGET.as_millis() as u64 + 5000);
+    net.run_ms(FORGET.as_millis() as u64 + 15_000);
+    assert!(!net.view(0).has_quorum() && net.view(0).members.len() == 5);
+    let (view, me) = (net.view(0), net.view(0).oldest().expect("a member").info.identity.id);
+    assert!(!net.forget(0, me));
+    for dead in view.members.values().filter(|member| !member.may_serve()).take(2) {
+        assert!(net.forget(0, dead.info.identity.id));
+    }
+    net.run_ms(5_000);
     assert!(net.view(0).has_quorum() && net.view(1).has_quorum());
-    assert_eq!(net.view(0).members.len(), 2);
+    assert_eq!(net.view(1).members.len(), 2, "with a quorum the third is forgotten by time");
 }
 
 #[test]

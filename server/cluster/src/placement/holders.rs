@@ -4,7 +4,7 @@ use std::{borrow::Borrow, collections::BTreeSet};
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 
-use crate::{plane::Row, ring::NODES_MAX};
+use crate::{ring::NODES_MAX, table::Row};
 
 /// The largest number of planned replicas of a slot, not counting the owner.
 pub(super) const REPLICAS_MAX: usize = 15;
@@ -144,7 +144,7 @@ mod tests {
     use rondache_protocol::bus::identity::NodeId;
 
     use super::*;
-    use crate::plane::Claim;
+    use crate::table::Claim;
 
     fn node(id: u64) -> Identity {
         Identity { generation: id, id: NodeId(u128::from(id)) }
@@ -152,7 +152,7 @@ mod tests {
 
     fn row(slot: u16, owner: u64, replicas: &[u64]) -> Row {
         let replicas = replicas.iter().map(|id| node(*id)).collect();
-        Row { slot, epoch: 1, version: 0, claim: Claim::default(), owner: node(owner), replicas }
+        Row { replicas, ..Row::first(slot, node(owner), Claim::default()) }
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | `holders` | the owner and replicas of each slot, compactly; what moves between two placements |
 //! | `shares` | how much each node should hold, and how much it holds |
 //! | `assign` | chooses the owners, and then the replicas |
+//! | [`memory`] | weights by `maxmemory`, and the holders of large whole databases |
 //!
 //! **Owners** stay where they are as long as their node is alive, is not leaving, and holds at most 1.10 × its share. A
 //! slot without an owner goes to a node with a replica if that node is not full, otherwise to the node with room that
@@ -24,6 +25,7 @@
 
 mod assign;
 mod holders;
+pub mod memory;
 mod shares;
 
 #[cfg(test)]

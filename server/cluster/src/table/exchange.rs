@@ -9,7 +9,7 @@ use rondache_protocol::bus::identity::Identity;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::plane::{Claim, Row};
+use super::{Claim, Row};
 
 /// The largest number of rows in a batch.
 pub const BATCH_ROWS_MAX: usize = 2048;
@@ -31,6 +31,7 @@ struct Run {
     claim: Claim,
     owner: u16,
     replicas: Vec<u16>,
+    learners: Vec<u16>,
 }
 
 impl RowBatch {
@@ -74,8 +75,9 @@ impl RowBatch {
             };
             let owner = number(row.owner);
             let replicas = row.replicas.iter().map(|replica| number(*replica)).collect();
+            let learners = row.learners.iter().map(|learner| number(*learner)).collect();
             let (slot, epoch, version, claim) = (row.slot, row.epoch, row.version, row.claim);
-            batch.push(Run { slot, len: 1, epoch, version, claim, owner, replicas });
+            batch.push(Run { slot, len: 1, epoch, version, claim, owner, replicas, learners });
         }
         batch
     }
@@ -93,12 +95,21 @@ impl RowBatch {
 
     fn expand(&self, run: &Run) -> impl Iterator<Item = Row> {
         let node = |number: &u16| self.nodes.get(usize::from(*number)).copied();
-        let nodes = node(&run.owner).zip(run.replicas.iter().map(node).collect::<Option<Vec<_>>>());
+        let all = |numbers: &[u16]| numbers.iter().map(node).collect::<Option<Vec<_>>>();
+        let first = || {
+            let (owner, replicas, learners) = (node(&run.owner)?, all(&run.replicas)?, all(&run.learners)?);
+            Some(Row {
+                slot: run.slot,
+                epoch: run.epoch,
+                version: run.version,
+                claim: run.claim,
+                owner,
+                replicas,
+                learners,
+            })
+        };
         let slots = run.slot..run.slot.saturating_add(run.len);
-        let (epoch, version, claim) = (run.epoch, run.version, run.claim);
-        nodes.into_iter().flat_map(move |(owner, replicas)| {
-            slots.clone().map(move |slot| Row { slot, epoch, version, claim, owner, replicas: replicas.clone() })
-        })
+        first().into_iter().flat_map(move |first| slots.clone().map(move |slot| Row { slot, ..first.clone() }))
     }
 }
 
@@ -152,9 +163,9 @@ fn hash(row: &Row) -> u64 {
     hash.update(&row.slot.to_le_bytes());
     hash.update(&row.epoch.to_le_bytes());
     hash.update(&row.version.to_le_bytes());
-    hash.update(&row.claim.firm_epoch.to_le_bytes());
+    hash.update(&row.claim.firm.to_le_bytes());
     hash.update(&row.claim.provisional.to_le_bytes());
-    for node in std::iter::once(&row.owner).chain(&row.replicas) {
+    for node in row.holders() {
         hash.update(&node.generation.to_le_bytes());
         hash.update(&node.id.0.to_le_bytes());
     }

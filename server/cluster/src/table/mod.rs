@@ -4,20 +4,121 @@
 //! once. [`supersedes`] decides which of two rows of a slot wins. So all tables become equal, whatever messages were
 //! lost.
 //!
-//! A table stores rows packed into 40 bytes each. [`exchange`] has the forms in which rows are sent and compared.
+//! A table stores rows packed into 48 bytes each. [`exchange`] has the forms in which rows are sent and compared.
 
 pub mod exchange;
 
-use std::{collections::HashMap, ops::Range};
+use std::{
+    collections::HashMap,
+    hash::{Hash, Hasher},
+    ops::Range,
+};
 
 use rondache_protocol::bus::identity::Identity;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3Default;
 
 use self::exchange::{Digests, RANGES, RowBatch};
-use crate::plane::{Claim, Row};
 
-/// The largest number of replicas in a row. While a slot moves, the row names the planned replicas and those that they
+/// The largest number of nodes in a row. While a slot moves, the row names the planned replicas and those that they
 /// will replace.
-pub const REPLICAS_MAX: usize = 7;
+pub const HOLDERS_MAX: usize = 8;
+
+/// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Claim {
+    /// How often a quorum has confirmed an owner of the slot.
+    pub firm: u64,
+    /// How many failovers and disputes there were since then. 0: the claim is firm.
+    pub provisional: u32,
+    /// Whether the slot has begun empty since then.
+    pub is_empty: bool,
+}
+
+impl Claim {
+    /// A firm claim.
+    #[must_use]
+    pub const fn firm(firm: u64) -> Self {
+        Self { firm, provisional: 0, is_empty: false }
+    }
+
+    /// A claim that wins over this one, but loses to the next firm one.
+    #[must_use]
+    pub const fn raised(self) -> Self {
+        Self { provisional: self.provisional.saturating_add(1), ..self }
+    }
+}
+
+/// One row of the slot table.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Row {
+    /// The slot.
+    pub slot: u16,
+    /// Changes each time the slot gets another owner: see [`Row::next_epoch`].
+    pub epoch: u64,
+    /// Counts the owner's changes of the row within the epoch. 0: the owner has not accepted its handoff yet.
+    pub version: u32,
+    /// The owner's claim.
+    pub claim: Claim,
+    /// The one node that executes the slot's commands.
+    pub owner: Identity,
+    /// The nodes that are in sync, the most preferred first.
+    pub replicas: Vec<Identity>,
+    /// Nodes that are not in sync, but may take the slot over if no replica can. They are catching up, or no quorum has
+    /// agreed yet that they are out.
+    pub learners: Vec<Identity>,
+}
+
+impl Row {
+    /// The first row of a slot.
+    #[must_use]
+    pub fn first(slot: u16, owner: Identity, claim: Claim) -> Self {
+        let row = Self { slot, epoch: 0, version: 1, claim, owner, replicas: Vec::new(), learners: Vec::new() };
+        Self { epoch: row.next_epoch(0, owner), ..row }
+    }
+
+    /// The epoch that a node makes from this row, later than the row's and than `after`. The high half counts. The low
+    /// half is a hash of the node and the row, which a node leaves only once. So no epoch is used twice: neither by nodes
+    /// that are cut off from each other, nor by one that claims the slot from the same owner again.
+    #[must_use]
+    pub fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
+        let mut hash = Xxh3Default::new();
+        (maker, self.epoch, self.version, self.claim).hash(&mut hash);
+        (epoch_count(self.epoch.max(after)) + 1).min(u32::MAX.into()) << u32::BITS | hash.finish() >> u32::BITS
+    }
+
+    /// The owner, the replicas and the learners.
+    pub fn holders(&self) -> impl Iterator<Item = &Identity> {
+        std::iter::once(&self.owner).chain(&self.replicas).chain(&self.learners)
+    }
+
+    /// Whether the node is one of the holders.
+    #[must_use]
+    pub fn names(&self, node: &Identity) -> bool {
+        self.holders().any(|holder| holder == node)
+    }
+
+    /// The row by which the owner declines the slot. It names an earlier run of the owner, which every member takes for
+    /// dead.
+    #[must_use]
+    pub fn resigned(&self) -> Self {
+        let owner = Identity { generation: 0, ..self.owner };
+        Self { epoch: self.next_epoch(0, self.owner), version: 1, owner, ..self.clone() }
+    }
+
+    /// Whether the row is valid: its epoch is not 0, and its holders are not too many, and all different.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        let is_new = |(at, node): (usize, &Identity)| self.holders().take(at).all(|earlier| earlier != node);
+        self.epoch > 0 && self.holders().count() <= HOLDERS_MAX && self.holders().enumerate().all(is_new)
+    }
+}
+
+/// How many owners a slot has had up to an epoch.
+#[must_use]
+pub const fn epoch_count(epoch: u64) -> u64 {
+    epoch >> u32::BITS
+}
 
 /// The result of merging a row into a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,15 +183,21 @@ impl SlotTable {
         self.packed(slot).map_or(0, |packed| packed.epoch)
     }
 
-    /// The owner's claim.
+    /// Whether the owner's claim is provisional.
     #[must_use]
-    pub fn claim(&self, slot: u16) -> Option<Claim> {
-        self.packed(slot).map(|packed| packed.claim)
+    pub fn is_provisional(&self, slot: u16) -> bool {
+        self.packed(slot).is_some_and(|packed| packed.claim.provisional > 0)
     }
 
     /// The nodes that hold a replica of the slot in sync.
     pub fn replicas(&self, slot: u16) -> impl Iterator<Item = Identity> {
         self.packed(slot).into_iter().flat_map(|packed| packed.replicas()).map(|node| self.nodes.get(node))
+    }
+
+    /// The nodes that the slot's row names.
+    pub fn holders(&self, slot: u16) -> impl Iterator<Item = Identity> {
+        let learners = self.packed(slot).into_iter().flat_map(Packed::learners);
+        self.places(slot).chain(learners).map(|node| self.nodes.get(node))
     }
 
     /// The nodes in the rows. Some may be from earlier rows only.
@@ -104,17 +211,10 @@ impl SlotTable {
         self.packed(slot).into_iter().flat_map(|packed| std::iter::once(packed.owner).chain(packed.replicas()))
     }
 
-    /// Every known slot with its owner.
-    pub fn owners(&self) -> impl Iterator<Item = (u16, Identity)> {
-        (0u16..)
-            .zip(self.rows.iter())
-            .filter_map(|(slot, row)| row.as_ref().map(|row| (slot, self.nodes.get(row.owner))))
-    }
-
     /// Stores the row if it wins over the present one.
     pub fn merge(&mut self, row: &Row) -> Merged {
         let at = usize::from(row.slot);
-        if at >= self.rows.len() || !is_sound(row) {
+        if at >= self.rows.len() || !row.is_sound() {
             return Merged::Stale;
         }
         let before = self.row(row.slot);
@@ -183,21 +283,14 @@ impl SlotTable {
 /// The claim comes before the epoch. A node that was cut off may have raised the epoch many times, but its rows still
 /// lose to one firm failover. The replicas come last, only so that two different rows are never equal. In practice they
 /// never decide, because only the owner makes new versions within its epoch.
-fn rank(row: &Row) -> (Claim, u64, Identity, u32, &[Identity]) {
-    (row.claim, row.epoch, row.owner, row.version, &row.replicas)
+fn rank(row: &Row) -> (Claim, u64, Identity, u32, &[Identity], &[Identity]) {
+    (row.claim, row.epoch, row.owner, row.version, &row.replicas, &row.learners)
 }
 
 /// Whether `row` wins over `other`. A row does not win over itself.
 #[must_use]
 pub fn supersedes(row: &Row, other: &Row) -> bool {
     rank(row) > rank(other)
-}
-
-/// Whether a row is valid: its epoch is not 0, and its replicas are not too many, are all different, and do not include
-/// the owner.
-fn is_sound(row: &Row) -> bool {
-    let is_new = |(at, replica): (usize, &Identity)| *replica != row.owner && !row.replicas[..at].contains(replica);
-    row.epoch > 0 && row.replicas.len() <= REPLICAS_MAX && row.replicas.iter().enumerate().all(is_new)
 }
 
 /// Marks an unused place for a replica.
@@ -210,13 +303,20 @@ struct Packed {
     claim: Claim,
     version: u32,
     owner: u16,
-    replicas: [u16; REPLICAS_MAX],
+    /// The replicas, and then the learners.
+    others: [u16; HOLDERS_MAX - 1],
+    replicas_len: u8,
 }
 
 impl Packed {
     /// The numbers of the replicas.
     fn replicas(&self) -> impl Iterator<Item = u16> {
-        self.replicas.into_iter().take_while(|node| *node != NOBODY)
+        self.others.into_iter().take(self.replicas_len.into())
+    }
+
+    /// The numbers of the learners.
+    fn learners(&self) -> impl Iterator<Item = u16> {
+        self.others.into_iter().skip(self.replicas_len.into()).take_while(|node| *node != NOBODY)
     }
 }
 
@@ -238,14 +338,14 @@ impl Nodes {
         &self.names
     }
 
-    /// Packs a row of at most [`REPLICAS_MAX`] replicas. `None`: all numbers are used up.
+    /// Packs a sound row. `None`: all numbers are used up.
     fn pack(&mut self, row: &Row) -> Option<Packed> {
-        let mut replicas = [NOBODY; REPLICAS_MAX];
-        for (place, replica) in replicas.iter_mut().zip(&row.replicas) {
-            *place = self.number(*replica)?;
+        let mut others = [NOBODY; HOLDERS_MAX - 1];
+        for (place, node) in others.iter_mut().zip(row.holders().skip(1)) {
+            *place = self.number(*node)?;
         }
-        let owner = self.number(row.owner)?;
-        Some(Packed { epoch: row.epoch, claim: row.claim, version: row.version, owner, replicas })
+        let (owner, replicas_len) = (self.number(row.owner)?, row.replicas.len() as u8);
+        Some(Packed { epoch: row.epoch, claim: row.claim, version: row.version, owner, others, replicas_len })
     }
 
     /// Restores the row.
@@ -257,6 +357,7 @@ impl Nodes {
             claim: packed.claim,
             owner: self.get(packed.owner),
             replicas: packed.replicas().map(|node| self.get(node)).collect(),
+            learners: packed.learners().map(|node| self.get(node)).collect(),
         }
     }
 

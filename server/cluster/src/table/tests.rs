@@ -13,13 +13,14 @@ fn node(id: u128) -> Identity {
 fn any_row() -> impl Strategy<Value = Row> {
     let replicas = proptest::collection::btree_set(5u128..9, 0..4);
     (0..SLOTS, 1u64..4, 0u32..3, 1u64..3, 0u32..2, 0u128..4, replicas).prop_map(
-        |(slot, epoch, version, firm_epoch, provisional, owner, replicas)| Row {
+        |(slot, epoch, version, firm, provisional, owner, replicas)| Row {
             slot,
             epoch,
             version,
-            claim: Claim { firm_epoch, provisional },
+            claim: Claim { firm, provisional, is_empty: false },
             owner: node(owner),
             replicas: replicas.into_iter().map(node).collect(),
+            learners: Vec::new(),
         },
     )
 }
@@ -91,13 +92,14 @@ proptest! {
 
 #[test]
 fn a_firm_claim_wins_over_any_number_of_provisional_failovers() {
-    let row = |epoch, firm_epoch, provisional| Row {
+    let row = |epoch, firm, provisional| Row {
         slot: 1,
         epoch,
         version: 0,
-        claim: Claim { firm_epoch, provisional },
+        claim: Claim { firm, provisional, is_empty: false },
         owner: node(provisional.into()),
         replicas: vec![],
+        learners: vec![],
     };
     assert!(supersedes(&row(6, 6, 0), &row(9, 5, 4)));
     assert!(supersedes(&row(9, 5, 4), &row(5, 5, 0)));
@@ -114,13 +116,14 @@ fn every_slot_is_in_exactly_one_range() {
 
 #[test]
 fn a_row_of_no_slot_or_of_nonsense_is_refused() {
-    let good = Row { slot: 1, epoch: 1, version: 0, claim: Claim::default(), owner: node(1), replicas: vec![node(2)] };
+    let good = Row { replicas: vec![node(2)], ..Row::first(1, node(1), Claim::default()) };
     let bad = [
         Row { slot: SLOTS, ..good.clone() },
         Row { epoch: 0, ..good.clone() },
+        Row { learners: vec![node(2)], ..good.clone() },
         Row { replicas: vec![node(1)], ..good.clone() },
         Row { replicas: vec![node(2), node(2)], ..good.clone() },
-        Row { replicas: (2..=2 + REPLICAS_MAX as u128).map(node).collect(), ..good.clone() },
+        Row { replicas: (2..=1 + HOLDERS_MAX as u128).map(node).collect(), ..good.clone() },
     ];
     let mut table = SlotTable::new(SLOTS);
     assert!(bad.iter().all(|row| table.merge(row) == Merged::Stale));
@@ -129,8 +132,7 @@ fn a_row_of_no_slot_or_of_nonsense_is_refused() {
 
 #[test]
 fn neighbours_that_are_alike_travel_as_one() {
-    let row =
-        |slot| Row { slot, epoch: 1, version: 0, claim: Claim::default(), owner: node(1), replicas: vec![node(2)] };
+    let row = |slot| Row { replicas: vec![node(2)], ..Row::first(slot, node(1), Claim::default()) };
     let batches = RowBatch::of((0..BATCH_ROWS_MAX as u16 * 2).map(row));
     assert_eq!(batches.len(), 2);
     assert!(batches.iter().all(|batch| batch.rows().count() == BATCH_ROWS_MAX && batch.runs_len() == 1));
@@ -141,8 +143,8 @@ fn numbers_of_nodes_that_are_gone_are_used_again() {
     let mut table = SlotTable::new(1);
     for epoch in 1..70_000u64 {
         let owner = Identity { generation: epoch, id: NodeId(1) };
-        let claim = Claim { firm_epoch: epoch, provisional: 0 };
-        assert_eq!(table.merge(&Row { slot: 0, epoch, version: 0, claim, owner, replicas: vec![] }), Merged::Newer);
+        let claim = Claim::firm(epoch);
+        assert_eq!(table.merge(&Row::first(0, owner, claim)), Merged::Newer);
     }
     assert_eq!(table.owner(0).map(|owner| owner.generation), Some(69_999));
 }

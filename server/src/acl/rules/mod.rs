@@ -6,6 +6,8 @@
 //! State, password hashes, keys, channels, databases, commands; then further sets of permissions, in parentheses. The
 //! rules are those of [Redis and Valkey](https://valkey.io/topics/acl/). [`describe`] writes them in this order.
 
+mod absent;
+
 use std::fmt::{self, Write as _};
 
 use super::{
@@ -259,7 +261,9 @@ fn read_databases(list: &str) -> Result<Databases, RuleError> {
 
 /// Applies what follows `+` or `-`.
 fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
-    if let Some(of) = name.strip_prefix('@') {
+    if absent::is_absent(name) {
+        // The rule is kept for ACL LIST, and has no other effect.
+    } else if let Some(of) = name.strip_prefix('@') {
         selector.set_category(category(of).ok_or(RuleError::UnknownCommand)?, allows);
     } else if let Some(named) = Named::find(name) {
         selector.set_command(&named, allows);

@@ -3,6 +3,8 @@
 //! Messages may be lost when a link breaks, and the link never repeats them. The sender repeats important messages, and
 //! regular comparisons of the states make up for the others. Messages on one link keep their order.
 
+use std::cmp::Reverse;
+
 use rondache_cluster::{
     coordinator::message::CoordinatorMessage,
     member::MemberInfo,
@@ -12,16 +14,16 @@ use rondache_cluster::{
     },
 };
 use rondache_protocol::bus::{
+    changes::Change,
     codec::{self, CodecError, MESSAGE_LEN_MAX},
     frame::{self, FrameError, KINDS_FROM},
-    hello::Refusal,
-    identity::Identity,
+    identity::{ClusterId, Identity},
 };
 use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
 use crate::{
-    cluster::{settings::SettingsMessage, status::Report},
+    cluster::{shared_catalog::CatalogMessage, status::Report},
     script::busy::Kind,
 };
 
@@ -37,24 +39,71 @@ pub enum Control {
     Members(Exchange),
     /// Coordinators: which node owns which slot.
     Coordinator(CoordinatorMessage),
-    /// Cluster settings that have changed, or all of them.
-    Settings(SettingsMessage),
-    /// A digest of the sender's cluster settings. A receiver with other settings replies with all of its own.
-    SettingsDigest(u64),
+    /// Settings, users, rules and code.
+    Catalog(CatalogMessage),
     /// The state of the sender: keys, memory, lag.
     Report(Report),
     /// The datagram keys that the sender knows.
     DatagramKeys(Vec<DatagramKey>),
     /// SCRIPT KILL or FUNCTION KILL.
     Kill(Kind),
+    /// A script runs for too long at the sender. It is repeated while that is so.
+    Busy,
+    /// The copy of a gossip datagram, for networks that do not carry UDP.
+    Datagram(Vec<u8>),
+    /// The sender cannot connect to this member. The receiver should try it, too.
+    Doubt(Identity),
+    /// The cluster merges into this one.
+    Yield(Box<Introduction>),
+}
+
+/// A cluster, as one of its members describes it to a node that is not a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    /// Its id and hash seed.
+    pub facts: ClusterFacts,
+    /// The answering member. For a member of another cluster all other live members follow.
+    pub members: Vec<MemberInfo>,
+    /// How many members count for its quorum.
+    pub counted: usize,
+    /// When its oldest live member started (Unix time in ms).
+    pub since_ms: u64,
+    /// The other clusters that the answering member has found among its seeds.
+    pub at_seeds: Vec<ClusterId>,
+}
+
+impl Introduction {
+    /// Of two clusters that merge, the one with the higher rank stays: the larger one, else the older one.
+    #[must_use]
+    pub fn rank(&self) -> impl Ord + use<> {
+        (self.counted, Reverse(self.since_ms), self.facts.id.0)
+    }
+}
+
+/// What clients have replaced or deleted in a cluster that merges into the receiver's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    /// The seed of the keys' hashes.
+    pub hash_seed: u64,
+    /// The changes of each slot.
+    pub slots: Vec<(u16, Vec<Change>)>,
 }
 
 /// A question on a connection of its own. It may be the node's first connection to the cluster, or one after the others
 /// have declared it dead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Question {
-    /// Asks to join the cluster.
-    Join(Box<MemberInfo>),
+    /// Asks for the receiver's cluster.
+    Introduce {
+        /// Whether the sender's `join` names the receiver.
+        is_seed: bool,
+    },
+    /// Asks to join this cluster.
+    Join(ClusterId, Box<MemberInfo>),
+    /// Asks the receiver to delete these keys in the slots that it owns.
+    Outdate(Outdated),
+    /// As [`Control::Datagram`], for a node to which there is no control link. It gets no answer.
+    Datagram(Vec<u8>),
     /// Whether the receiver currently sees this node, in this generation, as alive. The handshake on a new connection
     /// makes sure that the answer is not an old one.
     IsAlive(Identity),
@@ -72,10 +121,14 @@ pub enum Answer {
         /// Its members, the answering one included.
         members: Vec<Entry>,
     },
-    /// The answering node is not in a cluster itself.
+    /// The answering node's cluster.
+    Introduction(Introduction),
+    /// The slots in which the answering node has deleted the keys.
+    Outdated(Vec<u16>),
+    /// The answering node is not in a cluster itself, or not in the one that the question names.
     NoCluster,
-    /// The address of the joining node is not admitted.
-    Refused(Refusal),
+    /// The joining node is not admitted, for this reason.
+    Refused(String),
     /// Whether the node is alive.
     IsAlive(bool),
 }

@@ -20,6 +20,8 @@ use rondache_protocol::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::paths::Paths;
+
 /// Whether the node at an address may be a member together with this one, by the current settings.
 pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 
@@ -30,6 +32,8 @@ pub struct Credentials {
     admits: Admits,
     /// Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
+    /// The results of the attempts to connect with these credentials.
+    pub paths: Paths,
 }
 
 /// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
@@ -80,7 +84,7 @@ impl Credentials {
     pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
         let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
-        Self { identity, keys, admits, facts: OnceLock::new() }
+        Self { identity, keys, admits, facts: OnceLock::new(), paths: Paths::default() }
     }
 
     /// Replaces the secrets. An empty second one counts as none.
@@ -102,7 +106,8 @@ impl Credentials {
     /// The key was removed during the handshake.
     pub(super) fn revocation_of(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
         // A child has a lock of its own, so the connections of different threads share none.
-        self.keys.borrow().token_of(key).map(CancellationToken::child_token).ok_or(Refusal::WrongSecret)
+        let token = self.keys.borrow().token_of(key).map(CancellationToken::child_token);
+        token.ok_or(Refusal::WrongSecret { mine: self.facts().map(|facts| facts.id) })
     }
 
     /// The node's other key, if it has two.

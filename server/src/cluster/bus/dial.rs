@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use rondache_cluster::member::MemberInfo;
 use rondache_protocol::bus::{
     frame::{Frame, HEADER_LEN, Header},
     hello::{Dialer, HELLO_LEN_MAX, HelloError, Peer, Purpose, Refusal},
@@ -34,6 +35,9 @@ pub const HELLO_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Limit for the answer to a question.
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Limit for [`check_advertised`], on which an answer may wait.
+const CHECK_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// Why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -179,6 +183,36 @@ pub async fn ask(
         }
     });
     Ok((peer, answered.await.map_err(|_| DialError::Timeout)??))
+}
+
+/// Sends a question that gets no answer, on a connection of its own.
+///
+/// # Errors
+/// There is no connection.
+pub async fn tell(addr: SocketAddr, credentials: &Credentials, question: &Question) -> Result<(), DialError> {
+    let (mut stream, _) = dial(addr, credentials, Purpose::Ask, None).await?;
+    let frame = to_frame(QUESTION_KIND, question).map_err(io::Error::other)?;
+    Ok(timeout(ANSWER_DEADLINE, stream.send(&frame)).await.map_err(|_| DialError::Timeout)??)
+}
+
+/// Checks that a node can be reached at the address that it advertises.
+///
+/// # Errors
+/// The reason why not, with the remedy.
+pub async fn check_advertised(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
+    let (name, addr) = (&info.name, info.addrs.bus);
+    let dialled = timeout(CHECK_DEADLINE, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;
+    let reason = match dialled.unwrap_or(Err(DialError::Timeout)) {
+        Ok(_) => return Ok(()),
+        Err(DialError::Hello(HelloError::Refusing(Refusal::Itself | Refusal::OtherIdentity { .. }))) => {
+            "another node has that address".to_owned()
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "{name} advertises {addr} for other nodes, but cannot be reached there ({reason}): open that port, or start \
+         {name} with --advertise HOST[:PORT]"
+    ))
 }
 
 /// Reads a frame of a handshake and passes it to `take`.

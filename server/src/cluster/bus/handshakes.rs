@@ -1,5 +1,5 @@
-//! Running handshakes at the bus port. Their number is limited. When there are too many, an old one is ended for a new
-//! one.
+//! Connections of peers that have proven nothing: running handshakes at the bus port, and those of the admin port.
+//! Their number is limited. When there are too many, an old one is ended for a new one.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -9,6 +9,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::system::limits;
+
 /// Limit of running handshakes. A node of this cluster needs two round trips for its own.
 pub const HANDSHAKES_MAX: usize = 256;
 /// The share of one address while others want to start a handshake. A node that opens all its links at once needs a few
@@ -16,8 +18,19 @@ pub const HANDSHAKES_MAX: usize = 256;
 const SHARE: usize = 32;
 
 /// The running handshakes, the oldest first.
-#[derive(Debug, Default)]
-pub struct Handshakes(Mutex<VecDeque<Handshake>>);
+#[derive(Debug)]
+pub struct Handshakes {
+    running: Mutex<VecDeque<Handshake>>,
+    len_max: usize,
+}
+
+impl Default for Handshakes {
+    /// They get at most a quarter of the files that clients leave.
+    fn default() -> Self {
+        let len_max = ((limits::files() - limits::files_for_clients()) / 4).clamp(1, HANDSHAKES_MAX);
+        Self { running: Mutex::default(), len_max }
+    }
+}
 
 #[derive(Debug)]
 struct Handshake {
@@ -36,9 +49,9 @@ impl Handshakes {
     /// from a member's address.
     pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
         let (lease, ended) = oneshot::channel();
-        let mut all = self.0.lock();
+        let mut all = self.running.lock();
         all.retain(|handshake| !handshake.lease.is_closed());
-        if all.len() >= HANDSHAKES_MAX {
+        if all.len() >= self.len_max {
             let mut counts: HashMap<IpAddr, usize> = HashMap::new();
             all.iter().for_each(|handshake| *counts.entry(handshake.from).or_default() += 1);
             let rank = |(from, count): (&IpAddr, &usize)| ((*count > SHARE, !is_member(*from), *count), *from);
@@ -71,7 +84,7 @@ mod tests {
 
     #[test]
     fn oldest_handshake_of_the_busiest_address_is_ended() {
-        let handshakes = Handshakes::default();
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
         let is_member = |from| from == ip(1);
         let mut member = handshakes.begin(ip(1), is_member);
         let mut other = handshakes.begin(ip(2), is_member);
@@ -84,7 +97,7 @@ mod tests {
 
     #[test]
     fn many_unknown_addresses_do_not_displace_a_member() {
-        let handshakes = Handshakes::default();
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
         let is_member = |from| from == ip(1);
         let mut members: Vec<_> = (0..SHARE).map(|_| handshakes.begin(ip(1), is_member)).collect();
         let strangers: Vec<_> =
@@ -94,7 +107,7 @@ mod tests {
 
     #[test]
     fn finished_handshake_does_not_count() {
-        let handshakes = Handshakes::default();
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
         let mut first = handshakes.begin(ip(1), |_| false);
         (0..2 * HANDSHAKES_MAX).for_each(|_| drop(handshakes.begin(ip(1), |_| false)));
         assert!(is_under_way(&mut first));

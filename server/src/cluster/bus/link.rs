@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{credentials::Credentials, relay::dial_member, stream::BusStream};
+use super::{credentials::Credentials, paths::Path, relay::dial_member, stream::BusStream};
 /// The first pause between two attempts to connect; it doubles with every failure …
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// … up to this.
@@ -50,6 +50,9 @@ pub(super) async fn run(mut link: Link) {
                 (pause, is_reported) = (PAUSE_MIN, false);
                 match link.serve(stream).await {
                     Ok(()) => return,
+                    Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                        link.credentials.paths.note(link.to, Path::Silent)
+                    }
                     Err(error) => tracing::debug!(peer = ?link.to, %error, "a control link broke"),
                 }
                 continue;

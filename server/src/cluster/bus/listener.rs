@@ -3,12 +3,12 @@
 use std::{
     fmt,
     mem::Discriminant,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
-use rondache_cluster::member::{MemberInfo, View};
+use rondache_cluster::member::View;
 use rondache_protocol::bus::{
     codec::{self, MESSAGE_LEN_MAX},
     frame,
@@ -21,7 +21,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::{mpsc, oneshot, watch},
-    task::JoinSet,
+    task::{JoinSet, yield_now},
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question, to_frame},
     credentials::Credentials,
-    dial::{DialError, HELLO_DEADLINE, prepare, refuse, take_frame},
+    dial::{DialError, HELLO_DEADLINE, check_advertised, prepare, refuse, take_frame},
     handshakes::Handshakes,
     stream::{BusStream, DetachedStream},
 };
@@ -52,13 +52,8 @@ pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 pub enum Inbound {
     /// A control message from that node.
     Control(Identity, Control),
-    /// A node wants to join.
-    Join {
-        /// The joining node's info.
-        info: MemberInfo,
-        /// Where to send the answer.
-        answer: oneshot::Sender<Answer>,
-    },
+    /// A question of that node, and where to send the answer.
+    Question(Peer, Question, oneshot::Sender<Answer>),
 }
 
 /// Serves the bus port.
@@ -109,9 +104,13 @@ impl BusListener {
                             this.serve(stream, peer).await;
                         }
                     });
+                    // Lets a displaced connection close its file.
+                    yield_now().await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection on the bus port");
+                    if self.may_mention(Ipv4Addr::UNSPECIFIED.into(), None) {
+                        tracing::warn!(%error, "could not accept a connection on the bus port");
+                    }
                     sleep(PAUSE_WHEN_EXHAUSTED).await;
                 }
             }
@@ -130,12 +129,7 @@ impl BusListener {
                 None
             }
             Err(error) => {
-                let now_ms = self.started.elapsed().as_millis() as u64;
-                let may_mention = {
-                    let mut quiet = self.quiet.lock().unwrap_or_else(PoisonError::into_inner);
-                    quiet.may_mention(from.ip(), error.refusal_kind(), now_ms)
-                };
-                if may_mention {
+                if self.may_mention(from.ip(), error.refusal_kind()) {
                     tracing::warn!(%from, "refused a connection on the bus port: {error}");
                     (self.on_refusal)(from, &error.to_string());
                 }
@@ -167,7 +161,7 @@ impl BusListener {
 
     async fn serve(&self, stream: BusStream, peer: Peer) {
         match peer.purpose {
-            Purpose::Ask => self.answer(stream).await,
+            Purpose::Ask => self.answer(stream, peer).await,
             Purpose::Control => self.receive(stream, peer.identity).await,
             Purpose::Forward | Purpose::Replicate { .. } | Purpose::Relay { .. } => match stream.detach() {
                 Ok(stream) => (self.on_stream)(peer, stream, &self.credentials),
@@ -176,26 +170,47 @@ impl BusListener {
         }
     }
 
-    async fn answer(&self, mut stream: BusStream) {
+    async fn answer(&self, mut stream: BusStream, peer: Peer) {
         let answered = timeout(QUESTION_DEADLINE, async {
             let mut reader = MessageReader::new(QUESTION_KIND);
             let answer = match reader.next(&mut stream).await.ok()??? {
                 Question::IsAlive(who) => Answer::IsAlive(self.view.borrow().is_alive(&who)),
-                Question::Join(info) => {
-                    if let Err(refusal) = self.credentials.admits(info.addrs.bus.ip()) {
-                        let frame = to_frame(QUESTION_KIND, &Answer::Refused(refusal)).ok()?;
-                        return stream.send(&frame).await.ok();
+                question => match self.check_joiner(&question).await {
+                    Ok(()) => {
+                        let (sender, answer) = oneshot::channel();
+                        self.inbound.send(Inbound::Question(peer, question, sender)).await.ok()?;
+                        answer.await.ok()?
                     }
-                    let (sender, answer) = oneshot::channel();
-                    self.inbound.send(Inbound::Join { info: *info, answer: sender }).await.ok()?;
-                    answer.await.ok()?
-                }
+                    Err(reason) => Answer::Refused(reason),
+                },
             };
             stream.send(&to_frame(QUESTION_KIND, &answer).ok()?).await.ok()
         });
         if !matches!(answered.await, Ok(Some(()))) {
             tracing::debug!("a node closed its connection before the answer");
         }
+    }
+
+    /// Refuses a node that wants to join, and that members could not reach.
+    async fn check_joiner(&self, question: &Question) -> Result<(), String> {
+        let Question::Join(_, info) = question else { return Ok(()) };
+        self.credentials.admits(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
+        if self.view.borrow().get(&info.identity).is_some() {
+            // A member that was cut off asks again.
+            return Ok(());
+        }
+        let checked = check_advertised(info, &self.credentials).await;
+        if let Err(reason) = &checked
+            && self.may_mention(info.addrs.bus.ip(), None)
+        {
+            tracing::warn!("refused a node that wants to join: {reason}");
+        }
+        checked
+    }
+
+    fn may_mention(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_mention(from, kind, now_ms)
     }
 
     async fn receive(&self, mut stream: BusStream, from: Identity) {

@@ -8,6 +8,7 @@
 //! | [`handshakes`] | the limit of running handshakes |
 //! | [`links`] | sending control messages to members |
 //! | [`listener`] | accepting connections and passing them on |
+//! | [`paths`] | what attempts to connect have shown about the other members |
 //! | [`relay`] | connections through a third node |
 //! | [`stream`] | a connection after its handshake |
 //!
@@ -25,6 +26,7 @@ pub mod handshakes;
 mod link;
 pub mod links;
 pub mod listener;
+pub mod paths;
 pub mod relay;
 pub mod stream;
 #[cfg(test)]

@@ -23,6 +23,7 @@ use tokio::{
 use super::{
     credentials::Credentials,
     dial::{DialError, connect, dial, shake_hands, shake_hands_with_relay},
+    paths::Path,
     stream::BusStream,
 };
 
@@ -38,7 +39,8 @@ const PASSED_ON_MAX: Duration = Duration::from_secs(60);
 /// The buffer for each direction, in bytes.
 const BUFFER_LEN: usize = 16 * 1024;
 
-/// Connects to a member, directly or through one of `others`, which are the bus addresses of other members.
+/// Connects to a member, directly or through one of `others`, which are the bus addresses of other members. The
+/// result is also reported to [`Credentials::paths`].
 ///
 /// # Errors
 /// The error of the direct connection, as for [`dial`].
@@ -49,6 +51,33 @@ pub async fn dial_member(
     to: Identity,
     others: Vec<SocketAddr>,
 ) -> Result<(BusStream, Peer), DialError> {
+    let mut attempt = Attempt { credentials, to, path: Some(Path::Silent) };
+    let connected;
+    (attempt.path, connected) = try_paths(addr, credentials, purpose, to, others).await;
+    connected
+}
+
+/// Reports its path when it ends, also if the caller has stopped waiting.
+struct Attempt<'a> {
+    credentials: &'a Credentials,
+    to: Identity,
+    path: Option<Path>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        self.path.into_iter().for_each(|path| self.credentials.paths.note(self.to, path));
+    }
+}
+
+/// As [`dial_member`]. There is no path if one side has rejected the other.
+pub(in crate::cluster) async fn try_paths(
+    addr: SocketAddr,
+    credentials: &Credentials,
+    purpose: Purpose,
+    to: Identity,
+    others: Vec<SocketAddr>,
+) -> (Option<Path>, Result<(BusStream, Peer), DialError>) {
     let has_others = !others.is_empty();
     let detour = async {
         sleep(HEAD_START).await;
@@ -64,12 +93,20 @@ pub async fn dial_member(
     tokio::pin!(direct, detour);
     let connected = tokio::select! {
         connected = &mut direct => connected,
-        connected = &mut detour => return Ok(connected),
+        connected = &mut detour => return (Some(Path::Relayed), Ok(connected)),
     };
-    match connected {
-        Err(error) if has_others && error.is_of_network() => timeout(DETOUR_DEADLINE, detour).await.map_err(|_| error),
-        connected => connected,
+    let path = match &connected {
+        Ok(_) => Some(Path::Direct),
+        Err(error) if error.is_of_network() => Some(Path::Silent),
+        Err(error) => error.proves_absence().then_some(Path::Refused),
+    };
+    if has_others
+        && path == Some(Path::Silent)
+        && let Ok(connected) = timeout(DETOUR_DEADLINE, detour).await
+    {
+        return (Some(Path::Relayed), Ok(connected));
     }
+    (path, connected)
 }
 
 async fn dial_through(

@@ -175,7 +175,7 @@ async fn invalid_bytes_are_rejected_and_other_peers_are_served() {
 async fn wrong_secret_is_rejected() {
     let target = target().await;
     let refused = refusal(&target, &credentials(2, "wrong"), Purpose::Control).await;
-    assert_eq!(refused, HelloError::Refused(Refusal::WrongSecret));
+    assert_eq!(refused, HelloError::Refused(Refusal::WrongSecret { mine: Some(FACTS.id) }));
     assert_serves(&target).await;
 }
 
@@ -184,7 +184,7 @@ async fn member_of_another_cluster_is_rejected() {
     let target = target().await;
     let stranger = Credentials::new(node(2), "shop", "s", anyone());
     stranger.join(ClusterFacts { id: ClusterId(8), hash_seed: 3, whole_databases: WholeDatabases::ALL });
-    let refused = refusal(&target, &stranger, Purpose::Ask).await;
+    let refused = refusal(&target, &stranger, Purpose::Control).await;
     assert_eq!(refused, HelloError::Refused(Refusal::OtherClusterId { mine: ClusterId(7) }));
 }
 

@@ -23,6 +23,8 @@ pub struct Guard {
     /// A freeze was detected, and no member has confirmed since then that this node is still a member.
     is_closed: AtomicBool,
     opened: Notify,
+    /// See [`Guard::take_long_gap`].
+    has_long_gap: AtomicBool,
 }
 
 impl Guard {
@@ -70,8 +72,16 @@ impl Guard {
             // Closed before the heartbeat is stored. Otherwise a worker could see a fresh heartbeat and an open guard.
             self.is_closed.store(true, Ordering::Release);
         }
-        self.beat_ms.store(now_boot_ms, Ordering::Release);
+        let (before_ms, gap_max_ms) =
+            (self.beat_ms.swap(now_boot_ms, Ordering::AcqRel), self.gap_max_ms.load(Ordering::Acquire));
+        self.has_long_gap.fetch_or(gap_max_ms > 0 && now_boot_ms > before_ms + 2 * gap_max_ms, Ordering::Release);
         !self.is_closed.load(Ordering::Acquire)
+    }
+
+    /// Whether there was a gap of twice the limit since the last call. Others may have declared this node dead then.
+    #[must_use]
+    pub fn take_long_gap(&self) -> bool {
+        self.has_long_gap.swap(false, Ordering::AcqRel)
     }
 
     /// Lets requests run. The node is still a member, and its routes are up to date.
@@ -93,7 +103,7 @@ impl Guard {
         }
     }
 
-    fn has_gap(&self, now_boot_ms: u64) -> bool {
+    pub(crate) fn has_gap(&self, now_boot_ms: u64) -> bool {
         let gap_max_ms = self.gap_max_ms.load(Ordering::Acquire);
         gap_max_ms > 0 && now_boot_ms.saturating_sub(self.beat_ms.load(Ordering::Acquire)) > gap_max_ms
     }

@@ -73,6 +73,8 @@ pub struct Routing {
     /// Written only by the control plane.
     peers: RwLock<Arc<Vec<Peer>>>,
     peers_version: AtomicU64,
+    /// The peers at which a script runs for too long. Lock order: before `peers`.
+    busy: RwLock<Vec<Identity>>,
     is_clustered: AtomicBool,
     refuses: AtomicBool,
     changes: AtomicU64,
@@ -86,6 +88,7 @@ impl Default for Routing {
             words: (0..SLOTS).map(|_| AtomicU32::new(MINE)).collect(),
             peers: RwLock::default(),
             peers_version: AtomicU64::new(0),
+            busy: RwLock::default(),
             is_clustered: AtomicBool::new(false),
             refuses: AtomicBool::new(false),
             changes: AtomicU64::new(0),
@@ -192,6 +195,17 @@ impl Routing {
     /// Sets whether the rules of a cluster apply.
     pub fn set_clustered(&self, is_clustered: bool) {
         self.is_clustered.store(is_clustered, Ordering::Release);
+    }
+
+    /// Sets the peers at which a script runs for too long.
+    pub(crate) fn set_busy<'a>(&self, peers: impl Iterator<Item = &'a Identity>) {
+        *self.busy.write() = peers.copied().collect();
+    }
+
+    /// Whether a script runs for too long at a peer.
+    pub(crate) fn is_busy(&self, peer: PeerIndex) -> bool {
+        let busy = self.busy.read();
+        !busy.is_empty() && self.peer(peer).is_some_and(|peer| busy.contains(&peer.identity))
     }
 
     /// The peer with that index.

@@ -89,7 +89,7 @@ fn one_of<'a>(slot: u16, nodes: impl Iterator<Item = &'a Identity> + Clone) -> O
 mod tests {
     use rondache_cluster::{
         member::{Addrs, Health, Member, MemberInfo, WEIGHT_ONE},
-        plane::{Claim, Row},
+        table::{Claim, Row},
     };
     use rondache_protocol::bus::identity::NodeId;
 
@@ -109,11 +109,14 @@ mod tests {
         let mut view = View::default();
         for (id, zone) in zones {
             let info = MemberInfo {
+                is_name_configured: false,
                 identity: node(*id),
                 version: 1,
                 name: String::new(),
                 addrs: addrs(),
                 weight: WEIGHT_ONE,
+                capacity: Default::default(),
+                dir_id: None,
                 zone: (*zone).to_owned(),
                 is_leaving: false,
                 protocol: (1, 1),
@@ -130,8 +133,8 @@ mod tests {
             routing.put_peer(Peer { identity: node(id), addrs: addrs(), is_dead: false });
         }
         let mut table = SlotTable::new(SLOTS);
-        let claim = Claim { firm_epoch: 1, provisional: 0 };
-        let row = Row { slot: 0, epoch: 1, version: 1, claim, owner: node(2), replicas: vec![node(3), node(4)] };
+
+        let row = Row { replicas: vec![node(3), node(4)], ..Row::first(0, node(2), Claim::firm(1)) };
         table.merge(&row);
         routes.choose((&table, &view), &routing, &node(me), from);
         routes.peer(0).and_then(|peer| routing.peer(peer)).map(|peer| peer.identity.id.0)

@@ -1,6 +1,7 @@
 //! Drives the membership's state machine: passes in what happens, and carries out its outputs.
 
 use std::{
+    collections::HashMap,
     io,
     net::SocketAddr,
     pin::pin,
@@ -15,9 +16,9 @@ use rondache_cluster::{
         seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
     },
 };
-use rondache_protocol::{
-    bus::{hello::Purpose, identity::Identity},
-    slot::WholeDatabases,
+use rondache_protocol::bus::{
+    hello::{Peer, Purpose},
+    identity::{ClusterId, Identity},
 };
 use tokio::{
     net::UdpSocket,
@@ -27,20 +28,21 @@ use tokio::{
 };
 
 use super::{
-    joining::{Welcome, begin_again, found, join, look_again, places},
-    net::{Command, Joined},
-    seeds::Seed,
+    joining::{Lookout, Search, Welcome},
+    net::{Command, Joined, Merge},
+    reach::Reach,
 };
 use crate::{
     cluster::{
         bus::{
-            control::{Answer, Control},
+            control::{Answer, Control, Introduction, Question},
             credentials::Credentials,
-            dial::dial,
+            dial::{dial, tell},
             links::ControlLinks,
             listener::Inbound,
+            paths::Path,
         },
-        saved::SavedCluster,
+        problems::Problems,
         status::GossipStats,
     },
     report::logging::Quiet,
@@ -53,12 +55,14 @@ const EAGER_LINKS_MAX: usize = 32;
 const DATAGRAMS_AT_ONCE: usize = 64;
 /// Messages and questions that are handled before other events.
 const INBOUND_AT_ONCE: usize = 64;
-/// How often a node asks its seeds for members that it no longer knows, after a partition that lasted longer than
-/// `forget-after`.
-const LOOK_AGAIN_PERIOD: Duration = Duration::from_secs(30);
-
-/// How many members that the node knew before its start are asked as well.
-const LOOKED_FOR_AT_ONCE: usize = 3;
+/// A member asks its seeds again for nodes that it does not know: another cluster, or a part of its own that it has
+/// forgotten. The pause is an eighth of its age, within these limits, because such mistakes happen at a start.
+const LOOK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Another cluster is a problem if it has not merged after this time, and until it has not been seen for as long.
+const MERGE_PATIENCE: Duration = Duration::from_secs(15);
+/// Connections for single probes and datagrams that may be open. Further datagrams travel only by UDP.
+const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
 pub(super) struct Ends {
@@ -70,19 +74,23 @@ pub(super) struct Ends {
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) joined: watch::Sender<Option<Joined>>,
     pub(super) control: mpsc::Sender<(Identity, Control)>,
+    pub(super) scripts: mpsc::Sender<(Identity, Control)>,
     pub(super) links: ControlLinks,
+    pub(super) merges: mpsc::Sender<Merge>,
     pub(super) stats: Arc<GossipStats>,
+    pub(super) problems: Arc<Problems>,
 }
 
 pub(super) struct Driver {
     ends: Ends,
     credentials: Arc<Credentials>,
     membership: Membership,
-    seeds: Vec<Seed>,
-    /// The cluster that the node was in before its start.
-    saved: Option<SavedCluster>,
-    /// Those of a cluster that this node starts.
-    whole_databases: WholeDatabases,
+    reach: Reach,
+    search: Search,
+    /// The other clusters at the seeds, by the last look.
+    at_seeds: Vec<ClusterId>,
+    /// When each other cluster was first and last seen. Bound: those of the last [`MERGE_PATIENCE`].
+    other_clusters: HashMap<ClusterId, (Instant, Instant)>,
     /// Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines. `None`: datagrams from an address that is not admitted.
@@ -93,7 +101,7 @@ pub(super) struct Driver {
     /// While the node leaves: the channel to notify when the departure has been sent, and the time for that.
     departure: Option<(oneshot::Sender<()>, Instant)>,
     probes: JoinSet<()>,
-    lookouts: JoinSet<Option<Welcome>>,
+    lookouts: JoinSet<Lookout>,
 }
 
 impl Driver {
@@ -101,29 +109,28 @@ impl Driver {
         ends: Ends,
         credentials: Arc<Credentials>,
         me: MemberInfo,
-        seeds: Vec<Seed>,
-        saved: Option<SavedCluster>,
-        whole_databases: WholeDatabases,
+        search: Search,
         tuning: Tuning,
     ) -> Self {
         let mut this = Self {
             ends,
             membership: Membership::new(me, tuning, fastrand::u64(..), 0),
+            reach: Reach::new(credentials.clone()),
             credentials,
-            seeds,
-            saved,
-            whole_databases,
+            search,
+            at_seeds: Vec::new(),
+            other_clusters: HashMap::new(),
             sealer: None,
             quiet: Quiet::default(),
             started: Instant::now(),
-            look_again_at: Instant::now() + LOOK_AGAIN_PERIOD,
+            look_again_at: Instant::now() + LOOK_PAUSE_MIN,
             departure: None,
             probes: JoinSet::new(),
             lookouts: JoinSet::new(),
         };
-        if places(&this.seeds, this.saved.as_ref(), 1).is_empty() {
+        if !this.search.has_places() {
             // The node was alone before, or is new.
-            this.enter_cluster(this.saved.as_ref().map_or_else(|| found(whole_databases), begin_again));
+            this.enter_cluster(this.search.begin());
         }
         this.publish();
         this
@@ -134,14 +141,7 @@ impl Driver {
         // The secrets may have changed since the sealer was made.
         keys.mark_changed();
         if self.sealer.is_none() {
-            let search = join(
-                self.seeds.clone(),
-                self.saved.clone(),
-                self.credentials.clone(),
-                self.membership.me().clone(),
-                self.whole_databases,
-            );
-            let mut search = pin!(search);
+            let mut search = pin!(self.search.clone().join(self.credentials.clone(), self.membership.me().clone()));
             loop {
                 tokio::select! {
                     welcome = &mut search => {
@@ -174,10 +174,9 @@ impl Driver {
                 Some(command) = self.ends.commands.recv() => self.on_command(command),
                 Ok(()) = keys.changed() => self.adopt_secrets(),
                 Some(_) = self.probes.join_next() => {}
-                Some(Ok(Some(welcome))) = self.lookouts.join_next() => {
-                    self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
-                    self.membership.on_welcome(self.now_ms(), welcome.members);
-                }
+                Some(Ok(lookout)) = self.lookouts.join_next() => self.on_lookout(lookout),
+                paths = self.credentials.paths.take() => paths.into_iter().for_each(|(to, path)| self.on_path(to, path)),
+                Some(payloads) = self.reach.next_checked() => payloads.iter().for_each(|held| self.on_payload(held)),
                 () = sleep_until(due) => {}
             }
             // Checked after every event, so that timers also run in time during a flood of datagrams. Datagrams that
@@ -198,7 +197,7 @@ impl Driver {
         if !self.credentials.join(facts) {
             return;
         }
-        tracing::info!(cluster = %facts.id, members = members.len().max(1), "this node is in a cluster");
+        tracing::info!(cluster = %facts.id, "this node is in a cluster");
         self.sealer = Some(Sealer::new(&datagram_key, self.credentials.identity()));
         self.adopt_secrets();
         self.learn_keys(&other_keys);
@@ -222,13 +221,68 @@ impl Driver {
         {
             let _ = told.send(());
         }
-        if now >= self.look_again_at {
-            self.look_again_at = now + LOOK_AGAIN_PERIOD;
-            let places = places(&self.seeds, self.saved.as_ref(), LOOKED_FOR_AT_ONCE);
-            if !places.is_empty() {
-                let me = self.membership.me().clone();
-                self.lookouts.spawn(look_again(places, self.credentials.clone(), me));
-            }
+        if now >= self.look_again_at && self.search.has_places() && self.lookouts.is_empty() {
+            self.look_again_at = now + (self.started.elapsed() / 8).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX);
+            let (me, view) = (self.membership.me().clone(), self.membership.view());
+            self.lookouts.spawn(self.search.clone().look_again(self.credentials.clone(), me, view));
+        }
+        self.reach.raise(&self.ends.problems);
+    }
+
+    /// Two clusters merge if each finds the other among its own seeds.
+    fn on_lookout(&mut self, Lookout { welcome, others }: Lookout) {
+        if let Some(welcome) = welcome {
+            self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
+            self.membership.on_welcome(self.now_ms(), welcome.members);
+        }
+        self.at_seeds = others.iter().map(|other| other.facts.id).collect();
+        let Some(own) = self.introduction(false) else { return };
+        let is_mutual = |other: &Introduction| other.at_seeds.contains(&own.facts.id);
+        others.iter().for_each(|other| self.raise_other_cluster(other.facts.id, "is among this node's seeds"));
+        // Only the best one counts. Otherwise two lesser clusters could merge first, and then outrank it.
+        let winner = others.into_iter().max_by_key(Introduction::rank).filter(is_mutual);
+        if let Some(winner) = winner.filter(|winner| winner.rank() > own.rank()) {
+            // If the channel is full, the next look finds the same.
+            let _ = self.ends.merges.try_send(Merge::Yield(winner));
+        }
+    }
+
+    fn raise_other_cluster(&mut self, id: ClusterId, relation: &str) {
+        let now = Instant::now();
+        self.other_clusters.retain(|_, (_, last)| now - *last < MERGE_PATIENCE);
+        let (first, last) = self.other_clusters.entry(id).or_insert_with(|| {
+            tracing::info!("another cluster, {id}, {relation}");
+            (now, now)
+        });
+        *last = now;
+        if now - *first < MERGE_PATIENCE {
+            return;
+        }
+        self.ends.problems.raise(
+            MERGE_PATIENCE,
+            format!("another cluster with the same name and secret ({id}) {relation}"),
+            "the two merge if each has the other in its --join; give clusters that are to stay apart their own \
+             --cluster-name",
+        );
+    }
+
+    fn introduction(&mut self, with_members: bool) -> Option<Introduction> {
+        let (facts, view, me) = (self.credentials.facts()?, self.membership.view(), self.membership.me());
+        let others = view.live().map(|member| &member.info).filter(|info| with_members && info.identity != me.identity);
+        Some(Introduction {
+            facts,
+            members: std::iter::once(me).chain(others).cloned().collect(),
+            counted: view.counted(),
+            since_ms: view.oldest()?.info.identity.generation,
+            at_seeds: self.at_seeds.clone(),
+        })
+    }
+
+    fn on_path(&mut self, doubted: Identity, path: Path) {
+        if self.reach.on_path(doubted, path) {
+            let (me, view) = (self.credentials.identity(), self.membership.view());
+            let others = view.live().map(|member| member.info.identity).filter(|to| ![me, doubted].contains(to));
+            self.ends.links.send_all(others, &Control::Doubt(doubted));
         }
     }
 
@@ -252,19 +306,39 @@ impl Driver {
         if let Err(refusal) = self.credentials.admits(from.ip()) {
             return self.refuse_datagram(from, None, &refusal);
         }
-        match sealer.open(datagram) {
-            Ok(payload) => {
-                self.ends.stats.datagrams_received.fetch_add(1, Relaxed);
-                if let Err(error) = self.membership.on_payload(self.now_ms(), &payload) {
-                    self.ends.stats.datagrams_senseless.fetch_add(1, Relaxed);
-                    tracing::debug!(%from, %error, "dropped a datagram");
-                }
-            }
-            Err(SealError::Repeated) => {
-                // Networks repeat datagrams too, so this is not logged.
-                self.ends.stats.datagrams_refused.fetch_add(1, Relaxed);
-            }
-            Err(error) => self.refuse_datagram(from, Some(error), &error),
+        let opened = sealer.open(datagram);
+        let counter = match &opened {
+            Ok(_) => &self.ends.stats.datagrams_received,
+            // Networks repeat datagrams too, so this is not logged.
+            Err(SealError::Repeated) => &self.ends.stats.datagrams_refused,
+            Err(error) => return self.refuse_datagram(from, Some(*error), error),
+        };
+        counter.fetch_add(1, Relaxed);
+        self.on_opened(datagram, opened.ok(), false);
+    }
+
+    /// Handles the copy of a datagram that has come over a connection.
+    fn on_copy(&mut self, datagram: &[u8]) {
+        // The original has usually arrived already.
+        self.read_datagrams();
+        if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
+            self.on_opened(datagram, Some(payload), true);
+        }
+    }
+
+    /// `payload`: `None` if the datagram has arrived before.
+    fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_copy: bool) {
+        let Some(from) = Sealer::sender(datagram) else { return };
+        self.reach.note_datagram(from, is_copy);
+        if let Some(payload) = payload.and_then(|payload| self.reach.admit(from, payload)) {
+            self.on_payload(&payload);
+        }
+    }
+
+    fn on_payload(&mut self, payload: &[u8]) {
+        if let Err(error) = self.membership.on_payload(self.now_ms(), payload) {
+            self.ends.stats.datagrams_senseless.fetch_add(1, Relaxed);
+            tracing::debug!(%error, "dropped a datagram");
         }
     }
 
@@ -297,32 +371,57 @@ impl Driver {
     fn on_inbound(&mut self, inbound: Inbound) {
         match inbound {
             Inbound::Control(from, Control::Members(message)) => {
-                self.membership.on_exchange(self.now_ms(), from, message);
+                if self.reach.hears(from.id) {
+                    self.membership.on_exchange(self.now_ms(), from, message);
+                }
             }
+            Inbound::Control(_, Control::Datagram(datagram)) => self.on_copy(&datagram),
+            Inbound::Control(_, Control::Doubt(doubted)) => self.reach.check(doubted.id),
+            Inbound::Control(_, Control::Yield(winner)) => _ = self.ends.merges.try_send(Merge::Yield(*winner)),
             Inbound::Control(_, Control::DatagramKeys(keys)) => self.learn_keys(&keys),
             Inbound::Control(from, message) => {
-                if self.ends.control.try_send((from, message)).is_err() {
+                let is_about_scripts = matches!(message, Control::Kill(_) | Control::Busy);
+                let queue = if is_about_scripts { &self.ends.scripts } else { &self.ends.control };
+                if queue.try_send((from, message)).is_err() {
                     self.ends.stats.control_dropped.fetch_add(1, Relaxed);
                 }
             }
-            Inbound::Join { info, answer } => {
-                let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
-                let welcome = match (self.credentials.facts(), datagram_key) {
-                    (Some(facts), Some(datagram_key)) => {
-                        self.membership.on_joiner(self.now_ms(), info);
-                        Answer::Welcome { facts, datagram_key, members: self.membership.entries() }
-                    }
-                    _ => Answer::NoCluster,
-                };
-                let _ = answer.send(welcome);
-            }
+            Inbound::Question(peer, question, answer) => self.on_question(peer, question, answer),
         }
+    }
+
+    /// A question that gets no answer here is asked again.
+    fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
+        let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
+        let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
+            return drop(answer.send(Answer::NoCluster));
+        };
+        let reply = match question {
+            Question::Introduce { is_seed } => {
+                let other = peer.cluster.filter(|id| is_seed && *id != facts.id);
+                if let Some(other) = other.filter(|id| !self.at_seeds.contains(id)) {
+                    self.raise_other_cluster(other, "has this node among its seeds");
+                    self.look_again_at = self.look_again_at.min(Instant::now() + LOOK_PAUSE_MIN / 4);
+                }
+                self.introduction(other.is_some()).map_or(Answer::NoCluster, Answer::Introduction)
+            }
+            Question::Join(id, info) if id == facts.id => {
+                self.membership.on_joiner(self.now_ms(), *info);
+                Answer::Welcome { facts, datagram_key, members: self.membership.entries() }
+            }
+            Question::Join(..) => Answer::NoCluster,
+            Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
+            Question::Outdate(outdated) => return drop(self.ends.merges.try_send(Merge::Outdate(outdated, answer))),
+            Question::Datagram(datagram) => return self.on_copy(&datagram),
+        };
+        let _ = answer.send(reply);
     }
 
     fn on_command(&mut self, command: Command) {
         let now_ms = self.now_ms();
         match command {
             Command::Change(change) => self.membership.change(now_ms, change),
+            Command::Forget(member) => _ = self.membership.forget(now_ms, member),
             // No other node knows a node that is not in a cluster.
             Command::Depart(told) if self.sealer.is_none() => drop(told.send(())),
             Command::Depart(told) => {
@@ -356,11 +455,18 @@ impl Driver {
         if self.credentials.admits(to.ip()).is_err() {
             return;
         }
-        let Some(datagram) = sealer.seal(payload) else { return };
+        // A member with this node's address is an earlier run of it.
+        let Some(datagram) = sealer.seal(payload).filter(|_| to != self.membership.me().addrs.bus) else { return };
         // A datagram that the system does not take is lost, as it may be in the network.
         if self.ends.udp.try_send_to(&datagram, to).is_ok() {
             self.ends.stats.datagrams_sent.fetch_add(1, Relaxed);
             self.ends.stats.bytes_sent.fetch_add(datagram.len() as u64, Relaxed);
+        }
+        if let Some(member) = self.membership.view().live().find(|member| member.info.addrs.bus == to) {
+            self.ends.links.send(member.info.identity, &Control::Datagram(datagram));
+        } else if self.probes.len() < ONE_OFF_CONNECTIONS_MAX {
+            let credentials = self.credentials.clone();
+            self.probes.spawn(async move { _ = tell(to, &credentials, &Question::Datagram(datagram)).await });
         }
     }
 
@@ -385,6 +491,9 @@ impl Driver {
             }
             is_new
         });
+        if has_changed {
+            self.reach.set_view(view.clone());
+        }
         if has_changed && view.live().count() <= EAGER_LINKS_MAX {
             let me = self.credentials.identity();
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);

@@ -10,13 +10,17 @@
 //! | module | holds |
 //! |---|---|
 //! | `driver` | drives the membership's state machine |
-//! | `joining` | finding the cluster, or starting it |
+//! | [`joining`] | finding the cluster, or starting it |
 //! | [`net`] | what other threads use |
+//! | `reach` | makes failure detection depend on the paths that data takes |
+//! | `resolve` | the addresses of seeds |
 //! | [`seeds`] | where to look for the cluster, and which node starts it |
 
 mod driver;
-mod joining;
+pub mod joining;
 pub mod net;
+mod reach;
+mod resolve;
 pub mod seeds;
 #[cfg(test)]
 mod tests;
@@ -33,12 +37,16 @@ use rondache_cluster::{
     member::{MemberInfo, View},
     membership::Tuning,
 };
-use rondache_protocol::{bus::identity::Identity, slot::WholeDatabases};
+use rondache_protocol::bus::identity::Identity;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::{driver::Driver, net::ClusterNet, seeds::Seed};
+use self::{
+    driver::Driver,
+    joining::Search,
+    net::{ClusterNet, Merge},
+};
 use super::{
     bus::{
         control::Control,
@@ -47,7 +55,7 @@ use super::{
         links::ControlLinks,
         listener::{BusListener, OnRefusal, OnStream},
     },
-    saved::SavedCluster,
+    problems::Problems,
     status::GossipStats,
 };
 use crate::{memory::Memory, system::socket};
@@ -73,12 +81,8 @@ pub struct Options {
     pub cluster_name: String,
     /// The secret of its members. May be empty.
     pub secret: String,
-    /// Where to look for the cluster (`--join`). Empty: this node starts one at once.
-    pub seeds: Vec<Seed>,
-    /// The cluster that the node was in before, to which it returns.
-    pub saved: Option<SavedCluster>,
-    /// The whole databases of a cluster that this node starts.
-    pub whole_databases: WholeDatabases,
+    /// Where to look for the cluster. Without any address this node starts one at once.
+    pub search: Search,
     /// The settings of failure detection.
     pub tuning: Tuning,
     /// The bus port's sockets: see [`bind`].
@@ -91,6 +95,8 @@ pub struct Options {
     pub on_refusal: OnRefusal,
     /// The counters.
     pub stats: Arc<GossipStats>,
+    /// Takes what is wrong with the network.
+    pub problems: Arc<Problems>,
     /// Counts the thread's memory.
     pub memory: Arc<Memory>,
     /// Ends the thread when it is cancelled.
@@ -151,6 +157,10 @@ pub struct Started {
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
     pub control: mpsc::Receiver<(Identity, Control)>,
+    /// Those about scripts. They bypass the coordinator, which may wait for the shards of a script.
+    pub scripts: mpsc::Receiver<(Identity, Control)>,
+    /// The steps of a merge with another cluster.
+    pub merges: mpsc::Receiver<Merge>,
     /// The thread's runtime, for other tasks of the control plane. It ends with the thread.
     pub runtime: tokio::runtime::Handle,
     /// The thread.
@@ -166,15 +176,14 @@ pub fn start(options: Options) -> io::Result<Started> {
         mut me,
         cluster_name,
         secret,
-        seeds,
-        saved,
-        whole_databases,
+        search,
         tuning,
         sockets,
         admits,
         on_stream,
         on_refusal,
         stats,
+        problems,
         memory,
         shutdown,
     } = options;
@@ -187,6 +196,8 @@ pub fn start(options: Options) -> io::Result<Started> {
     let (links, keeper) = ControlLinks::new();
     let (inbound_sender, inbound) = mpsc::channel(INBOUND_LEN_MAX);
     let (control_sender, control) = mpsc::channel(CONTROL_LEN_MAX);
+    let (scripts_sender, scripts) = mpsc::channel(CONTROL_LEN_MAX);
+    let (merges_sender, merges) = mpsc::channel(COMMANDS_LEN_MAX);
     let (commands_sender, commands) = mpsc::channel(COMMANDS_LEN_MAX);
     let (absent_sender, absent) = mpsc::channel(ABSENT_LEN_MAX);
     let net = ClusterNet {
@@ -221,14 +232,15 @@ pub fn start(options: Options) -> io::Result<Started> {
             view: view_sender,
             joined: joined_sender,
             control: control_sender,
+            scripts: scripts_sender,
             links,
+            merges: merges_sender,
             stats,
+            problems,
         },
         credentials.clone(),
         me,
-        seeds,
-        saved,
-        whole_databases,
+        search,
         tuning,
     );
     let thread = memory.spawn("cluster", move || {
@@ -243,5 +255,5 @@ pub fn start(options: Options) -> io::Result<Started> {
         // Tasks that others have spawned here may still block. They are not worth waiting for.
         runtime.shutdown_background();
     })?;
-    Ok(Started { net, control, runtime: handle, thread })
+    Ok(Started { net, control, scripts, merges, runtime: handle, thread })
 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use rondache_cluster::member::{MemberInfo, View};
 use rondache_protocol::bus::hello::{HelloError, Refusal};
+use rondache_protocol::bus::identity::NodeId;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
@@ -11,7 +12,7 @@ use tokio::{
 };
 
 use crate::cluster::bus::{
-    control::{Answer, Question},
+    control::{Answer, Introduction, Outdated, Question},
     credentials::{ClusterFacts, Credentials},
     dial::{DialError, ask},
     links::ControlLinks,
@@ -25,7 +26,17 @@ const WITNESS_DEADLINE: Duration = Duration::from_millis(500);
 /// Commands to the driver.
 pub(super) enum Command {
     Change(Box<dyn FnOnce(&mut MemberInfo) + Send>),
+    Forget(NodeId),
     Depart(oneshot::Sender<()>),
+}
+
+/// A step of a merge of two clusters.
+#[derive(Debug)]
+pub enum Merge {
+    /// This node's cluster has to yield to that one.
+    Yield(Introduction),
+    /// A node of a cluster that yields to this one sends its changes, and waits for the answer.
+    Outdate(Outdated, oneshot::Sender<Answer>),
 }
 
 /// How the other members currently see this node.
@@ -92,6 +103,11 @@ impl ClusterNet {
     pub async fn change(&self, change: impl FnOnce(&mut MemberInfo) + Send + 'static) {
         // Fails only when the thread has ended because the node shuts down.
         let _ = self.commands.send(Command::Change(Box::new(change))).await;
+    }
+
+    /// Stops counting a dead member, here and at the other members.
+    pub async fn forget(&self, member: NodeId) {
+        let _ = self.commands.send(Command::Forget(member)).await;
     }
 
     /// Leaves the cluster, after the node has handed over its slots. Returns once the others have been notified. From

@@ -1,13 +1,14 @@
 //! Where to look for the cluster, and which node starts it if there is none.
 //!
 //! `--join` names *client* ports, which the user knows. The bus port is 10,000 above, or is given after an `@` as in
-//! `CLUSTER NODES`: `HOST`, `HOST:PORT`, `HOST:PORT@BUSPORT`. Names are resolved again for every attempt.
+//! `CLUSTER NODES`: `HOST`, `HOST:PORT`, `HOST:PORT@BUSPORT`. `dnssrv+NAME` stands for the SRV
+//! records of a name. Names are resolved again for every attempt.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use rondache_protocol::bus::identity::Identity;
 
-use crate::config::ports::BUS_OFFSET;
+use crate::config::ports::{BUS_OFFSET, Endpoint};
 
 /// The client port if none is given.
 pub const DEFAULT_PORT: u16 = 6379;
@@ -36,12 +37,9 @@ pub struct Seed {
 /// Why a text is not a seed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
-    /// There is no host.
-    #[error("'{0}' names no host: expected HOST:PORT, the address for clients of a node")]
-    NoHost(String),
-    /// A port is invalid.
-    #[error("'{0}' has no valid port: expected HOST:PORT with a port from 1 to 65535")]
-    BadPort(String),
+    /// It is not a host with ports.
+    #[error("{0}")]
+    Invalid(String),
     /// The port plus 10,000 is above 65535.
     #[error("'{0}': the bus port would be above 65535; name it as HOST:PORT@BUSPORT")]
     NoBusPort(String),
@@ -51,34 +49,27 @@ impl FromStr for Seed {
     type Err = SeedError;
 
     fn from_str(text: &str) -> Result<Self, SeedError> {
-        let port = |port: &str| match port.parse::<u16>() {
-            Ok(port) if port != 0 => Ok(port),
-            _ => Err(SeedError::BadPort(text.to_owned())),
-        };
-        let (place, bus_port) = match text.rsplit_once('@') {
-            Some((place, bus)) => (place, Some(port(bus)?)),
-            None => (text, None),
-        };
-        let is_bare_ip = place.parse::<std::net::Ipv6Addr>().is_ok() || place.ends_with(']');
-        let (host, client_port) = match place.rsplit_once(':') {
-            Some((host, client_port)) if !is_bare_ip => (host, port(client_port)?),
-            _ => (place, DEFAULT_PORT),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        if host.is_empty() {
-            return Err(SeedError::NoHost(text.to_owned()));
-        }
+        let Endpoint { host, port, bus_port } = text.parse().map_err(SeedError::Invalid)?;
+        let client_port = port.unwrap_or(DEFAULT_PORT);
         let bus_port = match bus_port {
             Some(bus_port) => bus_port,
             None => client_port.checked_add(BUS_OFFSET).ok_or_else(|| SeedError::NoBusPort(text.to_owned()))?,
         };
-        Ok(Self { host: host.to_owned(), client_port, bus_port })
+        Ok(Self { host, client_port, bus_port })
+    }
+}
+
+impl Seed {
+    /// The name, if the seed stands for SRV records.
+    pub(crate) fn srv_name(&self) -> Option<&str> {
+        self.host.strip_prefix("dnssrv+")
     }
 }
 
 impl fmt::Display for Seed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.client_port)
+        let port = self.srv_name().is_none().then_some(self.client_port);
+        Endpoint { host: self.host.clone(), port, bus_port: None }.fmt(f)
     }
 }
 
@@ -95,7 +86,7 @@ pub(crate) enum Found {
     Silence,
     /// A node that rejects this one: a mistake in the configuration.
     Refusal,
-    /// Another program.
+    /// Another program, or another cluster at the address of a former member.
     Stranger,
 }
 
@@ -106,12 +97,20 @@ pub(crate) enum Found {
 pub(crate) struct Founding {
     rounds: u32,
     was_member: bool,
+    nodes_expected: usize,
 }
 
 impl Founding {
-    /// `was_member`: the node was in a cluster before.
-    pub(crate) fn new(was_member: bool) -> Self {
-        Self { rounds: 0, was_member }
+    /// `was_member`: the node was in a cluster before. Otherwise it waits for `nodes_expected`, itself included.
+    pub(crate) fn new(was_member: bool, nodes_expected: usize) -> Self {
+        Self { rounds: 0, was_member, nodes_expected }
+    }
+
+    /// How many more nodes a first start waits for.
+    pub(crate) fn nodes_missing(&self, found: &[Found]) -> usize {
+        let seekers =
+            found.iter().filter_map(|found| if let Found::Seeker(other) = found { Some(other) } else { None });
+        if self.was_member { 0 } else { self.nodes_expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) }
     }
 
     /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
@@ -125,7 +124,7 @@ impl Founding {
             Found::Refusal | Found::Stranger => false,
             Found::Itself | Found::Nobody | Found::Silence => true,
         });
-        self.rounds = if is_seed && is_lowest { self.rounds + 1 } else { 0 };
+        self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };
         self.rounds >= ROUNDS_TO_FOUND
     }
 
@@ -166,10 +165,11 @@ mod tests {
     #[test]
     fn invalid_seed_is_rejected_with_a_reason() {
         let error = |text: &str| text.parse::<Seed>().expect_err("no seed");
-        assert_eq!(error(":7001"), SeedError::NoHost(":7001".to_owned()));
-        assert_eq!(error("a:0"), SeedError::BadPort("a:0".to_owned()));
-        assert_eq!(error("a:x"), SeedError::BadPort("a:x".to_owned()));
-        assert_eq!(error("a:1@"), SeedError::BadPort("a:1@".to_owned()));
+        for (text, reason) in
+            [(":7001", "no host"), ("a:0", "no valid port"), ("a:x", "no valid port"), ("a:1@", "no valid port")]
+        {
+            assert!(error(text).to_string().contains(reason), "{text}");
+        }
         assert_eq!(error("a:60000"), SeedError::NoBusPort("a:60000".to_owned()));
     }
 
@@ -191,9 +191,19 @@ mod tests {
     }
 
     #[test]
+    fn first_start_waits_for_the_expected_nodes() {
+        let founds = |found: &[Found]| {
+            let mut founding = Founding::new(false, 3);
+            (0..ROUNDS_TO_FOUND).any(|_| founding.may_found(node(1), found))
+        };
+        assert!(!founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(2)), Found::Silence]));
+        assert!(founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(3))]));
+    }
+
+    #[test]
     fn former_member_restarts_its_cluster_after_enough_rounds() {
         let rounds = |me: Identity, found: &[Found]| {
-            let mut founding = Founding::new(true);
+            let mut founding = Founding::new(true, 5);
             (1..100).find(|_| founding.may_found(me, found))
         };
         assert_eq!(rounds(node(1), &[Found::Seeker(node(2)), Found::Nobody]), Some(ROUNDS_TO_FOUND));

@@ -18,7 +18,7 @@ use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Options, Started, bind, net::Standing, seeds::Seed, start};
+use super::{Options, Started, bind, joining::Search, net::Standing, seeds::Seed, start};
 use crate::cluster::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -72,15 +72,19 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
         me,
         cluster_name: "shop".to_owned(),
         secret: secret.to_owned(),
-        seeds: Vec::new(),
-        saved: None,
-        whole_databases: WholeDatabases::default(),
+        search: Search {
+            seeds: Vec::new(),
+            saved: None,
+            nodes_expected: 1,
+            whole_databases: WholeDatabases::default(),
+        },
         tuning: Tuning { forget_after: Duration::from_secs(60), ..Tuning::default() },
         sockets,
         admits: Arc::new(|_| Ok(())),
         on_stream: Arc::new(|_, _, _| {}),
         on_refusal: Arc::new(|_, _| {}),
         stats: Arc::default(),
+        problems: Arc::default(),
         memory: Arc::default(),
         shutdown: shutdown.clone(),
     };
@@ -90,7 +94,7 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
 fn node(id: u128, secret: &str, seeds: &[Seed]) -> Node {
     let shutdown = CancellationToken::new();
     let (mut options, bus) = options(id, secret, &shutdown);
-    options.seeds = seeds.to_vec();
+    options.search.seeds = seeds.to_vec();
     begin(options, &shutdown, bus)
 }
 
@@ -136,7 +140,7 @@ async fn nodes_that_start_with_the_same_seeds_form_one_cluster() {
     let seeds: Vec<Seed> = prepared.iter().map(|(_, bus)| seed(*bus)).collect();
     let mut nodes = Vec::new();
     for (mut options, bus) in prepared {
-        options.seeds.clone_from(&seeds);
+        options.search.seeds.clone_from(&seeds);
         nodes.push(begin(options, &shutdown, bus));
     }
     for node in &nodes {
@@ -151,7 +155,7 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
     let again = |id| {
         let shutdown = CancellationToken::new();
         let (mut options, bus) = options(id, "s", &shutdown);
-        options.saved = Some(SavedCluster { name: "shop".to_owned(), facts, members: Vec::new() });
+        options.search.saved = Some(SavedCluster { name: "shop".to_owned(), facts, dir_id: None, members: Vec::new() });
         begin(options, &shutdown, bus)
     };
     let (first, second) = (again(1), again(2));
@@ -191,7 +195,7 @@ async fn node_can_ask_others_whether_it_is_still_a_member() {
     let shutdown = CancellationToken::new();
     let (mut options, bus) = options(1, "s", &shutdown);
     options.me.identity.generation += 1;
-    options.seeds = vec![second.seed()];
+    options.search.seeds = vec![second.seed()];
     let reborn = begin(options, &shutdown, bus);
     second.sees(|view| view.is_alive(&reborn.me.identity)).await;
     assert_eq!(first.started.net.confirm_membership().await, Standing::Dead);

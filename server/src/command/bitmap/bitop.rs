@@ -53,12 +53,9 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => {}
     }
-    let keys: Vec<_> = (3..args.len()).map(|index| ctx.key(args, index)).collect();
-    let mut strings = Vec::with_capacity(keys.len());
-    for key in &keys {
-        strings.push(ctx.ks.read_bytes(key)?.unwrap_or_default());
-    }
-    let combined = combine(operation, &strings.iter().map(|string| &**string).collect::<Vec<_>>());
+    let strings = ctx.strings_from(args, 3)?;
+    let operands: Vec<&[u8]> = args.from(3).map(|key| strings.get(key).map_or(&[][..], |string| string)).collect();
+    let combined = combine(operation, &operands);
     drop(strings);
     let len = combined.len();
     let destination = ctx.key(args, 2);

@@ -98,7 +98,7 @@ pub(super) fn links(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER STATUS`
+/// `RONDACHE STATUS`
 pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let keys = ctx.ks.db_sizes().iter().map(|size| size.keys as u64).sum();
     let status = ctx.node.cluster_status_with(keys);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn single_node_is_a_healthy_cluster() {
-        let info = Harness::unjittered().run("CLUSTER INFO");
+        let info = Harness::redirecting().run("CLUSTER INFO");
         for line in ["cluster_state:ok|", "cluster_slots_ok:16384|", "cluster_known_nodes:1|", "cluster_size:1|"] {
             assert!(info.contains(line), "{line} in {info}");
         }
@@ -137,23 +137,23 @@ mod tests {
 
     #[test]
     fn ids_have_40_digits() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         let (id, shard) = (harness.run("CLUSTER MYID"), harness.run("CLUSTER MYSHARDID"));
         assert!(id.starts_with("$40|") && shard.starts_with("$40|") && id != shard, "{id} {shard}");
     }
 
     #[test]
     fn the_status_counts_the_nodes_own_keys() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         harness.run("SET k v");
-        let reply = harness.call("CLUSTER STATUS");
+        let reply = harness.call("RONDACHE STATUS");
         let status: ClusterStatus = serde_json::from_str(&reply).unwrap();
         assert_eq!(status.me().unwrap().keys, Some(1));
     }
 
     #[test]
     fn links_are_listed_with_their_queued_bytes() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         assert_eq!(harness.run("CLUSTER LINKS"), "*0|");
         let mut status = three();
         status.links.push(crate::cluster::status::LinkStatus {

@@ -1,7 +1,8 @@
 //! The cluster: <https://valkey.io/commands/?group=cluster>.
 //!
-//! These commands list each node's *redirect port*, which follows the rules of Redis Cluster. So a cluster client can
-//! start at any main port, and connects to the owners directly from then on.
+//! The main port looks like one Redis, because clients that detect a cluster would refuse commands with keys of several
+//! slots. So CLUSTER works only at the *redirect port* and the *replica port*, which follow the rules of Redis Cluster.
+//! The Rust client and the command line use RONDACHE, which works at every port.
 
 mod describe;
 mod replicas;
@@ -11,11 +12,14 @@ mod topology;
 use rondache_protocol::slot::SLOTS;
 
 pub(super) use self::{replicas::master_of, topology::copiers};
+use rondache_protocol::bus::identity::NodeId;
+
 use super::{
     ctx::{Ctx, HandlerList},
     help, subcommand, unknown_subcommand,
 };
 use crate::{
+    cluster::status::MemberStatus,
     config::parameters,
     request::{
         args::Args,
@@ -30,11 +34,49 @@ pub(super) const HANDLERS: HandlerList = &[
     ("readonly", readonly),
     ("readwrite", readwrite),
     ("role", topology::role),
+    ("rondache", rondache),
 ];
+
+/// Refuses a command of Redis Cluster at the main port.
+fn check_port(ctx: &Ctx<'_, '_>) -> CommandResult {
+    if ctx.session.caller.is_redirected() {
+        return Ok(());
+    }
+    let ports = ctx.settings.client_ports(ctx.session.client.uses_tls());
+    let port = ports.redirect.first().map(|addr| ctx.settings.advertised(*addr).port());
+    let advice = port.map(|port| format!(". Cluster clients connect to port {port}"));
+    Err(CommandError::err(format_args!("This instance has cluster support disabled{}", advice.unwrap_or_default())))
+}
+
+/// `RONDACHE FORGET | LEAVE | SLOTS | STATUS | WEIGHT | HELP`
+fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "forget" => return forget(ctx, args),
+        "leave" => return leave(ctx),
+        "status" => return describe::status(ctx),
+        "weight" => return weight(ctx, args),
+        // A client that computed slots would refuse keys that go together here.
+        "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
+        "slots" => return topology::slots(ctx),
+        _ => help::reply(
+            ctx,
+            args,
+            &[
+                ("FORGET [FORCE] <member> [<member> ...]", "Stop waiting for dead members that will not come back."),
+                ("LEAVE", "Give this node's slots to others, then end it."),
+                ("SLOTS", "List the owner and the replicas of each range of slots."),
+                ("STATUS", "Show all that this node knows of the cluster, as JSON."),
+                ("WEIGHT [<weight>]", "Show or change this node's share against the others'."),
+            ],
+        ),
+    }
+    Ok(())
+}
 
 /// `CLUSTER …`
 fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let name = subcommand(ctx.spec, args)?.name;
+    check_port(ctx)?;
     if let Some(instead) = instead(name) {
         return Err(CommandError::err(instead));
     }
@@ -48,7 +90,6 @@ fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         "info" => describe::info(ctx),
         "keyslot" => slot_of_key(ctx, args),
-        "leave" => leave(ctx),
         "links" => describe::links(ctx),
         "myid" => describe::my_id(ctx),
         "myshardid" => describe::my_shard_id(ctx),
@@ -57,8 +98,6 @@ fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "shards" => topology::shards(ctx),
         "slot-stats" => slot_stats::slot_stats(ctx, args),
         "slots" => topology::slots(ctx),
-        "status" => describe::status(ctx),
-        "weight" => weight(ctx, args),
         _ => Err(unknown_subcommand(ctx.spec, args)),
     }
 }
@@ -68,7 +107,6 @@ const HELP: &[(&str, &str)] = &[
     ("GETKEYSINSLOT <slot> <count>", "List keys in a slot of this node."),
     ("INFO", "Show the cluster's state."),
     ("KEYSLOT <key>", "Show the slot of a key."),
-    ("LEAVE", "Give this node's slots to others, then end it."),
     ("LINKS", "List the connections to other nodes."),
     ("MYID", "Show this node's id."),
     ("MYSHARDID", "Show the id of this node's shard."),
@@ -77,12 +115,11 @@ const HELP: &[(&str, &str)] = &[
     ("SLOTS", "List who holds which slots."),
     ("SLOT-STATS SLOTSRANGE <first> <last>", "Count the keys of slots."),
     ("SLOT-STATS ORDERBY KEY-COUNT [LIMIT <count>] [ASC|DESC]", "Find the fullest slots, or the emptiest."),
-    ("STATUS", "Show all that this node knows of the cluster, as JSON."),
-    ("WEIGHT [<weight>]", "Show or change this node's share against the others'."),
 ];
 
 /// `ASKING`: no effect, because no node ever returns ASK.
 fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    check_port(ctx)?;
     ctx.reply.ok();
     Ok(())
 }
@@ -111,7 +148,7 @@ fn instead(name: &str) -> Option<&'static str> {
              member"
         }
         "forget" => {
-            "members that stay dead are forgotten after 'forget-after'; to take out one that lives, use 'rondache leave --node \
+            "to remove a dead member, use 'rondache forget MEMBER'; to take out one that lives, use 'rondache leave --node \
              HOST:PORT'"
         }
         "reset" => {
@@ -136,7 +173,43 @@ fn instead(name: &str) -> Option<&'static str> {
     })
 }
 
-/// `CLUSTER LEAVE`: returns at once. `CLUSTER STATUS` shows the progress. The node exits when it owns no slots.
+/// `RONDACHE FORGET [FORCE] member [member …]`: returns the number of members. A name or an address may stand for several.
+fn forget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (status, mut ids) = (ctx.node.cluster.status(ctx.settings), Vec::new());
+    let is_forced = args.len() > 3 && args.get(2).eq_ignore_ascii_case(b"force");
+    for name in args.from(2 + usize::from(is_forced)).map(String::from_utf8_lossy) {
+        let is_named = |member: &&MemberStatus| {
+            [&member.name, &member.id, &member.addrs.client.to_string()].iter().any(|known| **known == name)
+        };
+        let (dead, live): (Vec<_>, Vec<_>) =
+            status.members.iter().filter(is_named).partition(|member| member.state.is_gone());
+        match (dead.is_empty(), live.is_empty()) {
+            (true, true) => {
+                return Err(CommandError::err(format_args!(
+                    "there is no member '{name}'; 'rondache status' lists them"
+                )));
+            }
+            (true, false) => {
+                return Err(CommandError::err(format_args!("'{name}' is alive; use 'rondache leave' for it")));
+            }
+            (false, _) => {
+                ids.extend(dead.iter().filter_map(|member| u128::from_str_radix(member.id.get(..32)?, 16).ok()))
+            }
+        }
+    }
+    if !status.has_majority && !is_forced {
+        return Err(CommandError::err(
+            "this node has no quorum, so it may be the one that is cut off. If the others still run, both sides would accept writes, \
+             and those of one side are lost. If they have ended for good, use 'rondache forget --force'",
+        ));
+    }
+    ids.iter().for_each(|id| ctx.node.cluster.control.request_forget(NodeId(*id)));
+    tracing::info!(client = %ctx.session.client.addr, members = ids.len(), "dead members are forgotten");
+    ctx.reply.count(ids.len());
+    Ok(())
+}
+
+/// `RONDACHE LEAVE`: returns at once. `RONDACHE STATUS` shows the progress. The node exits when it owns no slots.
 fn leave(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let cluster = &ctx.node.cluster;
     if !cluster.routing.is_clustered() {
@@ -151,7 +224,7 @@ fn leave(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER WEIGHT [weight]`: the same as CONFIG GET and CONFIG SET of `weight`.
+/// `RONDACHE WEIGHT [weight]`: the same as CONFIG GET and CONFIG SET of `weight`.
 fn weight(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(parameter) = parameters::lookup("weight") else { return Err(CommandError::Syntax) };
     match args.len() {
@@ -230,12 +303,12 @@ mod tests {
             "help",
             "addslots",
         ];
-        Harness::unjittered().run_nonsense(3, &super::HANDLERS[1..2], &vocabulary);
+        Harness::redirecting().run_nonsense(3, &super::HANDLERS[1..2], &vocabulary);
     }
 
     #[test]
     fn manual_slot_commands_name_the_alternative() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         for (line, hint) in [
             ("CLUSTER MEET 127.0.0.1 7002", "--join"),
             ("CLUSTER FORGET x", "rondache leave"),
@@ -254,27 +327,27 @@ mod tests {
 
     #[test]
     fn a_weight_is_set_and_shown() {
-        let mut harness = Harness::unjittered();
-        assert_eq!(harness.call("CLUSTER WEIGHT"), "1");
-        assert_eq!(harness.run("CLUSTER WEIGHT 2.5"), "+OK|");
-        assert_eq!(harness.call("CLUSTER WEIGHT"), "2.5");
+        let mut harness = Harness::redirecting();
+        assert_eq!(harness.call("RONDACHE WEIGHT"), "auto");
+        assert_eq!(harness.run("RONDACHE WEIGHT 2.5"), "+OK|");
+        assert_eq!(harness.call("RONDACHE WEIGHT"), "2.5");
         assert_eq!(harness.call("CONFIG GET weight"), "weight 2.5");
-        assert!(harness.run("CLUSTER WEIGHT -1").starts_with("-ERR argument must be a decimal number"));
-        assert_eq!(harness.run("CLUSTER WEIGHT 1 2"), "-ERR syntax error|");
+        assert!(harness.run("RONDACHE WEIGHT -1").starts_with("-ERR argument must be auto, or a decimal number"));
+        assert_eq!(harness.run("RONDACHE WEIGHT 1 2"), "-ERR syntax error|");
     }
 
     #[test]
     fn single_node_cannot_leave() {
-        let mut harness = Harness::unjittered();
-        assert!(harness.run("CLUSTER LEAVE").starts_with("-ERR this node is alone"));
+        let mut harness = Harness::redirecting();
+        assert!(harness.run("RONDACHE LEAVE").starts_with("-ERR this node is alone"));
         harness.node().cluster.routing.set_clustered(true);
-        assert_eq!(harness.run("CLUSTER LEAVE"), "+OK|");
+        assert_eq!(harness.run("RONDACHE LEAVE"), "+OK|");
         assert!(harness.node().cluster.control.is_leaving() && !harness.node().is_ready());
     }
 
     #[test]
     fn the_keys_of_a_slot_are_counted_and_listed() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         assert_eq!(harness.run("CLUSTER KEYSLOT {foo}x"), ":12182|");
         harness.run("SET {foo}1 v");
         harness.run("SET {foo}2 v");
@@ -287,7 +360,7 @@ mod tests {
 
     #[test]
     fn keys_of_a_slot_are_counted_inside_a_transaction() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         harness.run("MULTI");
         harness.run("SET foo v");
         harness.run("CLUSTER COUNTKEYSINSLOT 12182");

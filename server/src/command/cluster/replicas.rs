@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn replica_port_reports_the_role_of_a_replica() {
-        let mut harness = Harness::unjittered().on_replica_port();
+        let mut harness = Harness::redirecting().on_replica_port();
         assert!(harness.run("ROLE").starts_with("*3|$6|master|"), "a node that is alone replicates nothing");
         harness.node().cluster.status.publish(three());
         assert_eq!(harness.call("ROLE"), "slave 127.0.0.1 :8003 connected :0");

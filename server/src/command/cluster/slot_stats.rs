@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn slots_are_sorted_by_number_or_by_keys() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         for key in ["{foo}1", "{foo}2", "bar"] {
             harness.run(&format!("SET {key} v"));
         }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_refused() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         for (line, refusal) in [
             ("CLUSTER SLOT-STATS SLOTSRANGE 2 1", "-ERR Start slot number 2 is greater than end slot number 1|"),
             ("CLUSTER SLOT-STATS SLOTSRANGE 0 16384", "-ERR Invalid or out of range slot|"),

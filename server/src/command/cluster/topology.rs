@@ -160,7 +160,6 @@ pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         text.push('\n');
     }
     ctx.reply.verbatim(*b"txt", text.as_bytes());
-    ctx.session.adds_up_nodes = true;
     Ok(())
 }
 
@@ -330,14 +329,14 @@ mod tests {
 
     #[test]
     fn single_node_owns_all_slots() {
-        let reply = Harness::unjittered().run("CLUSTER SLOTS");
+        let reply = Harness::redirecting().run("CLUSTER SLOTS");
         assert!(reply.starts_with("*1|*3|:0|:16383|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
         assert!(reply.ends_with("|*2|$9|main-port|$4|6379|"), "{reply}");
     }
 
     #[test]
     fn no_address_or_id_is_both_an_owner_and_a_replica() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         harness.node().cluster.status.publish(three());
         let reply = harness.run("CLUSTER SLOTS");
         assert!(reply.starts_with("*3|*4|:0|:5461|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
@@ -365,7 +364,7 @@ mod tests {
 
     #[test]
     fn replica_of_all_slots_is_in_the_shard_of_its_owner() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         harness.node().cluster.status.publish(three());
         let reply = harness.run("CLUSTER SHARDS");
         assert!(reply.starts_with("*3|*4|$5|slots|*2|:0|:5461|$5|nodes|*2|*14|$2|id|$40|"), "{reply}");
@@ -374,7 +373,7 @@ mod tests {
 
     #[test]
     fn single_node_is_one_shard() {
-        let reply = Harness::unjittered().run("CLUSTER SHARDS");
+        let reply = Harness::redirecting().run("CLUSTER SHARDS");
         assert!(reply.starts_with("*1|*4|$5|slots|*2|:0|:16383|$5|nodes|*1|*14|$2|id|$40|"), "{reply}");
         assert!(
             reply.contains("|$4|port|:7379|$2|ip|$9|127.0.0.1|$8|endpoint|$9|127.0.0.1|$4|role|$6|master|"),
@@ -384,7 +383,7 @@ mod tests {
 
     #[test]
     fn single_node_is_one_line() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         let id = harness.node().cluster.identity.id.to_string();
         let line = harness.call("CLUSTER NODES");
         assert_eq!(
@@ -395,7 +394,7 @@ mod tests {
 
     #[test]
     fn other_members_are_listed_with_their_state() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         let mut status = three();
         status.members[2].state = crate::cluster::status::MemberState::Dead;
         harness.node().cluster.status.publish(status);
@@ -408,7 +407,7 @@ mod tests {
 
     #[test]
     fn slots_with_different_replicas_are_one_run() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         let mut status = three();
         let mut rest = status.ranges[1].clone();
         (status.ranges[1].last, rest.first, rest.copies) = (5999, 6000, vec![0, 2]);
@@ -420,7 +419,7 @@ mod tests {
 
     #[test]
     fn unknown_node_ids_are_refused() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         let id = harness.node().cluster.identity.id.to_string();
         assert_eq!(harness.run(&format!("CLUSTER REPLICAS {id}")), "*0|");
         assert_eq!(harness.run(&format!("CLUSTER COUNT-FAILURE-REPORTS {id}")), ":0|");
@@ -429,7 +428,7 @@ mod tests {
 
     #[test]
     fn members_that_replicate_a_slot_are_replicas() {
-        let mut harness = Harness::unjittered();
+        let mut harness = Harness::redirecting();
         assert_eq!(harness.call("ROLE"), "master :0");
         harness.node().cluster.status.publish(three());
         assert_eq!(harness.call("ROLE"), "master :0 127.0.0.1 7002 0");

@@ -56,15 +56,12 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// `DEL key [key …]` and `UNLINK key [key …]`: both free large values after the locks are released.
 fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let is_single = args.len() == 2;
     let mut count = 0;
     for index in 1..args.len() {
         let key = ctx.key(args, index);
         if ctx.ks.remove(&key) {
             ctx.changed(&key, EventClass::GENERIC, "del");
-            if !is_single {
-                ctx.ks.effect(&key, &[b"DEL", key.bytes]);
-            }
+            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
             count += 1;
         }
     }

@@ -1,7 +1,8 @@
 //! SORT and SORT_RO.
 
-use std::{borrow::Cow, cmp::Ordering};
+use std::{borrow::Cow, cmp::Ordering, rc::Rc};
 
+use hashbrown::HashMap;
 use rondache_protocol::command::lookup;
 use rondache_store::{
     entry::Value,
@@ -29,9 +30,16 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(store_at) = query.store_at else { return answer(ctx, args, &query) };
     let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), &query, true)?;
     let mut list = List::new();
-    for_each_output(ctx.ks, &sorted, &query, |value| {
+    let mut bytes = 0;
+    let fits = for_each_output(ctx.ks, &sorted, &query, |value| {
         list.push_back(value.unwrap_or_default(), &ctx.settings.encoding);
+        // GET can repeat a value any number of times, so the list has the limit of a reply.
+        bytes += value.map_or(0, <[u8]>::len) + size_of::<&[u8]>();
+        query.gets.is_empty() || ctx.reply.has_room_for(bytes)
     });
+    if !fits {
+        return Err(CommandError::err("the result exceeds the maximum allowed size"));
+    }
     drop(sorted);
     store(ctx, args, store_at, list);
     Ok(())
@@ -60,7 +68,10 @@ fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &Query<'_>) -> CommandR
     let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), query, ctx.waiting == Waiting::Scripted)?;
     ctx.reply.array(sorted.len() * query.gets.len().max(1));
     let reply = &mut ctx.reply;
-    for_each_output(ctx.ks, &sorted, query, |value| reply.optional_bulk(value));
+    for_each_output(ctx.ks, &sorted, query, |value| {
+        reply.optional_bulk(value);
+        reply.has_room_for(0)
+    });
     Ok(())
 }
 
@@ -171,7 +182,7 @@ impl Pattern<'_> {
 enum Weight<'a> {
     Number(f64),
     /// The value of the key that `BY` refers to, if there is one.
-    Text(Option<Cow<'a, [u8]>>),
+    Text(Option<Rc<Cow<'a, [u8]>>>),
     /// The element itself.
     Own,
 }
@@ -219,6 +230,8 @@ fn sorted_by_weight<'k>(
     descends: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut name = Vec::new();
+    // Long strings have to be copied. Elements that name the same key share the copy.
+    let mut copies = HashMap::new();
     let mut weighed: Vec<(Weight<'k>, Item<'k>)> = Vec::with_capacity(elements.len());
     for element in elements {
         let weight = match (is_alpha, by, element) {
@@ -228,7 +241,10 @@ fn sorted_by_weight<'k>(
             (_, Some(pattern), _) => {
                 let found = pattern.look_up(ks, element.as_bytes(&mut itoa::Buffer::new()), &mut name);
                 if is_alpha {
-                    Weight::Text(found)
+                    Weight::Text(found.map(|text| match text {
+                        Cow::Borrowed(_) => Rc::new(text),
+                        Cow::Owned(_) => copies.entry(name.clone()).or_insert(Rc::new(text)).clone(),
+                    }))
                 } else {
                     Weight::Number(found.map_or(Ok(0.0), |text| parse_weight(&text))?)
                 }
@@ -261,20 +277,23 @@ fn text_order(a: &Item<'_>, b: &Item<'_>) -> Ordering {
     a.as_bytes(&mut itoa::Buffer::new()).cmp(b.as_bytes(&mut itoa::Buffer::new()))
 }
 
-/// Calls `output` with each element, or with the result of each `GET` for it.
-fn for_each_output(ks: &Keyspace<'_>, elements: &[Item<'_>], query: &Query<'_>, mut output: impl FnMut(Option<&[u8]>)) {
+/// Calls `output` with each element, or with the result of each `GET` for it. Returns `false` as soon as `output` does.
+fn for_each_output(
+    ks: &Keyspace<'_>,
+    elements: &[Item<'_>],
+    query: &Query<'_>,
+    mut output: impl FnMut(Option<&[u8]>) -> bool,
+) -> bool {
     let mut name = Vec::new();
-    for element in elements {
+    elements.iter().all(|element| {
         let mut digits = itoa::Buffer::new();
         let text = element.as_bytes(&mut digits);
         if query.gets.is_empty() {
-            output(Some(text));
+            return output(Some(text));
         }
-        for get in &query.gets {
-            match get.is_element() {
-                true => output(Some(text)),
-                false => output(get.look_up(ks, text, &mut name).as_deref()),
-            }
-        }
-    }
+        query.gets.iter().all(|get| match get.is_element() {
+            true => output(Some(text)),
+            false => output(get.look_up(ks, text, &mut name).as_deref()),
+        })
+    })
 }

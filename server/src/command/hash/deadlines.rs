@@ -51,6 +51,7 @@ fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandRe
     let outcomes = if is_there {
         expire_fields(ctx, &key, &names, expiry, condition)?
     } else {
+        ctx.note_if_past(&key, expiry);
         vec![Outcome::Missing; names.len()]
     };
     ctx.reply.array(outcomes.len());
@@ -89,9 +90,7 @@ fn expire_fields(
     expiry: Expiry,
     condition: Condition,
 ) -> Result<Vec<Outcome>, CommandError> {
-    // Compare the time that the client asked for. With jitter, a longer TTL could look shorter than the present one.
-    let exact_ms = ctx.exact_deadline_ms(expiry);
-    let deadline_ms = ctx.deadline_ms(key.bytes, expiry);
+    let deadline_ms = ctx.deadline_ms(expiry);
     let now_ms = ctx.now_ms();
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
     let is_past = deadline_ms <= now_ms && ctx.ks.expiry_role == ExpiryRole::Owner;
@@ -101,7 +100,7 @@ fn expire_fields(
             FieldDeadline::Unset => None,
             FieldDeadline::At(old_ms) => Some(old_ms),
         };
-        if !condition.admits(old_ms, exact_ms) {
+        if !condition.admits(old_ms, deadline_ms) {
             return Outcome::Refused;
         }
         if is_past {
@@ -114,6 +113,9 @@ fn expire_fields(
     let outcomes =
         edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>())?;
     let outcomes = outcomes.unwrap_or_default();
+    if outcomes.iter().all(|outcome| *outcome == Outcome::Missing) {
+        ctx.note_if_past(key, expiry);
+    }
     report(ctx, key, fields, &outcomes, deadline_ms);
     Ok(outcomes)
 }
@@ -248,6 +250,9 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
     })?;
     if is_there.is_none() {
+        if let DeadlineChange::Expire(expiry) = change {
+            ctx.note_if_past(&key, expiry);
+        }
         names.iter().for_each(|_| ctx.reply.null());
         return Ok(());
     }
@@ -310,7 +315,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let deadline_ms = match request.deadlines {
-        Deadlines::Set(expiry) => Some(ctx.deadline_ms(key.bytes, expiry)),
+        Deadlines::Set(expiry) => Some(ctx.deadline_ms(expiry)),
         _ => None,
     };
     // Only the owner decides what has expired. Replicas get its deletion as an effect.

@@ -169,6 +169,8 @@ pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if removed > 0 {
         ctx.changed(&key, EventClass::HASH, "hdel");
         ctx.ks.remove_if_empty::<Hash>(&key);
+    } else {
+        ctx.ks.note_absent(&key);
     }
     ctx.reply.count(removed);
     Ok(())
@@ -191,6 +193,9 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         removed
     })?;
+    if removed.as_ref().is_none_or(Vec::is_empty) {
+        ctx.ks.note_absent(&key);
+    }
     let Some(removed) = removed else {
         fields.names().for_each(|_| ctx.reply.null());
         return Ok(());
@@ -304,13 +309,12 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool
         return Ok(());
     }
     begin_pairs(&mut ctx.reply, wanted, with_values);
-    let reply_len_max = ctx.reply.len().saturating_add(ctx.settings.bulk_len_max);
     for _ in 0..wanted {
         if let Some(pair) = hash.random(ctx.rng, now_ms) {
             write_pair(&mut ctx.reply, pair, with_values);
         }
-        if ctx.reply.len() > reply_len_max {
-            return Err(CommandError::ReplyTooLarge);
+        if ctx.reply.is_cut() {
+            break;
         }
     }
     Ok(())

@@ -5,21 +5,19 @@ pub(crate) mod sharing;
 #[cfg(test)]
 mod tests;
 
-use rondache_protocol::command::CommandSpec;
+use rondache_protocol::command::{CommandSpec, Flags};
 use rondache_store::{
     rdb::{RestoreError, libraries},
     util::glob,
 };
 
-use self::{
-    run::{Call, call_function, eval, load_libraries, load_script},
-    sharing::differing,
-};
+use self::run::{Call, call_function, eval, load_libraries, load_script};
 use super::{
     ctx::{Ctx, HandlerList},
     help, subcommand,
 };
 use crate::{
+    cluster::catalog::Kind::{Library, Script},
     node::Node,
     request::{
         args::Args,
@@ -70,6 +68,7 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
         "load" => {
             let digest = load_script(ctx.node, args.get(2))?;
+            ctx.node.cluster.catalog.note_code((Script, hex(&digest)), Some(args.get(2)));
             ctx.reply.bulk(hex(&digest).as_bytes());
         }
         "exists" => {
@@ -79,18 +78,10 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 ctx.reply.integer(is_known.into());
             }
         }
-        "sync" => match differing(ctx.node, args.get(2)) {
-            Some((state, libraries, texts)) => {
-                ctx.reply.array(2 + texts.len());
-                ctx.reply.bulk(state.as_bytes());
-                ctx.reply.bulk(&libraries);
-                texts.iter().for_each(|text| ctx.reply.bulk(text));
-            }
-            None => ctx.reply.null(),
-        },
         "flush" => {
             check_flush(args, CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             scripts.texts.flush();
+            ctx.node.cluster.catalog.note_flush(Script);
             engine::renew(scripts, Kind::Script);
             ctx.reply.ok();
         }
@@ -121,19 +112,27 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `FUNCTION LOAD | DELETE | LIST | DUMP | RESTORE | FLUSH | STATS | KILL | HELP`
 fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let known = &ctx.node.scripts.libraries;
-    match subcommand(ctx.spec, args)?.name {
+    let subcommand = subcommand(ctx.spec, args)?;
+    if subcommand.flags.contains(Flags::WRITE) {
+        ctx.node.check_catalog_change()?;
+    }
+    match subcommand.name {
         "load" => return load(ctx, args),
         "restore" => return restore(ctx, args),
         "list" => return list(ctx, args),
         "stats" => return stats(ctx),
         "delete" if !known.delete(args.get(2)) => return Err(CommandError::err("Library not found")),
-        "delete" => ctx.reply.ok(),
+        "delete" => {
+            ctx.node.cluster.catalog.note_code((Library, String::from_utf8_lossy(args.get(2)).into_owned()), None);
+            ctx.reply.ok();
+        }
         "flush" => {
             if args.len() > 3 {
                 return Err(wrong_arguments("flush"));
             }
             check_flush(args, CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
             known.flush();
+            ctx.node.cluster.catalog.note_flush(Library);
             engine::renew(&ctx.node.scripts, Kind::Function);
             ctx.reply.ok();
         }
@@ -183,8 +182,10 @@ fn load(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::err(format_args!("Unknown option given: {option}")));
         }
     }
-    let name = load_libraries(ctx.node, &[args.get(last)], None, last > 2)?;
-    ctx.reply.bulk(name.as_bytes());
+    for name in load_libraries(ctx.node, &[args.get(last)], None, last > 2)? {
+        ctx.reply.bulk(name.as_bytes());
+        ctx.node.cluster.catalog.note_code((Library, name), Some(args.get(last)));
+    }
     Ok(())
 }
 
@@ -208,7 +209,11 @@ fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         error => error.into(),
     })?;
     let texts: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
-    load_libraries(ctx.node, &texts, Some(policy), false)?;
+    let (names, catalog) = (load_libraries(ctx.node, &texts, Some(policy), false)?, &ctx.node.cluster.catalog);
+    if policy == RestorePolicy::Flush {
+        catalog.note_flush(Library);
+    }
+    names.into_iter().zip(texts).for_each(|(name, text)| catalog.note_code((Library, name), Some(text)));
     ctx.reply.ok();
     Ok(())
 }

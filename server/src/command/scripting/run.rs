@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mlua::Value;
+use mlua::{Function, Value};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyWriter, RespVersion},
@@ -100,8 +100,8 @@ struct Run<'r, 'c, 's> {
     stop: Option<Stop>,
     began: Instant,
     overdue: Option<Arc<Overdue>>,
-    /// When the other clients of this thread were last served, see [`SERVE_INTERVAL`].
-    served: Instant,
+    /// When the other clients of this thread were last served, since `began`: see [`SERVE_INTERVAL`].
+    served_at: Duration,
     /// The reply to the first TIME. Time stands still while a script runs.
     time: Option<Vec<u8>>,
 }
@@ -126,7 +126,7 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> Comman
             reads_only: call.reads_only,
             reach: &script.reach,
         };
-        run(ctx, args, numkeys, &callee, engine, |engine| engine.run(function.clone(), args, numkeys))
+        run(ctx, args, numkeys, &callee, engine, &function)
     })?
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
         let function = engine.function_in(&library, &key).map_err(CommandError::err)?;
         let name = || info.name.to_string();
         let callee = Callee { kind: Kind::Function, name: &name, flags: info.flags, reads_only, reach: &info.reach };
-        run(ctx, args, numkeys, &callee, engine, |engine| engine.call(function.clone(), args, numkeys))
+        run(ctx, args, numkeys, &callee, engine, &function)
     })?
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandErr
     with_engine(scripts, Kind::Script, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
 }
 
-/// Adds libraries of functions, and returns the name of the last one. If one of them fails, none is added.
+/// Adds libraries of functions, and returns their names. If one of them fails, none is added.
 ///
 /// # Errors
 /// A library cannot be loaded, or conflicts with another one.
@@ -199,7 +199,7 @@ pub(crate) fn load_libraries(
     texts: &[&[u8]],
     policy: Option<RestorePolicy>,
     replaces: bool,
-) -> Result<Box<str>, CommandError> {
+) -> Result<Vec<String>, CommandError> {
     let mut host = Loading { began: Instant::now(), is_late: false };
     let libraries = with_engine(&node.scripts, Kind::Function, |engine| {
         let read = || texts.iter().map(|text| Library::read(engine, text)).collect::<Result<Vec<_>, _>>();
@@ -207,18 +207,17 @@ pub(crate) fn load_libraries(
         // Analyzing a library leaves compiled code behind.
         let _ = engine.lua.gc_collect();
         if host.is_late {
-            engine.go_on();
             return Err(CommandError::err("Error registering functions: ERR FUNCTION LOAD timeout"));
         }
         libraries
     })??;
-    let name = libraries.last().map(|library| library.name.clone()).unwrap_or_default();
+    let names = libraries.iter().map(|library| library.name.to_string()).collect();
     let known = &node.scripts.libraries;
     match policy {
         Some(policy) => known.restore(libraries, policy)?,
         None => libraries.into_iter().try_for_each(|library| known.add(library, replaces))?,
     }
-    Ok(name)
+    Ok(names)
 }
 
 /// Limits the time for loading a library.
@@ -228,7 +227,7 @@ struct Loading {
 }
 
 impl Host for Loading {
-    fn call(&mut self, _: &Args<'_>, reply: &mut Vec<u8>) {
+    fn call(&mut self, _: &Args<'_>, reply: &mut Vec<u8>, _: usize) {
         reply.extend_from_slice(b"-ERR commands can be called by running functions only\r\n");
     }
 
@@ -282,8 +281,8 @@ fn run(
     args: &Args<'_>,
     numkeys: usize,
     callee: &Callee<'_>,
-    engine: &mut Engine,
-    mut work: impl FnMut(&Engine) -> Ended,
+    engine: &Engine,
+    function: &Function,
 ) -> CommandResult {
     callee.check(ctx)?;
     let database = ctx.ks.database();
@@ -312,28 +311,25 @@ fn run(
         stop: None,
         began: Instant::now(),
         overdue: None,
-        served: Instant::now(),
+        served_at: Duration::ZERO,
         time: None,
         ctx,
     };
     let was_transaction = run.ctx.ks.begin_nested();
-    let mut outcome = during(&mut run, || work(engine));
+    let work = || engine.run(callee.kind, function, args, numkeys);
+    let mut outcome = during(&mut run, work);
     if run.stop == Some(Stop::Widen) {
-        engine.go_on();
         run.stop = hold_all(run.ctx).is_err().then_some(Stop::Busy);
         (run.has_called, run.resp) = (false, RespVersion::V2);
         select(run.ctx, db);
         if run.stop.is_none() {
-            outcome = during(&mut run, || work(engine));
+            outcome = during(&mut run, work);
         }
     }
     select(run.ctx, db);
     let failure = run.answer(engine, outcome);
     run.ctx.ks.end_nested(was_transaction);
     run.end(callee.reach);
-    if run.stop.is_some() {
-        engine.go_on();
-    }
     if let Some((text, is_counted)) = failure {
         ctx.reply.buf().truncate(reply_from);
         ctx.reply.error(&text);
@@ -397,13 +393,14 @@ impl Run<'_, '_, '_> {
 
     fn write(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
         let mut out = Vec::new();
-        let (version, len_max) = (self.ctx.reply.version(), self.ctx.settings.bulk_len_max);
-        let reads = self.resp;
+        let (node, reads) = (self.ctx.node, self.resp);
+        // Earlier replies of a transaction count against the limit.
+        let has_room = self.ctx.reply.has_room_for(0);
+        let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version());
         let mut goes_on = || self.look() == Step::GoOn;
-        let mut reply = ReplyWriter::new(&mut out, version);
         let mut writer =
-            ResultWriter { names: &engine.names, reply: &mut reply, reads, len_max, goes_on: &mut goes_on, written: 0 };
-        let written = writer.write(value, 0);
+            ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
+        let written = if has_room { writer.write(value, 0) } else { Err(Unwritable::TooLarge) };
         let text = match (written, self.stop) {
             (Ok(()), _) => {
                 self.ctx.reply.raw(&out);
@@ -454,7 +451,7 @@ impl Run<'_, '_, '_> {
         let counted = crate::request::table::counter_of(index, spec, args);
         let refused = |text| Err((Some(counted), refuse(text)));
         if !spec.subcommands.is_empty() && args.len() > 1 && spec.subcommand(args.get(1)).is_none() {
-            return refused("ERR Unknown command called from script");
+            return Err((Some(counted), crate::command::unknown_subcommand(spec, args)));
         }
         if !spec.accepts(args.len()) || !named.accepts(args.len()) {
             return refused("ERR Wrong number of args calling command from script");
@@ -462,6 +459,9 @@ impl Run<'_, '_, '_> {
         let flags = spec.flags | named.flags;
         if flags.contains(Flags::NOSCRIPT) && !self.ctx.node.scripts.allows_all() {
             return refused("ERR This Redis command is not allowed from script");
+        }
+        if let Some(user) = &self.user {
+            self.check_access(user, command, args).map_err(|error| (Some(counted), error))?;
         }
         let writes = flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE);
         if self.reads_only && writes {
@@ -472,9 +472,7 @@ impl Run<'_, '_, '_> {
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
-        if let Some(user) = &self.user {
-            self.check_access(user, command, args).map_err(|error| (Some(counted), error))?;
-        }
+        self.ctx.node.check_growth(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.hold(spec, named, args).map_err(|error| (Some(counted), error))?;
         self.has_called = true;
         if writes && !self.has_written {
@@ -587,11 +585,11 @@ const UNDECLARED: &str = "ERR A script in a cluster can only use keys of the slo
                           them, or use a whole database (by default 8 to 15)";
 
 impl Host for Run<'_, '_, '_> {
-    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>) {
+    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize) {
         let outcome = match self.stop {
             Some(_) => Err(refuse("ERR the script was ended")),
             None => match self.check(args) {
-                Ok((command, hashed)) => self.run(command, args, hashed, reply),
+                Ok((command, hashed)) => self.run(command, args, hashed, reply, len_max),
                 Err((index, error)) => {
                     if self.stop.is_none() {
                         self.ctx.stats.count_rejection(index, &error);
@@ -618,24 +616,27 @@ impl Host for Run<'_, '_, '_> {
             self.stop = Some(Stop::Shutdown);
             return Step::Stop;
         }
-        let threshold_ms = self.ctx.settings.busy_reply_ms;
-        if self.overdue.is_none() && (threshold_ms == 0 || self.began.elapsed().as_millis() < u128::from(threshold_ms))
-        {
+        let (node, ran) = (self.ctx.node, self.began.elapsed());
+        let (mut threshold_ms, deadline_ms) =
+            (self.ctx.settings.busy_reply_ms, self.ctx.settings.cluster.request_deadline_ms);
+        if threshold_ms == 0 {
             return Step::GoOn;
         }
-        // The worker still makes progress. Without this, it would be reported as stuck.
-        self.ctx.stats.beats.add(1);
-        self.report();
-        let node = self.ctx.node;
-        if self.served.elapsed() > SERVE_INTERVAL
-            && let Some(serve) = node.stand_in.get()
-        {
-            serve(node, self.ctx.session.client.id);
-            self.served = Instant::now();
+        if threshold_ms <= deadline_ms && node.cluster.routing.is_clustered() {
+            // Other nodes must hear of the script before their requests fail for lack of a reply.
+            threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
         }
-        if self.report().is_killed.load(Relaxed) {
+        let is_overdue = ran >= Duration::from_millis(threshold_ms);
+        if is_overdue && self.report().is_killed.load(Relaxed) {
             self.stop = Some(Stop::Killed);
             return Step::Stop;
+        }
+        if ran > self.served_at + SERVE_INTERVAL {
+            if !(is_overdue && self.has_written) {
+                node.progress.note_killable_script();
+            }
+            node.store.stand_in();
+            self.served_at = self.began.elapsed();
         }
         Step::GoOn
     }
@@ -643,7 +644,8 @@ impl Host for Run<'_, '_, '_> {
     fn may_call(&mut self, args: &Args<'_>) -> Option<bool> {
         let (_, command) = registry::by_name(args.get(0))?;
         let call = acl::call::Call::new(command.index, args, self.ctx.session.db);
-        let exists = command.spec.subcommands.is_empty() || command.spec.subcommand(args.get(1)).is_some();
+        let exists =
+            command.spec.subcommands.is_empty() || args.len() == 1 || command.spec.subcommand(args.get(1)).is_some();
         exists.then(|| self.user.as_ref().is_none_or(|user| user.check(&call).is_ok()))
     }
 }
@@ -655,13 +657,14 @@ impl Run<'_, '_, '_> {
         args: &Args<'_>,
         hashed: HashedKeys<'_>,
         reply: &mut Vec<u8>,
+        len_max: usize,
     ) -> CommandResult {
         let is_time = command.index == const { rondache_protocol::command::index_of("time") };
         if is_time && let Some(time) = &self.time {
             reply.extend_from_slice(time);
             return Ok(());
         }
-        self.ctx.run_nested(command, args, hashed, self.resp, reply)?;
+        self.ctx.run_nested(command, args, hashed, ReplyWriter::new(reply, self.resp).limited(len_max, None))?;
         if is_time {
             self.time = Some(reply.clone());
         }
@@ -681,7 +684,10 @@ impl Run<'_, '_, '_> {
                 has_written: self.has_written.into(),
                 is_killed: false.into(),
             });
-            tracing::warn!("a script runs for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it");
+            tracing::warn!(
+                script = overdue.name,
+                "a script runs for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it"
+            );
             node.scripts.busy.begin(overdue.clone());
             node.store.set_overdue(true);
             overdue

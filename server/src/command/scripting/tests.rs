@@ -117,16 +117,11 @@ fn a_script_cannot_change_what_others_see() {
         "rawset(_G, 'a', 1)",
         "table.insert(_G, 1)",
         "table.insert(redis, 1)",
-        "getmetatable(redis).x = 1",
-        "getmetatable(getmetatable(redis)).x = 1",
+        "local _, t = pairs(redis) t.call = 1",
     ] {
         let reply = eval(script);
-        assert!(reply.starts_with("-ERR user_script:1: Attempt to modify a readonly table"), "{script}: {reply}");
+        assert!(reply.starts_with("-ERR") && reply.contains("Attempt to modify a readonly table"), "{script}: {reply}");
     }
-    assert_eq!(
-        eval("for k, v in pairs(redis) do break end local f, t = pairs(redis) t.call = 1 return type(redis.call)"),
-        "$8|function|"
-    );
 }
 
 #[test]

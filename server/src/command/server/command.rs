@@ -93,6 +93,9 @@ fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
 }
 
 fn describe(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
+    if !reply.has_room_for(0) {
+        return;
+    }
     reply.array(FIELDS);
     reply.bulk(full_name(parent, spec).as_bytes());
     reply.integer(i64::from(spec.arity));
@@ -191,6 +194,9 @@ fn docs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
 }
 
 fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
+    if !reply.has_room_for(0) {
+        return;
+    }
     reply.bulk(full_name(parent, spec).as_bytes());
     let mut texts = vec![("summary", spec.summary), ("since", spec.since), ("group", spec.group.name())];
     if !spec.complexity.is_empty() {

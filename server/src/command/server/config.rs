@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use rondache_store::util::glob;
 
 use crate::{
+    cluster::catalog::Kind,
     command::{ctx::Ctx, help, subcommand},
     config::{
         parameters::{self, Parameter},
@@ -61,12 +62,17 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         .filter(|parameter| !parameter.is_hidden)
         .flat_map(|parameter| parameter.names().map(move |name| (name, parameter)))
         .filter(|(name, _)| matches(name))
+        .map(|(name, parameter)| (name, parameter.get(&settings)))
         .collect();
-    found.sort_unstable_by_key(|(name, _)| *name);
+    // It is no setting, but a property of the client's port.
+    if matches("cluster-enabled") {
+        found.push(("cluster-enabled", if ctx.session.caller.is_redirected() { "yes" } else { "no" }.to_owned()));
+    }
+    found.sort_unstable();
     ctx.reply.map(found.len());
-    for (name, parameter) in found {
+    for (name, value) in found {
         ctx.reply.bulk(name.as_bytes());
-        ctx.reply.bulk(parameter.get(&settings).as_bytes());
+        ctx.reply.bulk(value.as_bytes());
     }
     Ok(())
 }
@@ -76,6 +82,12 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let changes = named(args)?;
+    let is_shared =
+        |parameter: &Parameter| parameter.is_of_cluster || ["requirepass", "user"].contains(&parameter.name);
+    // The policy is the way out for a side that will never have a quorum again.
+    if changes.iter().any(|(parameter, ..)| is_shared(parameter) && parameter.name != "partition-policy") {
+        ctx.node.check_catalog_change()?;
+    }
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
         let (before, cluster) = (settings.users.clone(), settings.cluster.clone());
@@ -118,13 +130,10 @@ fn audit(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
 
 /// Informs the cluster about changes of settings that it shares, and of others that it uses.
 fn notify_cluster(ctx: &Ctx<'_, '_>, changes: &[Change<'_>]) {
-    for (parameter, ..) in changes {
-        if parameter.is_of_cluster {
-            ctx.node.cluster.control.note_change(parameter, &ctx.node.settings);
-        } else {
-            ctx.node.cluster.control.note_own_change();
-        }
-    }
+    let shared = changes.iter().filter(|(parameter, ..)| parameter.is_of_cluster);
+    let items: Vec<_> = shared.map(|(parameter, ..)| (Kind::Setting, parameter.name.to_owned())).collect();
+    ctx.node.cluster.catalog.note(&items, &ctx.node.settings);
+    ctx.node.cluster.control.note_own_change();
 }
 
 type Change<'a> = (&'static Parameter, Cow<'a, str>, Cow<'a, str>);

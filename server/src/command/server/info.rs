@@ -15,7 +15,7 @@ use crate::{
         ctx::Ctx,
         shield::rules::fields,
     },
-    config::{parameters, shield::show_prefix, sizes::human_size},
+    config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size},
     node::Node,
     report::stats::WorkerStats,
     request::{REDIS_VERSION, args::Args, error::CommandResult, table},
@@ -249,7 +249,9 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("number_of_cached_scripts", count);
     report.field("number_of_functions", libraries.functions_len());
     report.field("number_of_libraries", libraries.libraries().count());
-    report.field("maxmemory_policy", settings.maxmemory_policy.name());
+    // Without a limit nothing is evicted. Symfony and BullMQ check this field before they trust a server.
+    let policy = if settings.maxmemory_bytes == 0 { EvictionPolicy::NoEviction } else { settings.maxmemory_policy };
+    report.field("maxmemory_policy", policy.name());
     report.field("allocator_frag_ratio", format_args!("{:.2}", ratio(figures.active, figures.allocated)));
     report.field("allocator_frag_bytes", figures.active.saturating_sub(figures.allocated));
     report.field("allocator_rss_ratio", format_args!("{:.2}", ratio(figures.resident, figures.active)));
@@ -402,12 +404,11 @@ fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 
 fn modules(_: &mut Report, _: &mut Ctx<'_, '_>) {}
 
-/// Every node is a cluster, even a single one, so that cluster clients can start at any port.
 fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
     let alive = status.members.iter().filter(|member| !member.state.is_gone()).count();
     let moving = &status.rebalancing;
-    report.field("cluster_enabled", 1);
+    report.field("cluster_enabled", u8::from(ctx.session.caller.is_redirected()));
     report.field("cluster_name", &status.cluster_name);
     report.field("cluster_members", status.known_members().count());
     report.field("cluster_members_alive", alive);

@@ -247,13 +247,12 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult 
         return Ok(());
     }
     ctx.reply.array(wanted);
-    let reply_len_max = ctx.reply.len().saturating_add(ctx.settings.bulk_len_max);
     for _ in 0..wanted {
         if let Some(item) = set.random(ctx.rng) {
             reply_item(&mut ctx.reply, item);
         }
-        if ctx.reply.len() > reply_len_max {
-            return Err(CommandError::ReplyTooLarge);
+        if ctx.reply.is_cut() {
+            break;
         }
     }
     Ok(())

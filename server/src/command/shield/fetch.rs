@@ -120,7 +120,7 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         6 => {
             let form = ExpireForm::of(args.get(4)).ok_or(CommandError::Syntax)?;
             let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(5), ctx.now_ms())?;
-            Ttl::At(ctx.deadline_ms(key.bytes, expiry))
+            Ttl::At(ctx.jittered_deadline_ms(&key, expiry))
         }
         _ => return Err(CommandError::Syntax),
     };

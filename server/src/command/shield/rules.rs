@@ -6,19 +6,14 @@ use rondache_store::shield::{
 };
 
 use crate::{
+    cluster::catalog::{Kind, SHIELD_RULES},
     command::{ctx::Ctx, help, subcommand},
-    config::{
-        parameters,
-        shield::{check_prefix, options_shown, replaced, set_option},
-    },
+    config::shield::{check_prefix, options_shown, replaced, set_option},
     request::{
         args::Args,
         error::{CommandError, CommandResult},
     },
 };
-
-/// The setting that holds the rules.
-const PARAMETER: &str = "shield-rules";
 
 /// `SHIELD SET | GET | LIST | DEL | STATS | HELP`
 pub(super) fn shield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -82,6 +77,7 @@ fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Changes the rules of the whole cluster.
 fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Options)>) -> CommandResult {
+    ctx.node.check_catalog_change()?;
     ctx.node
         .settings
         .update(|settings| {
@@ -89,9 +85,7 @@ fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Opti
             Ok(())
         })
         .map_err(|refusal: String| CommandError::err(refusal))?;
-    if let Some(parameter) = parameters::lookup(PARAMETER) {
-        ctx.node.cluster.control.note_change(parameter, &ctx.node.settings);
-    }
+    ctx.node.cluster.catalog.note(&[(Kind::Setting, SHIELD_RULES.to_owned())], &ctx.node.settings);
     Ok(())
 }
 

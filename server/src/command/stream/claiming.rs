@@ -90,7 +90,7 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 /// Reports what a claim has changed. The effect is the command itself: a replica has the same group and time.
 fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
-    ctx.ks.counts.changes += changes;
+    ctx.ks.count_changes(key, changes);
     if is_new {
         note_change(ctx, key, "xgroup-createconsumer");
     }

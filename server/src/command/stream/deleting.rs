@@ -95,7 +95,7 @@ fn for_each_id(
         ctx.reply.integer(apply(stream, id, mode) as i64);
     }
     let (has_removed, acknowledged) = (stream.log.len() < len_before, pending_before - pending(stream));
-    ctx.ks.counts.changes += acknowledged as u64;
+    ctx.ks.count_changes(&key, acknowledged as u64);
     if has_removed {
         ctx.changed(&key, EventClass::STREAM, "xdel");
     }

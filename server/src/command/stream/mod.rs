@@ -42,7 +42,7 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// Reports a change that only concerns consumer groups, or the counters of the stream.
 fn note_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
-    ctx.ks.counts.changes += 1;
+    ctx.ks.count_changes(key, 1);
     ctx.ks.event(key, EventClass::STREAM, event);
 }
 

@@ -205,6 +205,7 @@ impl<'a> Request<'a> {
             needs_keys: self.is_group,
             resolved,
             load: None,
+            until: None,
         });
     }
 
@@ -241,7 +242,7 @@ impl<'a> Request<'a> {
             note_change(ctx, key, "xgroup-createconsumer");
         }
         if read.has_changed {
-            ctx.ks.counts.changes += 1;
+            ctx.ks.count_changes(key, 1);
             let mut digits = itoa::Buffer::new();
             let count = digits.format(read.entries).as_bytes();
             let mut words: Vec<&[u8]> = vec![b"XREADGROUP", b"GROUP", self.group, self.consumer, b"COUNT", count];

@@ -100,7 +100,7 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.changed(&key, EventClass::STRING, if is_float { "incrbyfloat" } else { "incrby" });
         ctx.ks.effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
         if let Some(expiry) = expiry {
-            let deadline_ms = ctx.deadline_ms(key.bytes, expiry);
+            let deadline_ms = ctx.deadline_ms(expiry);
             ctx.expire_at(&key, deadline_ms);
         }
     }

@@ -134,9 +134,12 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         TtlChange::None | TtlChange::Persist => None,
     };
     reply_old(ctx, &key)?;
-    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key) else { return Ok(()) };
+    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key) else {
+        expiry.into_iter().for_each(|expiry| ctx.note_if_past(&key, expiry));
+        return Ok(());
+    };
     if let Some(expiry) = expiry {
-        let deadline_ms = ctx.deadline_ms(key.bytes, expiry);
+        let deadline_ms = ctx.deadline_ms(expiry);
         ctx.expire_at(&key, deadline_ms);
     } else if matches!(change, TtlChange::Persist)
         && old_deadline_ms.is_some()

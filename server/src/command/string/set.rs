@@ -69,10 +69,11 @@ pub(super) fn store_with(
     let adds = matches!(options.condition, Condition::Absent | Condition::Equals(_));
     match expiry {
         Some(expiry) => {
-            let deadline_ms = match adds && !ctx.ks.may_be_loading(key) {
-                // These are locks and their renewals. Their holder relies on the whole TTL, so it gets no jitter.
-                true => ctx.exact_deadline_ms(expiry),
-                false => ctx.deadline_ms(key.bytes, expiry),
+            let deadline_ms = match options.condition {
+                Condition::None if !options.get => ctx.deadline_of_set_ms(key, args.len_of(index), expiry),
+                // After a miss, NX stores a value that was loaded. Otherwise it takes a lock.
+                Condition::Absent if ctx.ks.may_be_loading(key) => ctx.jittered_deadline_ms(key, expiry),
+                _ => ctx.deadline_ms(expiry),
             };
             put_with_deadline(ctx, key, args, index, deadline_ms, adds);
         }
@@ -132,7 +133,7 @@ pub(super) fn psetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn set_for(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let key = ctx.key(args, 1);
     let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
-    let deadline_ms = ctx.deadline_ms(key.bytes, expiry);
+    let deadline_ms = ctx.deadline_of_set_ms(&key, args.len_of(3), expiry);
     put_with_deadline(ctx, &key, args, 3, deadline_ms, false);
     ctx.reply.ok();
     Ok(())
@@ -178,6 +179,10 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
         return;
     }
     put_argument(ctx, key, args, index, ttl);
+    if adds && ctx.settings.shield.of(key.bytes).is_some() {
+        // It may be a lock, so an EXPIRE that follows must not get the rule's jitter.
+        ctx.ks.mark(key, Marks::NEVER_DUE);
+    }
     ctx.changed(key, EventClass::STRING, "set");
     if let Ttl::At(_) = ttl {
         ctx.ks.event(key, EventClass::GENERIC, "expire");

@@ -354,7 +354,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     // With repetitions, a small set can give a reply of any length.
-    if wanted > UNESTIMATED_COUNT_MAX && reply_bytes(set, wanted) > ctx.settings.bulk_len_max {
+    if wanted > UNESTIMATED_COUNT_MAX && !ctx.reply.has_room_for(reply_bytes(set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
     let picked = (0..wanted).map(|_| set.random(ctx.rng).unwrap_or_default());

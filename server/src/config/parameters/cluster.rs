@@ -27,13 +27,22 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "join",
         Form::Text(
-            "HOST:PORT of nodes' main ports, several separated by commas. HOST:PORT@BUSPORT if the bus port is \
-                    not 10000 above the main port",
+            "HOST or HOST:PORT of nodes' main ports, several separated by commas. HOST:PORT@BUSPORT if the bus port is \
+                    not 10000 above the main port. dnssrv+NAME for SRV records of main ports",
         ),
         |s| s.cluster.join.join(","),
         |s, text| texts::read_join(text).map(|join| s.cluster.join = join),
-        "Nodes of the cluster to join. One that can be reached is enough. Empty: the node starts a cluster, which \
-         others can join.",
+        "Nodes of the cluster to join. One that can be reached is enough. A name may have several addresses, and is \
+         resolved again and again. Empty: the node starts a cluster, which others can join.",
+    )
+    .fixed(),
+    Parameter::number(
+        "expect-nodes",
+        Form::Integer { min: 1, max: 1000 },
+        |s| s.cluster.nodes_expected as i64,
+        |s, count| s.cluster.nodes_expected = count as usize,
+        "A new cluster starts only when so many nodes have found each other by `join`. So a slow DNS or network cannot \
+         make several clusters. It has no effect on a node that finds a cluster, or was in one before.",
     )
     .fixed(),
     Parameter::number(
@@ -47,11 +56,12 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .fixed(),
     Parameter::text(
         "whole-databases",
-        Form::Text("numbers or ranges from 1 to 15, separated by commas, or none"),
+        Form::Text("numbers or ranges from 0 to 15, separated by commas, or none"),
         |s| texts::show_databases(s.cluster.whole_databases),
         |s, text| texts::read_databases(text).map(|whole| s.cluster.whole_databases = whole),
         "The databases that each live whole on one owner, with replicas. There every command, script and transaction \
-         may use any keys. The node that starts a cluster decides this for all members. Only `new-cluster` changes it.",
+         may use any keys. With 0, applications that cannot select a database get that, too. The node that starts a \
+         cluster decides this for all members. Only `new-cluster` changes it.",
     )
     .fixed(),
     Parameter::text(
@@ -86,18 +96,18 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.admin_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.admin_listen = listen),
-        "The addresses for HTTP: `/metrics`, `/livez`, `/readyz` and `/cluster`. By default the addresses of `listen` \
+        "The addresses for HTTP: `/metrics`, `/livez`, `/readyz`, `/healthz` and `/cluster`. By default the addresses of `listen` \
          with port + 2000.",
     )
     .fixed(),
     Parameter::text(
         "advertise",
-        Form::Text("a host name or an IP address"),
-        |s| s.cluster.advertise.clone(),
-        |s, text| texts::read_host(text).map(|host| s.cluster.advertise = host),
+        Form::Text("HOST, HOST:PORT or HOST:PORT@BUSPORT"),
+        |s| texts::show_advertise(&s.cluster),
+        |s, text| texts::read_advertise(&mut s.cluster, text),
         "The host name or address by which other nodes and clients reach this node. A name is resolved at the start. \
          By default the first address of `listen`; if that stands for all addresses, the one that is used to reach a \
-         seed.",
+         seed. PORT is the main port as others see it, as with Docker's `-p`. The other ports keep their distances from it.",
     )
     .fixed(),
     Parameter::text(
@@ -156,10 +166,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .hidden(),
     Parameter::text(
         "weight",
-        Form::Text("a decimal number from 0 to 100"),
-        |s| texts::show_weight(s.cluster.weight),
-        |s, text| texts::read_weight(text).map(|weight| s.cluster.weight = weight),
-        "The node's share of the keys, relative to the other nodes' weights. 0: it owns none.",
+        Form::Text("auto, or a decimal number from 0 to 100"),
+        |s| s.cluster.weight.map_or_else(|| "auto".to_owned(), texts::show_weight),
+        |s, text| {
+            s.cluster.weight = (!text.eq_ignore_ascii_case("auto")).then(|| texts::read_weight(text)).transpose()?;
+            Ok(())
+        },
+        "The node's share of the keys, relative to the other nodes' weights. 0: it owns none. `auto`: 1, or, if all \
+         members have a `maxmemory`, in proportion to it.",
     ),
     Parameter::text(
         "zone",
@@ -254,7 +268,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::duration(),
         |s| s.cluster.forget_after_ms as i64,
         |s, ms| s.cluster.forget_after_ms = ms as u64,
-        "After this time a dead member no longer counts for the quorum. 0: it counts until a node is started at its \
+        "After this time nodes that have a quorum stop counting a dead member. 0: it counts until a node is started at its \
          address.",
     )
     .of_cluster(),

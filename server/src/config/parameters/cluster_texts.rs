@@ -1,19 +1,21 @@
 //! Parameters of the cluster whose values are texts.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use rondache_cluster::member::WEIGHT_ONE;
+use rondache_cluster::{member::WEIGHT_ONE, placement::memory::WEIGHT_MAX};
 use rondache_protocol::{bus::secret::SECRET_LEN_MIN, slot::WholeDatabases};
 use rondache_store::DATABASES;
 
 use super::texts;
+use crate::config::{
+    cluster::ClusterSettings,
+    ports::{BUS_OFFSET, Endpoint},
+};
 
 /// The largest number of seeds. They are asked one after the other.
 const JOIN_MAX: usize = 256;
 /// The longest name of a node, a zone or a cluster, in bytes. Every gossip datagram contains them.
 const NAME_LEN_MAX: usize = 64;
-/// The largest weight.
-const WEIGHT_MAX: u32 = 100 * WEIGHT_ONE;
 /// The shortest `probe-interval`.
 pub(super) const PROBE_INTERVAL_MIN_MS: u64 = 10;
 
@@ -24,8 +26,8 @@ pub(super) fn read_listen(text: &str) -> Result<Vec<SocketAddr>, String> {
 
 pub(super) fn read_join(text: &str) -> Result<Vec<String>, String> {
     let seeds: Vec<_> = text.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect();
-    if let Some(bad) = seeds.iter().find(|seed| !is_seed(seed)) {
-        return Err(format!("'{bad}' must be HOST:PORT, such as 'cache-1.example:6379' or '10.0.0.1:6379'"));
+    if let Some(bad) = seeds.iter().find(|seed| seed.parse::<Endpoint>().is_err()) {
+        return Err(format!("'{bad}' must be HOST or HOST:PORT, such as 'cache-1.example:6379' or '10.0.0.1:6379'"));
     }
     if seeds.len() > JOIN_MAX {
         return Err(format!("there may be {JOIN_MAX} nodes at most"));
@@ -33,22 +35,26 @@ pub(super) fn read_join(text: &str) -> Result<Vec<String>, String> {
     Ok(seeds)
 }
 
-/// Whether this is `HOST:PORT` or `HOST:PORT@BUSPORT`.
-fn is_seed(text: &str) -> bool {
-    let (place, bus_port) = text.split_once('@').map_or((text, None), |(place, bus_port)| (place, Some(bus_port)));
-    let Some((host, port)) = place.rsplit_once(':') else { return false };
-    let is_plain = !host.is_empty() && !host.contains(':');
-    let is_bracketed = host.starts_with('[') && host.ends_with(']') && place.parse::<SocketAddr>().is_ok();
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    (is_plain || is_bracketed) && is_port(port) && bus_port.is_none_or(is_port)
+pub(super) fn read_advertise(cluster: &mut ClusterSettings, text: &str) -> Result<(), String> {
+    let Endpoint { host, port, bus_port } = if text.is_empty() { Endpoint::default() } else { text.parse()? };
+    let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    if !is_name && host.parse::<IpAddr>().is_err() || host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+        return Err(format!("'{host}' is neither a host name nor the IP address of a host"));
+    }
+    match (port, bus_port) {
+        (None, Some(_)) => return Err("a bus port needs a main port: HOST:PORT@BUSPORT".to_owned()),
+        (Some(port), None) if port.checked_add(BUS_OFFSET).is_none() => {
+            return Err("the bus port would be above 65535; name it as HOST:PORT@BUSPORT".to_owned());
+        }
+        _ => {}
+    }
+    (cluster.advertise, cluster.advertised_port, cluster.advertised_bus_port) = (host, port, bus_port);
+    Ok(())
 }
 
-pub(super) fn read_host(text: &str) -> Result<String, String> {
-    let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-    if is_name || text.parse::<std::net::IpAddr>().is_ok() {
-        return Ok(text.to_owned());
-    }
-    Err(format!("'{text}' is neither a host name nor an IP address; ports are not part of it"))
+pub(super) fn show_advertise(cluster: &ClusterSettings) -> String {
+    let (port, bus_port) = (cluster.advertised_port, cluster.advertised_bus_port);
+    Endpoint { host: cluster.advertise.clone(), port, bus_port }.to_string()
 }
 
 pub(super) fn read_name(text: &str) -> Result<String, String> {
@@ -77,7 +83,7 @@ pub(super) fn read_secret(text: &str) -> Result<String, String> {
 
 /// Parses a decimal number to hundredths, without floating point.
 pub(super) fn read_weight(text: &str) -> Result<u32, String> {
-    let refusal = || "argument must be a decimal number from 0 to 100, with two decimals at most".to_owned();
+    let refusal = || "argument must be auto, or a decimal number from 0 to 100, with two decimals at most".to_owned();
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
     if whole.is_empty() || whole.len() > 3 || fraction.len() > 2 || !is_digits(whole) || !is_digits(fraction) {
@@ -104,8 +110,8 @@ pub(super) fn read_databases(text: &str) -> Result<WholeDatabases, String> {
     for range in text.split(',').map(str::trim).filter(|range| !range.is_empty() && *range != "none") {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         match (first.parse::<usize>(), last.parse()) {
-            (Ok(first @ 1..), Ok(last @ ..DATABASES)) if first <= last => (first..=last).for_each(|db| bits |= 1 << db),
-            _ => return Err(format!("'{range}' is neither a database from 1 to 15 nor a range of them")),
+            (Ok(first), Ok(last @ ..DATABASES)) if first <= last => (first..=last).for_each(|db| bits |= 1 << db),
+            _ => return Err(format!("'{range}' is neither a database from 0 to 15 nor a range of them")),
         }
     }
     Ok(WholeDatabases::from_bits(bits))
@@ -148,7 +154,7 @@ mod tests {
     fn seeds_are_hosts_with_ports() {
         assert_eq!(read_join("a:1@9, 10.0.0.1:2,[::1]:3").unwrap(), ["a:1@9", "10.0.0.1:2", "[::1]:3"]);
         assert_eq!(read_join("").unwrap(), Vec::<String>::new());
-        for bad in ["a", "a:", ":1", "a:0", "a:70000", "::1:3", "a:b", "a:1@", "a:1@0", "a:1@b"] {
+        for bad in ["a:", ":1", "a:0", "a:70000", "a:b:3", "a:b", "a:1@", "a:1@0", "a:1@b"] {
             assert!(read_join(bad).is_err(), "{bad}");
         }
     }
@@ -164,6 +170,16 @@ mod tests {
         assert!(read_name("rack-7").is_ok() && read_name("").is_ok());
         assert!(read_name("a b").is_err() && read_name("a\n").is_err() && read_name(&"x".repeat(65)).is_err());
         assert!(read_cluster_name("").is_err());
-        assert!(read_host("cache-1.example").is_ok() && read_host("::1").is_ok() && read_host("a:1").is_err());
+    }
+
+    #[test]
+    fn advertised_host_may_have_ports() {
+        let mut cluster = ClusterSettings::default();
+        for text in ["cache-1.example", "::1", "a:1", "[::1]:60000@9", ""] {
+            assert_eq!(read_advertise(&mut cluster, text).map(|()| show_advertise(&cluster)).as_deref(), Ok(text));
+        }
+        for bad in ["a b", "0.0.0.0", "a@9", "a:60000", "a:0"] {
+            assert!(read_advertise(&mut cluster, bad).is_err(), "{bad}");
+        }
     }
 }

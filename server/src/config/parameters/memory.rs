@@ -19,8 +19,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::size(),
         |s| s.maxmemory_bytes as i64,
         |s, bytes| s.maxmemory_bytes = bytes as u64,
-        "The memory for keys, with their values and tables. 0: no limit. The process needs up to 16 MB more, and \
-         memory for the buffers of clients.",
+        "The memory for keys, with their values and tables. 0: no limit. In a container with a memory limit the \
+         default is three quarters of that, after 48 MB. The process needs up to 16 MB more, and memory for the buffers of \
+         clients and for data that waits for other nodes.",
     ),
     Parameter::number(
         "maxmemory-policy",
@@ -42,7 +43,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, amount| s.maxmemory_clients = amount,
         "The memory for the buffers of all clients, which `maxmemory` does not include. A percentage refers to \
          `maxmemory`. Beyond it the connections with the largest buffers are closed, except those with CLIENT \
-         NO-EVICT. 0: no limit.",
+         NO-EVICT. 0: no limit. In a container with a memory limit the default is a tenth of that.",
     ),
     Parameter::number(
         "lazyfree-lazy-expire",
@@ -57,8 +58,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Integer { min: 0, max: 100 },
         |s| i64::from(s.ttl_jitter_percent),
         |s, percent| s.ttl_jitter_percent = percent as u8,
-        "The largest share, in percent, by which a relative TTL is shortened, so that keys which were written \
-         together do not expire together. 0: off.",
+        "The largest share, in percent, by which the TTL of a cached value is shortened, so that keys which were \
+         written together do not expire together. That is a relative TTL of FILL, or of SET, SETEX, PSETEX and MSETEX \
+         without a condition and outside of scripts. 0: off.",
     )
     .of_cluster(),
     Parameter::number(
@@ -67,6 +69,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| s.ttl_jitter_min_ms as i64,
         |s, ms| s.ttl_jitter_min_ms = ms as u64,
         "Shorter TTLs get no jitter.",
+    )
+    .of_cluster(),
+    Parameter::number(
+        "ttl-jitter-min-size",
+        Form::size(),
+        |s| s.ttl_jitter_min_bytes as i64,
+        |s, bytes| s.ttl_jitter_min_bytes = bytes as usize,
+        "Shorter values get no jitter, because they may be locks, counters or markers of revoked tokens. FILL, and keys \
+         under a rule of the shield, get it at any size.",
     )
     .of_cluster(),
     Parameter::text(

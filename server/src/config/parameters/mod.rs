@@ -28,7 +28,7 @@ pub struct Parameter {
     pub form: Form,
     /// Whether it cannot change while the node runs.
     pub is_fixed: bool,
-    /// Whether all nodes of a cluster share its value: see `cluster::settings`.
+    /// Whether all nodes of a cluster share its value: see `cluster::catalog`.
     pub is_of_cluster: bool,
     /// Whether its value must not appear in logs.
     pub is_secret: bool,

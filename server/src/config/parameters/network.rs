@@ -95,7 +95,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Integer { min: 1, max: u32::MAX as i64 },
         |s| s.clients_max as i64,
         |s, count| s.clients_max = count as usize,
-        "The largest number of connections. Lowered at the start if the system allows fewer files.",
+        "The largest number of connections. Lowered at the start if the system allows fewer files. A quarter of \
+         the files, up to 4096, is kept for other nodes and the admin port.",
     ),
     Parameter::number(
         "timeout",
@@ -189,7 +190,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::from(0),
         |s| s.tracking_keys_max as i64,
         |s, count| s.tracking_keys_max = count as usize,
-        "The number of keys that the node remembers for client-side caches. 0: no limit.",
+        "The number of keys that the node remembers for client-side caches; fewer if their names average more than 128 \
+         bytes. 0: no limit.",
     ),
     Parameter::number(
         "shutdown-timeout",

@@ -60,6 +60,12 @@ pub(super) fn write_counts(out: &mut Out<'_>, cluster: &Cluster) -> fmt::Result 
     ];
     out.counters("replication_copies", "Copies of slots, by what became of them.", "what", fates.map(loaded))?;
     out.counter("replication_copied_bytes", "Bytes of slots that were copied.", copies.copied_bytes.load(Relaxed))?;
+    let outdated = copies.outdated_keys.load(Relaxed);
+    out.counter(
+        "outdated_keys",
+        "Keys that were deleted because the other side of a partition changed them.",
+        outdated,
+    )?;
     let effects = [("applied", &copies.applied), ("refused", &copies.refused)];
     out.counters("replication_effects", "Effects of other owners that came here.", "what", effects.map(loaded))
 }

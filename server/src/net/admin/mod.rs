@@ -6,7 +6,12 @@ mod exposition;
 mod host;
 mod metrics;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use axum::{
     Json, Router,
@@ -24,15 +29,12 @@ use hyper_util::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::node::Node;
+use crate::{cluster::bus::handshakes::Handshakes, node::Node};
 
-/// The largest number of connections. Further ones wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 64;
 /// The largest header of a request, in bytes. Bodies are not read.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The timeout for a TLS handshake, for a request's header, and for the next request on the same connection.
@@ -51,11 +53,9 @@ protected mode: only from this machine, until there is a password or --protected
 /// Serves requests until the node shuts down.
 pub(crate) async fn serve(listener: std::net::TcpListener, node: Arc<Node>) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let places = Handshakes::default();
     let router = router(node.clone());
     loop {
-        // Cannot fail: the semaphore is never closed.
-        let Ok(place) = places.clone().acquire_owned().await else { return Ok(()) };
         let accepted = tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return Ok(()),
@@ -66,11 +66,15 @@ pub(crate) async fn serve(listener: std::net::TcpListener, node: Arc<Node>) -> i
                 let is_welcome = peer.ip().to_canonical().is_loopback() || !node.settings.load().is_protected();
                 let router = is_welcome.then(|| router.clone());
                 let node = node.clone();
+                let gives_way = places.begin(peer.ip(), |_| false);
                 tokio::spawn(async move {
-                    // Whether it succeeds or not, the place is free afterwards.
-                    let _ = timeout(CONNECTION_PATIENCE, serve_one(&node, stream, peer, router)).await;
-                    drop(place);
+                    tokio::select! {
+                        _ = timeout(CONNECTION_PATIENCE, serve_one(&node, stream, peer, router)) => {}
+                        _ = gives_way => {}
+                    }
                 });
+                // Lets the displaced connection close its file.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept an admin connection");
@@ -115,8 +119,9 @@ fn router(node: Arc<Node>) -> Router {
         .route("/metrics", get(move || async move { metrics_of(&exposition) }))
         .route("/livez", get(live))
         .route("/readyz", get(ready))
+        .route("/healthz", get(healthy))
         .route("/cluster", get(cluster))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "try /metrics, /livez, /readyz or /cluster\n") })
+        .fallback(|| async { (StatusCode::NOT_FOUND, "try /metrics, /livez, /readyz, /healthz or /cluster\n") })
         .layer(middleware::from_fn_with_state(node.clone(), host::check))
         .with_state(node)
 }
@@ -146,9 +151,20 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     } else if node.progress.stalled().is_some() {
         (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
+        node.cluster.control.checks_refused.fetch_add(1, Relaxed);
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
+    } else if !node.cluster.may_write() {
+        (StatusCode::SERVICE_UNAVAILABLE, "no quorum: partition-policy majority allows no writes\n")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "joining: its share is not warm yet\n")
+    }
+}
+
+/// "Healthy" is about the whole cluster: a node may be stopped now.
+async fn healthy(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.cluster_status().trouble() {
+        None => (StatusCode::OK, "healthy\n".to_owned()),
+        Some(trouble) => (StatusCode::SERVICE_UNAVAILABLE, trouble + "\n"),
     }
 }
 

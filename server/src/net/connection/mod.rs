@@ -37,10 +37,11 @@ use crate::{
     config::settings::OutputLimit,
     node::{
         Node,
-        blocked::Blocked,
+        blocked::{Blocked, UNBLOCKED},
         withheld::{self, Withheld},
     },
     remote::{
+        batch::RemoteBatch,
         entry::{Entry, Progress},
         links::RemoteBatchKey,
         socket::start_tasks,
@@ -321,6 +322,8 @@ impl Connection {
     }
 
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
+        // If a command is held up by a script, the stand-in must not answer the requests behind it.
+        self.session.client.awaits_replies.store(true, Ordering::Relaxed);
         worker.runner.settings.refresh(&self.node.settings);
         self.session.follow(&worker.runner.settings.users);
         standin::catch_up(&self.node, &mut self.session);
@@ -480,6 +483,7 @@ impl Drop for Connection {
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
         self.count_buffers(0);
+        self.session.client.end_wait_elsewhere();
         self.session.client.mailbox.shut();
         standin::forget(&self.session.client);
         self.node.hub.forget(&mut self.session);
@@ -487,12 +491,34 @@ impl Drop for Connection {
     }
 }
 
-/// The result when all remote requests of a batch have their replies.
-enum Through {
+/// An event while a connection waits for its remote requests.
+enum Event {
     /// The replies were sent. `false`: the connection is closed.
-    Sent(bool),
+    Done(bool),
     /// This node's own writes must first be acknowledged by replicas.
-    Written(Vec<Withheld>),
+    Confirm(Vec<Withheld>),
+    /// The first replies must be sent.
+    Partial,
+    /// The wait of a blocking command must end, with an error or like its timeout.
+    Unblock(bool),
+    /// The client has sent something, or there is a message for it.
+    Input,
+}
+
+/// How a connection waits for its remote requests.
+#[derive(Default)]
+struct RemoteWait {
+    is_blocking: bool,
+    /// See [`RemoteBatch::yields_to_input`].
+    yields_to_input: bool,
+    /// Whether the owner was told that the client is killed.
+    is_killed: bool,
+}
+
+impl RemoteWait {
+    fn of(remote: &RemoteBatch) -> Self {
+        Self { is_blocking: remote.may_take_long(), yields_to_input: remote.yields_to_input, is_killed: false }
+    }
 }
 
 impl Connection {
@@ -518,72 +544,100 @@ impl Connection {
     /// Waits until every request of the batch has its reply, and sends the replies. Returns `false` if the connection
     /// is closed.
     async fn wait_elsewhere(&mut self, key: RemoteBatchKey) -> bool {
-        /// An event during the wait.
-        enum Event {
-            Done(bool),
-            Confirm(Vec<Withheld>),
-            Unblock(bool),
-            Input,
-            Hurry,
-        }
         let client = self.session.client.clone();
-        let is_blocking = with_worker(|worker| worker.links.remote(key).is_some_and(|remote| remote.may_take_long()));
-        let mut yields = with_worker(|worker| worker.links.remote(key).is_some_and(|remote| remote.yields_to_input));
-        if is_blocking {
+        let mut wait =
+            with_worker(|worker| worker.links.remote(key).map(|remote| RemoteWait::of(remote))).unwrap_or_default();
+        if wait.is_blocking {
             client.begin_wait_elsewhere();
         }
         let is_alive = loop {
             let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
-            let event = poll_fn(|cx| {
-                match with_worker(|worker| self.poll_remote(cx, worker, key)) {
-                    Poll::Ready(Through::Sent(is_alive)) => return Poll::Ready(Event::Done(is_alive)),
-                    Poll::Ready(Through::Written(withheld)) => return Poll::Ready(Event::Confirm(withheld)),
-                    Poll::Pending => {}
-                }
-                if yields && self.transport.poll_more(cx).is_ready() {
-                    return Poll::Ready(Event::Hurry);
-                }
-                if !is_blocking {
-                    return Poll::Pending;
-                }
-                // Register first, then check. Otherwise an event in between would be missed.
-                let has_mail = client.mailbox.register(cx.waker());
-                if let Some(with_error) = client.take_unblock() {
-                    return Poll::Ready(Event::Unblock(with_error));
-                }
-                if with_worker(|worker| self.is_denied_now(worker, key)) {
-                    return Poll::Ready(Event::Unblock(true));
-                }
-                let has_input = has_mail || may_read && self.transport.poll_readable(cx).is_ready();
-                if has_input { Poll::Ready(Event::Input) } else { Poll::Pending }
-            })
-            .await;
-            match event {
+            let event = poll_fn(|cx| with_worker(|worker| self.poll_event(cx, worker, key, &mut wait, may_read))).await;
+            let goes_on = match event {
                 Event::Done(is_alive) => break is_alive,
                 Event::Confirm(mut withheld) => {
                     withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
                     with_worker(|worker| {
                         worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&withheld))
                     });
+                    true
                 }
-                Event::Unblock(with_error) => with_worker(|worker| match worker.links.remote(key) {
-                    Some(remote) if remote.wait.is_some() => remote.end_wait(with_error),
-                    Some(remote) if remote.first_ready.is_some() => remote.stop_probing(with_error),
-                    _ => worker.links.unblock(client.id, with_error),
-                }),
-                Event::Hurry => {
-                    yields = false;
-                    with_worker(|worker| worker.links.hurry(key, client.id));
+                Event::Partial => self.send_ready(key).await,
+                Event::Unblock(with_error) => {
+                    with_worker(|worker| match worker.links.remote(key) {
+                        Some(remote) if remote.wait.is_some() => remote.end_wait(with_error),
+                        Some(remote) if remote.first_ready.is_some() => remote.stop_probing(with_error),
+                        _ => worker.links.unblock(client.id, with_error),
+                    });
+                    true
                 }
-                Event::Input => {
-                    if !self.take_input_while_blocked(may_read).await {
-                        with_worker(|worker| drop(worker.links.remove(key)));
-                        break false;
-                    }
-                }
+                Event::Input => self.take_input_while_blocked(may_read).await,
+            };
+            if !goes_on {
+                break false;
             }
         };
-        is_alive && (self.unsent.is_empty() || self.write_unsent().await)
+        with_worker(|worker| drop(worker.links.remove(key)));
+        is_alive && (self.unsent.is_empty() || self.write_unsent().await) && !self.session.closes
+    }
+
+    fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: &mut Worker,
+        key: RemoteBatchKey,
+        wait: &mut RemoteWait,
+        may_read: bool,
+    ) -> Poll<Event> {
+        let client = &self.session.client;
+        // Register first, then check. Otherwise an event in between would be missed.
+        let has_mail = wait.is_blocking && client.mailbox.register(cx.waker());
+        if has_mail && client.mailbox.is_killed() {
+            // The connection stays until the owner has ended the wait, so that an element which it has taken meanwhile
+            // still reaches the client.
+            if worker.links.remote(key).is_none_or(|remote| remote.has_waiting()) {
+                return Poll::Ready(Event::Done(false));
+            }
+            if !std::mem::replace(&mut wait.is_killed, true) {
+                return Poll::Ready(Event::Unblock(true));
+            }
+            return self.poll_remote(cx, worker, key);
+        }
+        if let ready @ Poll::Ready(_) = self.poll_remote(cx, worker, key) {
+            return ready;
+        }
+        if wait.yields_to_input && self.transport.poll_more(cx).is_ready() {
+            wait.yields_to_input = false;
+            worker.links.hurry(key, self.session.client.id);
+        }
+        if !wait.is_blocking {
+            return Poll::Pending;
+        }
+        if let Some(with_error) = self.session.client.take_unblock() {
+            return Poll::Ready(Event::Unblock(with_error));
+        }
+        if self.is_denied_now(worker, key) {
+            return Poll::Ready(Event::Unblock(true));
+        }
+        let has_input = has_mail || may_read && self.transport.poll_readable(cx).is_ready();
+        if has_input { Poll::Ready(Event::Input) } else { Poll::Pending }
+    }
+
+    /// Sends the first replies of a batch. The time that the client takes for them does not count against the deadline.
+    async fn send_ready(&mut self, key: RemoteBatchKey) -> bool {
+        let began = Instant::now();
+        let is_sent = with_worker(|worker| {
+            let mut out = Vec::new();
+            worker.links.remote(key).into_iter().for_each(|remote| remote.take_ready(&mut out));
+            !self.is_over_limit(worker, out.len()) && self.send(worker, &out)
+        });
+        self.note_buffers();
+        let is_sent = is_sent && self.write_unsent().await;
+        with_worker(|worker| {
+            let deadline = worker.links.remote(key).and_then(|remote| remote.deadline.as_mut());
+            deadline.into_iter().for_each(|deadline| *deadline += began.elapsed());
+        });
+        is_sent
     }
 
     /// Whether the client's user has just lost the permission for the command that waits at another node.
@@ -604,7 +658,7 @@ impl Connection {
         true
     }
 
-    fn poll_remote(&mut self, cx: &mut Context<'_>, worker: &mut Worker, key: RemoteBatchKey) -> Poll<Through> {
+    fn poll_remote(&mut self, cx: &mut Context<'_>, worker: &mut Worker, key: RemoteBatchKey) -> Poll<Event> {
         let node = self.node.clone();
         let mut entry = Entry::new(&node, &mut self.session, worker);
         let progress = entry.go_on(key, Instant::now());
@@ -613,9 +667,10 @@ impl Connection {
         }
         start_tasks(&node, worker);
         match progress {
-            Progress::Gone => Poll::Ready(Through::Sent(false)),
-            Progress::Written(withheld) => Poll::Ready(Through::Written(withheld)),
-            Progress::Through => Poll::Ready(Through::Sent(self.finish_remote(worker, key))),
+            Progress::Gone => Poll::Ready(Event::Done(false)),
+            Progress::Written(withheld) => Poll::Ready(Event::Confirm(withheld)),
+            Progress::Partial => Poll::Ready(Event::Partial),
+            Progress::Through => Poll::Ready(Event::Done(self.finish_remote(worker, key))),
             Progress::Waiting => {
                 match worker.links.remote(key).map(|remote| &mut remote.waker) {
                     Some(Some(waker)) => waker.clone_from(cx.waker()),
@@ -636,7 +691,10 @@ impl Connection {
         if !is_straight {
             remote.assemble(&mut out);
         }
-        let replies = if is_straight { &remote.replies } else { &out };
+        let mut replies = if is_straight { remote.replies.as_slice() } else { &out };
+        if self.session.client.mailbox.is_killed() {
+            replies = replies.strip_suffix(UNBLOCKED).unwrap_or(replies);
+        }
         if remote.keeps_watch {
             self.forget_watch();
         }
@@ -652,7 +710,10 @@ impl Connection {
         if !is_sent {
             self.unsent.clear();
         }
-        worker.out = out;
+        if out.capacity() <= OUT_KEPT_MAX {
+            worker.out = out;
+        }
+        self.note_buffers();
         worker.links.give_back(remote);
         self.release_if_done(worker);
         is_sent

@@ -33,6 +33,7 @@ use crate::{
     config::cluster::LOSS_NOTICED_MS,
     node::withheld::Withheld,
     request::failure::ForwardFailure,
+    system::clock,
 };
 
 /// The remote requests of one batch.
@@ -98,6 +99,8 @@ pub(crate) struct RemoteBatch {
     pub(crate) keeps_watch: bool,
     /// Whether it has a WATCH of a client that watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
+    /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
+    pub(crate) replies_len_max: Option<usize>,
 }
 
 impl Default for RemoteBatch {
@@ -115,7 +118,7 @@ impl Default for RemoteBatch {
             open: 0,
             frames: 0,
             unresolved: 0,
-            began: Instant::now(),
+            began: clock::instant(),
             deadline: None,
             timeout: None,
             ends_by: None,
@@ -133,9 +136,13 @@ impl Default for RemoteBatch {
             yields_to_input: false,
             keeps_watch: false,
             begins_watch: false,
+            replies_len_max: None,
         }
     }
 }
+
+/// If more replies than this have arrived, those that are next in order are sent before further requests.
+pub(crate) const REPLIES_HELD_MAX: usize = 4 * 1024 * 1024;
 
 /// Buffers that grew beyond this are freed when the batch has ended.
 const BUFFER_KEPT_MAX: usize = 256 * 1024;
@@ -162,6 +169,7 @@ impl RemoteBatch {
             state: State::Waiting,
             seen: None,
             may_have_run: false,
+            lost_at: [None; 2],
             is_write,
             is_blocking,
             is_silent,
@@ -185,7 +193,12 @@ impl RemoteBatch {
     /// Marks the items of a lost frame as waiting again. `was_sent`: the peer may have executed them.
     pub(crate) fn lose(&mut self, frame: u16, was_sent: bool) {
         for item in &mut self.items {
-            if matches!(item.state, State::Sent { frame: of, .. } if of == frame) {
+            if let State::Sent { frame: of, peer } = item.state
+                && of == frame
+            {
+                if was_sent && !item.is_blocking && item.lost_at[0] != Some(peer) {
+                    item.lost_at = [Some(peer), item.lost_at[0]];
+                }
                 item.state = State::Waiting;
                 item.may_have_run |= was_sent && item.is_write;
             }
@@ -300,7 +313,7 @@ impl RemoteBatch {
         self.yields_to_input = false;
         (self.deadline, self.retry_at, self.waker) = (None, None, None);
         (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
-        (self.units, self.selects) = (None, None);
+        (self.units, self.selects, self.replies_len_max) = (None, None, None);
     }
 }
 
@@ -358,6 +371,9 @@ pub(crate) struct RemoteRequest {
     pub(crate) seen: Option<Route>,
     /// Whether a node that did not reply may have executed it.
     pub(crate) may_have_run: bool,
+    /// The last two peers that have received it and have not replied. A blocking request has none: it may see any
+    /// number of owners.
+    pub(crate) lost_at: [Option<PeerIndex>; 2],
     /// Whether it can change data.
     pub(crate) is_write: bool,
     /// Whether it may block at its owner for longer than any deadline.
@@ -370,6 +386,14 @@ pub(crate) struct RemoteRequest {
     pub(crate) gather: Option<u16>,
     /// The position in [`RemoteBatch::local`] where its reply belongs.
     pub(crate) at: usize,
+}
+
+impl RemoteRequest {
+    /// Whether two nodes have died while they had it. It may be the cause, so no third one gets it.
+    pub(crate) fn has_seen_two_deaths(&self, routing: &Routing) -> bool {
+        let is_dead = |peer| routing.peer(peer).is_some_and(|peer| peer.is_dead);
+        matches!(self.lost_at, [Some(last), Some(before)] if is_dead(last) && is_dead(before))
+    }
 }
 
 /// The properties of a request that is added to a batch.
@@ -418,6 +442,16 @@ impl RemoteBatch {
                 State::Done { .. } | State::Failed(_) => continue,
             };
             self.resolve(index, State::Failed(failure));
+        }
+    }
+
+    /// Fails the reads that were sent to peers at which a script runs for too long.
+    pub(crate) fn give_up_behind_scripts(&mut self, routing: &Routing) {
+        for index in 0..self.items.len() {
+            let item = &self.items[index];
+            if !item.is_write && matches!(item.state, State::Sent { peer, .. } if routing.is_busy(peer)) {
+                self.resolve(index, State::Failed(ForwardFailure::Busy));
+            }
         }
     }
 
@@ -565,9 +599,43 @@ impl RemoteBatch {
             }
             return out.extend_from_slice(behind);
         }
+        let copied = self.write_items(self.items.len(), out);
+        out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
+    }
+
+    /// The number of items at the beginning whose replies may be sent before the others have theirs.
+    pub(crate) fn ready_len(&self) -> usize {
+        let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
+        let open = self.items.iter().find(is_open).filter(|_| self.units.is_none() && self.withheld.is_empty());
+        let is_before = |item: &&RemoteRequest| {
+            open.is_some_and(|open| !is_open(item) && (item.gather.is_none() || item.gather != open.gather))
+        };
+        self.items.iter().take_while(is_before).count()
+    }
+
+    /// Moves the replies of these items to `out`, and forgets the items.
+    pub(crate) fn take_ready(&mut self, out: &mut Vec<u8>) {
+        let len = self.ready_len();
+        let copied = self.write_items(len, out);
+        self.local.drain(..copied);
+        self.items.drain(..len);
+        let replies = std::mem::take(&mut self.replies);
+        for item in &mut self.items {
+            item.at -= copied;
+            if let State::Done { from, len } = &mut item.state {
+                let reply = &replies[*from..*from + *len];
+                *from = self.replies.len();
+                self.replies.extend_from_slice(reply);
+            }
+        }
+    }
+
+    /// Appends the replies of the first `len` items, and the local ones between them. Returns how much of
+    /// [`RemoteBatch::local`] that was.
+    fn write_items(&self, len: usize, out: &mut Vec<u8>) -> usize {
         let mut copied = 0;
         let mut index = 0;
-        while let Some(item) = self.items.get(index) {
+        while let Some(item) = self.items[..len].get(index) {
             out.extend_from_slice(self.local.get(copied..item.at).unwrap_or_default());
             copied = item.at;
             let gather = item.gather.and_then(|gather| self.gathers.get(usize::from(gather)));
@@ -586,7 +654,7 @@ impl RemoteBatch {
                 }
             }
         }
-        out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
+        copied
     }
 
     /// Whether [`RemoteBatch::replies`] already equals what [`RemoteBatch::assemble`] would write.

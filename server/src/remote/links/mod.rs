@@ -13,10 +13,13 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use rondache_protocol::bus::{
-    forward::{self, ForwardEncoder, Reply, Status, kind},
-    frame::{self, Begun},
-    identity::WriteId,
+use rondache_protocol::{
+    bus::{
+        forward::{self, ForwardEncoder, Reply, Status, kind},
+        frame::{self, Begun},
+        identity::WriteId,
+    },
+    command::Merge,
 };
 use rondache_store::keyspace::Written;
 use tokio::sync::Notify;
@@ -27,7 +30,9 @@ use super::{
 };
 use crate::{
     cluster::routing::{PeerIndex, Route, Routing},
+    memory::Memory,
     request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet},
+    system::clock,
 };
 
 /// A worker's connections to other nodes, for remote requests.
@@ -56,6 +61,8 @@ pub(crate) struct Links {
     /// Wakes the timer task before `next_tick`.
     earlier_tick: Arc<Notify>,
     peers_version: u64,
+    /// The memory of the links' queues when it was last counted.
+    counted_bytes: usize,
 }
 
 impl Links {
@@ -74,9 +81,10 @@ impl Links {
             to_start: Vec::new(),
             holders: HashMap::new(),
             has_timer: false,
-            next_tick: Instant::now(),
+            next_tick: clock::instant(),
             earlier_tick: Arc::default(),
             peers_version: u64::MAX,
+            counted_bytes: 0,
         }
     }
 
@@ -153,7 +161,7 @@ impl Links {
     /// Queues frames that get no reply. Returns `false` if the link is full or down; the frames are lost then.
     pub(crate) fn send(&mut self, peer: PeerIndex, frames: &[u8]) -> bool {
         let link = self.link(peer);
-        let is_down = link.is_dead || matches!(link.state, LinkState::Down(until) if Instant::now() < until);
+        let is_down = link.is_dead || matches!(link.state, LinkState::Down(until) if clock::instant() < until);
         if is_down || link.out.len() + frames.len() > LINK_QUEUE_BYTES_MAX {
             return false;
         }
@@ -173,6 +181,14 @@ impl Links {
         put_small_frame(&mut ask, kind::TRACK, &[u8::from(wants)]);
         if self.send(peer, &ask) {
             self.link(peer).follows = wants;
+        }
+    }
+
+    /// Counts the memory of the queues that have grown, so that no keys are evicted for it.
+    pub(crate) fn count_memory(&mut self, memory: &Memory) {
+        let bytes = self.links.iter().map(|link| link.out.capacity().saturating_sub(QUEUE_BYTES_KEPT)).sum();
+        if bytes != self.counted_bytes {
+            memory.count_link_queues(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
         }
     }
 
@@ -252,6 +268,8 @@ struct Link {
     is_dead: bool,
     /// Whether the peer was asked, over the current connection, to report changes of its keys.
     follows: bool,
+    /// When the first frame after the last reply was queued.
+    silent_since: Option<Instant>,
 }
 
 impl Link {
@@ -273,6 +291,9 @@ pub(crate) struct RemoteBatchKey {
     index: u32,
     generation: u32,
 }
+
+/// The capacity that the queue of an idle link keeps.
+const QUEUE_BYTES_KEPT: usize = 256 * 1024;
 
 const INDEX_BITS: u32 = 24;
 const FRAME_BITS: u32 = 16;
@@ -421,6 +442,9 @@ impl Decided {
     }
 }
 
+/// A peer with an overdue script gets no further requests over a link on which it has not replied for this long.
+const SILENCE_MAX: Duration = Duration::from_millis(100);
+
 /// A frame that is being written.
 struct OpenFrame {
     peer: PeerIndex,
@@ -463,6 +487,16 @@ impl Links {
                 decision = self.decide(key, &remote.items[index], routing, now);
             }
             match decision {
+                _ if remote.items[index].has_seen_two_deaths(routing) => {
+                    remote.fail_waiting(index, ForwardFailure::TwoDeaths);
+                }
+                // SCRIPT KILL goes through the control plane, too. Its request gets a reply once the script has ended.
+                Decision::Peer(peer)
+                    if self.is_held_up(peer, routing, now)
+                        && !remote.gathers.iter().any(|gather| gather.merge == Merge::AnyOk) =>
+                {
+                    remote.fail_waiting(index, ForwardFailure::Busy);
+                }
                 Decision::Hold | Decision::Unreachable => is_held_up = true,
                 Decision::Down => remote.fail_waiting(index, ForwardFailure::Down),
                 Decision::Here => {
@@ -481,6 +515,11 @@ impl Links {
             self.hold_up(&mut remote, now);
         }
         self.put_back(key, remote);
+    }
+
+    /// Whether a script at a peer seems to hold up the worker that serves this link.
+    fn is_held_up(&mut self, peer: PeerIndex, routing: &Routing, now: Instant) -> bool {
+        self.link(peer).silent_since.is_some_and(|since| now > since + SILENCE_MAX) && routing.is_busy(peer)
     }
 
     /// Decides where an item goes now. Within one dispatch all items of a slot get the same decision.
@@ -564,6 +603,7 @@ impl Links {
             item.manner.age_ms = u32::try_from(age_ms).unwrap_or(u32::MAX);
         }
         item.state = State::Sent { peer, frame: frame.number };
+        self.links[usize::from(peer.0)].silent_since.get_or_insert(now);
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();
         frame.encoder.request(&mut self.links[usize::from(peer.0)].out, item.manner, item.number, request);
     }
@@ -696,6 +736,7 @@ impl Links {
         if link.in_flight.remove(&reply.id).is_none() {
             return Err(BadReply::Unasked);
         }
+        link.silent_since = None;
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
@@ -753,7 +794,7 @@ impl Links {
         let followed = std::mem::take(&mut link.follows);
         link.state = LinkState::Down(now + RECONNECT_PAUSE);
         link.out.clear();
-        link.waker = None;
+        (link.waker, link.silent_since) = (None, None);
         let written = link.written;
         let lost: Vec<_> = link.in_flight.drain().collect();
         let wants_room = std::mem::take(&mut link.wants_room);
@@ -851,6 +892,7 @@ impl Links {
     /// Wakes the batches whose time has come, or whose slots have other routes, and ends links to dead peers.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
+        self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(QUEUE_BYTES_KEPT));
         self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {

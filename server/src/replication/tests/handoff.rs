@@ -1,6 +1,6 @@
 //! Routes, roles and counters during handoffs and failovers.
 
-use rondache_protocol::{bus::replicate::SlotPosition, slot::SLOTS};
+use rondache_protocol::slot::SLOTS;
 use rondache_store::SHARDS;
 
 use super::*;
@@ -23,9 +23,9 @@ fn routes_follow_the_orders() {
     assert_eq!((route(&world, 0), route(&world, 1)), (Route::Mine, peer(&world, 1, 0)));
     world.replicate(slot(), 0, 1);
     assert!(world.0[1].node.cluster.routing.is_replica(slot()));
-    world.0[0].plane.park(slot());
+    world.0[0].plane.order(slot(), Order::Park);
     assert_eq!(route(&world, 0), Route::Parked);
-    world.0[0].plane.unpark(slot());
+    world.0[0].plane.order(slot(), Order::Unpark);
     assert_eq!(route(&world, 0), Route::Mine);
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((route(&world, 0), route(&world, 1)), (peer(&world, 0, 1), Route::Mine));
@@ -81,25 +81,10 @@ fn a_giver_that_is_told_to_forward_drops_what_it_held() {
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
     let (owner, giver) = (world.id(1), world.id(0));
-    world.0[1].plane.stop_replica(slot(), giver);
-    world.0[0].plane.follow(slot(), 2, Some(owner), Follow::Forward);
+    world.0[1].plane.order(slot(), Order::Stop(giver));
+    world.0[0].forward(slot(), 2, Some(owner));
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[1].content(slot()).len(), 1);
-}
-
-#[test]
-fn a_former_owner_keeps_what_it_held_until_it_is_told_to_forward_and_can_go_on_with_it() {
-    let mut world = World::new(2, 1);
-    world.begin(slot());
-    world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    let (taker, at) = (world.id(1), world.0[0].position(slot()));
-    world.0[0].plane.follow(slot(), 2, Some(taker), Follow::Spare);
-    assert_eq!(world.0[0].plane.held(slot()), Some(Held::Spare(at)));
-    world.0[0].plane.own(slot(), 3, Start::Warm, &[]);
-    assert_eq!(world.0[0].run(&format!("GET {SLOT_KEY}")), "$1|v|");
-    world.0[0].plane.follow(slot(), 4, Some(taker), Follow::Spare);
-    world.0[0].plane.follow(slot(), 4, Some(taker), Follow::Forward);
-    assert!(world.0[0].content(slot()).is_empty() && !world.0[0].has_spare(slot()));
 }
 
 #[test]
@@ -108,14 +93,14 @@ fn a_replica_that_is_not_listed_yet_survives_news_of_an_older_row() {
     world.begin(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     let (owner, replica) = (world.id(0), world.id(1));
-    world.0[0].plane.start_replica(slot(), replica);
+    world.0[0].plane.order(slot(), Order::Fill(replica));
     world.0[0].move_all();
     world.pump_all();
-    world.0[1].plane.follow(slot(), 1, Some(owner), Follow::Forward);
+    world.0[1].plane.order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
     assert_eq!(world.0[1].content(slot()).len(), 1);
-    world.0[0].plane.stop_replica(slot(), replica);
+    world.0[0].plane.order(slot(), Order::Stop(replica));
     world.pump_all();
-    assert!(world.0[1].has_spare(slot()), "its owner says when it is none any more");
+    assert!(world.0[1].is_behind(slot()), "its owner says when it is none any more");
 }
 
 #[test]
@@ -125,9 +110,9 @@ fn a_slot_is_down_where_its_owner_is_dead_and_nothing_is_taken_over() {
     let routing = |world: &World| world.0[1].node.cluster.routing.route(slot());
     world.0[1].node.cluster.routing.set_refuses(true);
     assert!(matches!(routing(&world), Route::Peer(_)));
-    world.0[1].plane.follow(slot(), 1, None, Follow::Forward);
+    world.0[1].forward(slot(), 1, None);
     assert_eq!(routing(&world), Route::Down);
-    world.0[1].plane.follow(slot(), 0, None, Follow::Forward);
+    world.0[1].forward(slot(), 0, None);
     assert_eq!(routing(&world), Route::Parked, "of a slot that it knows no owner of, none is dead");
 }
 
@@ -147,13 +132,14 @@ fn a_failover_goes_on_where_the_replica_stands() {
     let (taker, behind) = (world.id(1), world.id(2));
     let dead = world.id(0);
     assert!(world.0[1].position(slot()) > world.0[2].position(slot()));
-    world.0[1].plane.own(slot(), 2, Start::Warm, &[behind]);
-    world.0[2].plane.follow(slot(), 2, Some(taker), Follow::Replica);
+    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: vec![behind] });
+    world.0[2].plane.order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
     world.0[1].replication.close_peer(&dead);
     assert_eq!(world.0[1].run(&format!("INCR {SLOT_KEY}")), ":7|");
     world.pump(1, 2);
-    assert_eq!(world.0[1].events(), [PlaneEvent::ReplicaLost { slot: slot(), epoch: 2, to: behind }]);
-    assert!(world.0[2].has_spare(slot()), "a copy that stands elsewhere is none");
+    assert_eq!(world.0[1].events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);
+    assert!(world.0[2].is_behind(slot()), "a copy that stands elsewhere is none");
+    world.0[2].plane.order(slot(), Order::Discard);
     world.replicate(slot(), 1, 2);
     world.assert_same(slot(), 1, 2, "after it was made anew");
 }
@@ -163,7 +149,7 @@ fn a_cold_start_drops_what_was_there() {
     let mut world = World::new(1, 1);
     world.begin(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    world.0[0].plane.own(slot(), 5, Start::Cold, &[]);
+    world.0[0].plane.order(slot(), Order::Own { epoch: 5, start: Start::Empty, replicas: Vec::new() });
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[0].position(slot()).epoch, 5);
 }
@@ -174,27 +160,12 @@ fn routes_that_changed_together_are_published_once() {
     let node = world.0[0].node.clone();
     let routing = &node.cluster.routing;
     let before = routing.changes();
-    world.0[0].plane.own(slot(), 1, Start::Warm, &[]);
-    world.0[0].plane.own(slot() + 1, 1, Start::Warm, &[]);
+    world.0[0].plane.order(slot(), Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    world.0[0].plane.order(slot() + 1, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
     assert_eq!(routing.changes(), before);
     world.0[0].plane.publish_routes();
     world.0[0].plane.publish_routes();
     assert_eq!(routing.changes(), before + 1);
-}
-
-#[test]
-fn former_data_is_put_back_if_a_replica_in_its_place_is_never_completed() {
-    let mut world = World::new(2, 1);
-    world.begin(slot());
-    world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    let (owner, at) = (world.id(1), world.0[0].position(slot()));
-    world.0[0].plane.follow(slot(), 2, Some(owner), Follow::Spare);
-    let begins = SlotPosition { epoch: 2, seq: 9 };
-    world.0[0].node.store.control(slot(), |control| control.fill_begins(begins)).expect("a new replica");
-    assert!(world.0[0].content(slot()).is_empty());
-    assert_eq!(world.0[0].plane.held(slot()), Some(Held::Spare(at)));
-    world.0[0].plane.own(slot(), 3, Start::Warm, &[]);
-    assert_eq!(world.0[0].run(&format!("GET {SLOT_KEY}")), "$1|v|");
 }
 
 #[test]
@@ -204,11 +175,11 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     let node = world.0[0].node.clone();
     let guard = node.store.lock(usize::from(locked) % SHARDS);
     let plane = &mut world.0[0].plane;
-    plane.own(locked, 1, Start::Warm, &[]);
-    plane.own(free, 1, Start::Warm, &[]);
+    plane.order(locked, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    plane.order(free, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
     assert_eq!(plane.held(locked), None);
-    assert!(matches!(plane.held(free), Some(Held::Replica(_))));
+    assert_eq!(plane.held(free).map(|held| held.data), Some(Data::Own));
     drop(guard);
     plane.carry_out_late();
-    assert!(matches!(plane.held(locked), Some(Held::Replica(_))));
+    assert_eq!(plane.held(locked).map(|held| held.data), Some(Data::Own));
 }

@@ -46,7 +46,7 @@ async fn a_stream_survives_connections_that_break() {
     world.begin(slot);
     world.0[0].run("SET {t}a 1");
     let replica = world.id(1);
-    world.0[0].plane.start_replica(slot, replica);
+    world.0[0].plane.order(slot, Order::Fill(replica));
     world.0[0].move_all();
     let connections = connect(&world, |before| MORE_BYTES * (1 + before));
     // Time is virtual here: it advances only while all tasks are idle.
@@ -57,7 +57,7 @@ async fn a_stream_survives_connections_that_break() {
     sleep(Duration::from_secs(60)).await;
     assert!(connections.load(Ordering::Relaxed) > 5, "{connections:?}");
     world.assert_same(slot, 0, 1, "after many connections");
-    assert_eq!(world.0[0].events(), [PlaneEvent::ReplicaSynced { slot, epoch: 1, to: replica }]);
+    assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
 }
 
 /// Keys of two slots whose effects travel in the same stream.
@@ -71,7 +71,7 @@ fn slots() -> [u16; 2] {
 /// never listed in the slot table.
 fn begin_replicas(world: &mut World, slots: &[u16]) {
     let replica = world.id(1);
-    slots.iter().for_each(|slot| world.0[0].plane.start_replica(*slot, replica));
+    slots.iter().for_each(|slot| world.0[0].plane.order(*slot, Order::Fill(replica)));
     world.0[0].move_all();
     connect(world, |_| u64::MAX);
 }
@@ -107,7 +107,7 @@ async fn lose_sight(world: &World) {
 
 /// How many keys the second node holds of each slot as a replica. 0 if it holds only a spare.
 fn held(world: &World) -> [usize; 2] {
-    slots().map(|slot| if world.0[1].has_spare(slot) { 0 } else { world.0[1].content(slot).len() })
+    slots().map(|slot| if world.0[1].is_behind(slot) { 0 } else { world.0[1].content(slot).len() })
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,7 +131,7 @@ async fn a_replica_that_no_row_names_is_none_a_while_after_its_owner_lost_sight_
     assert_eq!(held(&world), [0, 0]);
     for slot in slots() {
         assert!(!world.0[1].node.cluster.routing.is_replica(slot));
-        assert_eq!(world.0[1].position(slot), Default::default());
+        assert!(world.0[1].is_behind(slot));
     }
 }
 
@@ -139,11 +139,11 @@ async fn a_replica_that_no_row_names_is_none_a_while_after_its_owner_lost_sight_
 async fn a_replica_that_a_row_names_stays_without_its_owner() {
     let mut world = with_unlisted_replicas().await;
     let owner = world.id(0);
-    world.0[1].plane.follow(slots()[0], 1, Some(owner), Follow::Replica);
+    world.0[1].plane.order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
     lose_sight(&world).await;
     seconds(&world, 3 * ABANDONED_CHECKS).await;
     assert_eq!(held(&world), [1, 0]);
-    world.0[1].plane.own(slots()[0], 2, Start::Warm, &[]);
+    world.0[1].plane.order(slots()[0], Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     assert_eq!(world.0[1].run(&format!("GET {}", KEYS[0])), "$1|1|");
 }
 
@@ -163,9 +163,9 @@ async fn an_owner_that_comes_back_keeps_only_the_replicas_that_it_begins_anew() 
 async fn a_replica_that_no_row_names_is_none_a_while_after_its_stream_overflowed() {
     let mut world = with_unlisted_replicas().await;
     world.0[0].replication.streams().iter().for_each(|stream| stream.break_off());
-    assert_eq!(world.0[0].events().iter().filter(|event| matches!(event, PlaneEvent::ReplicaLost { .. })).count(), 2);
+    assert_eq!(world.0[0].events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
     let replica = world.id(1);
-    world.0[0].plane.start_replica(slots()[0], replica);
+    world.0[0].plane.order(slots()[0], Order::Fill(replica));
     world.0[0].move_all();
     seconds(&world, ABANDONED_CHECKS - 1).await;
     assert_eq!(held(&world), [1, 1]);

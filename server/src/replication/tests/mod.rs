@@ -7,6 +7,7 @@ mod large;
 mod links;
 mod random;
 mod refusals;
+mod rejoin;
 mod unconfirmed;
 mod writes;
 
@@ -14,12 +15,12 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use rondache_cluster::{
     member::Addrs,
-    plane::{DataPlane, Follow, Held, PlaneEvent, Position, Row, Start},
+    plane::{Data, DataPlane, Event, Order, Start},
 };
 use rondache_protocol::{
     bus::{
         identity::Identity,
-        replicate::{Ack, put_ack},
+        replicate::{Ack, SlotPosition, put_ack},
     },
     slot::slot_of,
 };
@@ -69,6 +70,7 @@ impl TestNode {
     fn new(seed: u64) -> Self {
         let node = Node::new(Settings { ttl_jitter_percent: 0, ..Settings::default() });
         node.cluster.routing.set_clustered(true);
+        assert!(node.store.reseed(7, Default::default()));
         let (replication, outlets) = Replication::new(node.clone(), 2);
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
@@ -106,20 +108,21 @@ impl TestNode {
         content_of(&self.node.store, slot)
     }
 
-    /// The slot's position, if the node owns the slot or holds a complete replica of it.
-    fn position(&self, slot: u16) -> Position {
-        match self.plane.held(slot) {
-            Some(Held::Replica(at)) => at,
-            _ => Position::default(),
-        }
+    fn position(&self, slot: u16) -> SlotPosition {
+        self.plane.held(slot).expect("no lock is held").at
     }
 
-    /// Whether the node has kept the slot's data as a spare.
-    fn has_spare(&self, slot: u16) -> bool {
-        matches!(self.plane.held(slot), Some(Held::Spare(_)))
+    fn is_behind(&self, slot: u16) -> bool {
+        self.plane.held(slot).is_some_and(|held| held.data == Data::Behind)
     }
 
-    fn events(&mut self) -> Vec<PlaneEvent> {
+    /// Follows an owner without any data.
+    fn forward(&mut self, slot: u16, epoch: u64, owner: Option<Identity>) {
+        self.plane.order(slot, Order::Follow { epoch, owner, is_replica: false });
+        self.plane.order(slot, Order::Discard);
+    }
+
+    fn events(&mut self) -> Vec<(u16, Event)> {
         self.replication.tick();
         self.replication.forget_lost_replicas(rondache_protocol::slot::SLOTS);
         std::iter::from_fn(|| self.outlets.events.try_recv().ok()).collect()
@@ -156,9 +159,9 @@ impl World {
     /// Makes the first node the owner of a slot. The others follow it without a replica.
     fn begin(&mut self, slot: u16) {
         let owner = self.id(0);
-        self.0[0].plane.own(slot, 1, Start::Warm, &[]);
+        self.0[0].plane.order(slot, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
         for node in &mut self.0[1..] {
-            node.plane.follow(slot, 1, Some(owner), Follow::Forward);
+            node.forward(slot, 1, Some(owner));
         }
     }
 
@@ -231,40 +234,33 @@ impl World {
     /// Makes a complete replica of a slot on node `to`, and lists it.
     fn replicate(&mut self, slot: u16, from: usize, to: usize) {
         let replica = self.id(to);
-        self.0[from].plane.start_replica(slot, replica);
+        self.0[from].plane.order(slot, Order::Fill(replica));
         self.0[from].move_all();
         self.pump_all();
         let events = self.0[from].events();
         assert!(
-            events.iter().any(|event| matches!(event, PlaneEvent::ReplicaSynced { to, .. } if *to == replica)),
+            events.iter().any(|event| matches!(event, (_, Event::Synced { to, .. }) if *to == replica)),
             "{events:?}"
         );
         let owner = self.id(from);
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].plane.list_replica(slot, replica);
-        self.0[to].plane.follow(slot, epoch, Some(owner), Follow::Replica);
+        self.0[from].plane.order(slot, Order::List(replica));
+        self.0[to].plane.order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
     }
 
     /// Hands a slot off to a replica. The former owner and the nodes in `others` are its replicas afterwards.
     fn hand_off(&mut self, slot: u16, from: usize, to: usize, others: &[usize]) {
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].plane.park(slot);
+        self.0[from].plane.order(slot, Order::Park);
         self.pump_all();
         let taker = self.id(to);
         let events = self.0[from].events();
-        let is_caught_up =
-            |event: &PlaneEvent| matches!(event, PlaneEvent::CaughtUp { replica, .. } if *replica == taker);
-        assert!(events.iter().any(is_caught_up), "{events:?}");
-        let replicas: Vec<Identity> =
-            std::iter::once(from).chain(others.iter().copied()).map(|at| self.id(at)).collect();
-        let row = Row { slot, epoch: epoch + 1, version: 0, claim: Default::default(), owner: taker, replicas };
-        self.0[from].plane.hand_off(&row);
-        self.pump_all();
-        let events = self.0[to].events();
-        assert!(events.contains(&PlaneEvent::HandoffArrived { row: row.clone() }), "{events:?}");
-        self.0[to].plane.own(slot, row.epoch, Start::Warm, &row.replicas);
+        assert!(events.contains(&(slot, Event::CaughtUp { epoch, to: taker })), "{events:?}");
+        let replicas = std::iter::once(from).chain(others.iter().copied()).map(|at| self.id(at)).collect();
+        let epoch = epoch + 1;
+        self.0[to].plane.order(slot, Order::Own { epoch, start: Start::Continued, replicas });
         for at in std::iter::once(from).chain(others.iter().copied()) {
-            self.0[at].plane.follow(slot, row.epoch, Some(taker), Follow::Replica);
+            self.0[at].plane.order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
         }
         self.pump_all();
         assert_eq!(self.0[to].events(), []);

@@ -1,7 +1,5 @@
 //! Records that do not fit are refused, and the replica is made again.
 
-use rondache_cluster::plane::Position;
-use rondache_protocol::bus::replicate::SlotPosition;
 use rondache_store::replicate::outgoing::{Outgoing, UNACKED_BYTES_MAX};
 
 use super::*;
@@ -20,31 +18,15 @@ fn with_replica() -> World {
     world
 }
 
-fn lost(world: &World) -> PlaneEvent {
-    PlaneEvent::ReplicaLost { slot: slot(), epoch: 1, to: world.id(1) }
-}
-
-#[test]
-fn only_a_whole_replica_has_a_position() {
-    let mut world = with_replica();
-    let at = world.0[0].position(slot());
-    assert_eq!(world.0[1].position(slot()), at);
-    let owner = world.id(0);
-    world.0[1].plane.follow(slot(), 1, Some(owner), Follow::Forward);
-    assert_eq!(world.0[1].position(slot()), Position::default(), "it was dropped");
-    world.0[1].node.store.control(slot(), |control| control.fill_begins(control_at(at))).expect("a new copy");
-    assert_eq!(world.0[1].position(slot()), Position::default(), "it has only begun");
-}
-
-fn control_at(at: Position) -> SlotPosition {
-    SlotPosition { epoch: at.epoch, seq: at.seq }
+fn lost(world: &World) -> (u16, Event) {
+    (slot(), Event::Lost { epoch: 1, to: world.id(1) })
 }
 
 #[test]
 fn a_refusal_whose_connection_broke_is_told_over_the_next_one() {
     let mut world = with_replica();
     let owner = world.id(0);
-    world.0[1].plane.follow(slot(), 1, Some(owner), Follow::Forward);
+    world.0[1].forward(slot(), 1, Some(owner));
     world.0[0].run(&format!("SET {KEY} 2"));
     world.carry(0, 1, false);
     assert_eq!(world.0[0].events(), []);
@@ -86,16 +68,16 @@ fn refusal_of_an_earlier_replica_ends_the_next_one_if_their_frames_were_shared()
     world.begin(slot());
     world.0[0].run(&format!("SET {KEY} 1"));
     let (owner, replica) = (world.id(0), world.id(1));
-    world.0[1].plane.follow(slot(), 3, Some(owner), Follow::Forward);
+    world.0[1].forward(slot(), 3, Some(owner));
     for epoch in [2, 3] {
-        world.0[0].plane.own(slot(), epoch, Start::Warm, &[]);
-        world.0[0].plane.start_replica(slot(), replica);
+        world.0[0].plane.order(slot(), Order::Own { epoch, start: Start::Continued, replicas: Vec::new() });
+        world.0[0].plane.order(slot(), Order::Fill(replica));
         world.0[0].move_all();
     }
     world.0[0].events();
     world.pump_all();
-    assert_eq!(world.0[0].events(), [PlaneEvent::ReplicaLost { slot: slot(), epoch: 3, to: replica }]);
-    assert!(world.0[1].has_spare(slot()), "one frame held both: the second stays, and nobody knows of it");
+    assert_eq!(world.0[0].events(), [(slot(), Event::Lost { epoch: 3, to: replica })]);
+    assert!(world.0[1].is_behind(slot()), "one frame held both: the second stays, and nobody knows of it");
 }
 
 #[test]
@@ -106,10 +88,10 @@ fn late_effects_of_former_owner_do_not_harm_replica_of_new_owner() {
     world.replicate(slot(), 0, 1);
     world.0[0].run(&format!("SET {KEY} lost"));
     let (later, replica) = (world.id(2), world.id(1));
-    world.0[1].plane.follow(slot(), 2, Some(later), Follow::Forward);
-    world.0[2].plane.own(slot(), 2, Start::Warm, &[]);
+    world.0[1].forward(slot(), 2, Some(later));
+    world.0[2].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     world.0[2].run(&format!("SET {KEY} kept"));
-    world.0[2].plane.start_replica(slot(), replica);
+    world.0[2].plane.order(slot(), Order::Fill(replica));
     world.0[2].move_all();
     world.pump(2, 1);
     world.pump_all();
@@ -126,7 +108,8 @@ fn a_gap_is_refused() {
     world.0[0].run(&format!("INCR {KEY}"));
     world.pump_all();
     assert_eq!(world.0[0].events(), [lost(&world)]);
-    assert!(world.0[1].has_spare(slot()));
+    assert!(world.0[1].is_behind(slot()));
+    world.0[1].plane.order(slot(), Order::Discard);
     world.replicate(slot(), 0, 1);
     world.assert_same(slot(), 0, 1, "after the gap");
 }
@@ -157,10 +140,10 @@ fn a_replica_that_differs_is_found_and_made_anew() {
 fn a_node_that_owns_the_slot_refuses_to_be_its_replica() {
     let mut world = World::new(2, 1);
     world.begin(slot());
-    world.0[1].plane.own(slot(), 7, Start::Warm, &[]);
+    world.0[1].plane.order(slot(), Order::Own { epoch: 7, start: Start::Continued, replicas: Vec::new() });
     world.0[1].run(&format!("SET {KEY} mine"));
     let replica = world.id(1);
-    world.0[0].plane.start_replica(slot(), replica);
+    world.0[0].plane.order(slot(), Order::Fill(replica));
     world.0[0].move_all();
     world.pump_all();
     assert_eq!(world.0[0].events(), [lost(&world)]);
@@ -201,7 +184,7 @@ fn the_pace_of_replicas_is_bounded() {
         world.0[0].run(&format!("SET {{t}}{index} {}", "z".repeat(10_000)));
     }
     let replica = world.id(1);
-    world.0[0].plane.start_replica(slot(), replica);
+    world.0[0].plane.order(slot(), Order::Fill(replica));
     let mut now_ms = NOW_MS;
     let mut waited_ms = 0;
     loop {

@@ -74,7 +74,7 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     world.begin(slot());
     world.0[0].forwarded(1, &format!("INCR {KEY}"));
     let replica = world.id(1);
-    world.0[0].plane.start_replica(slot(), replica);
+    world.0[0].plane.order(slot(), Order::Fill(replica));
     // The replica is not complete yet, and does not have this key.
     world.0[0].mover.step(0, NOW_MS);
     world.0[0].forwarded(2, &format!("INCR {KEY}"));
@@ -136,9 +136,9 @@ fn replicas_count_for_nothing_while_their_owners_claim_is_in_doubt() {
         (waited_for, world.0[0].confirmed(&world.0[0].written))
     };
     assert_eq!(counted(&world), (1, 1));
-    world.0[0].plane.set_in_doubt(slot(), true);
+    world.0[0].plane.order(slot(), Order::Doubt(true));
     assert_eq!(counted(&world), (0, 0));
-    world.0[0].plane.set_in_doubt(slot(), false);
+    world.0[0].plane.order(slot(), Order::Doubt(false));
     assert_eq!(counted(&world), (1, 1));
 }
 
@@ -154,7 +154,7 @@ fn a_write_that_was_lost_with_its_owner_counts_no_replicas() {
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].note_position();
     let lost = world.0[0].written.clone();
-    world.0[1].plane.own(slot(), 2, Start::Warm, &[]);
+    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     world.replicate(slot(), 1, 2);
     for _ in 0..3 {
         world.0[1].run(&format!("INCR {KEY}"));
@@ -190,7 +190,7 @@ async fn a_write_that_waits_for_a_replica_waits_no_more_once_its_slot_was_taken_
     world.0[0].note_position();
     let mut withheld = vec![withheld_of(world.0[0].written[0])];
     let other = world.id(1);
-    world.0[0].plane.follow(slot(), 2, Some(other), Follow::Forward);
+    world.0[0].forward(slot(), 2, Some(other));
     let began = tokio::time::Instant::now();
     withheld::wait(&world.0[0].node, &mut withheld, PATIENCE).await;
     assert!(matches!(withheld.as_slice(), [Withheld { is_lost: true, .. }]), "{withheld:?}");
@@ -211,7 +211,7 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     let at = world.0[0].node.store.control(kept, |control| control.position());
     let mut withheld = vec![withheld_of(lost), withheld_of(Written { slot: kept, at })];
     let other = world.id(1);
-    world.0[0].plane.follow(slot(), 2, Some(other), Follow::Forward);
+    world.0[0].forward(slot(), 2, Some(other));
     let node = world.0[0].node.clone();
     let (mut waits, began) = (Box::pin(withheld::wait(&node, &mut withheld, PATIENCE)), tokio::time::Instant::now());
     let early = tokio::time::timeout(PATIENCE / 2, &mut waits).await;
@@ -228,8 +228,8 @@ fn former_owner_forgets_its_writes_when_it_becomes_a_replica_again() {
     world.begin(slot());
     world.0[0].forwarded(1, &format!("INCR {KEY}"));
     let other = world.id(1);
-    world.0[0].plane.follow(slot(), 2, Some(other), Follow::Forward);
-    world.0[1].plane.own(slot(), 2, Start::Cold, &[]);
+    world.0[0].forward(slot(), 2, Some(other));
+    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Empty, replicas: Vec::new() });
     world.0[1].forwarded(2, &format!("INCR {KEY}"));
     world.replicate(slot(), 1, 0);
     assert_eq!(world.0[0].retried(1), Retried::NotExecuted);

@@ -10,28 +10,34 @@ use rondache_cluster::{
         Coordinator, Io,
         message::{Outgoing, To},
         placement::BalancedPlacer,
-        settings::{PartitionPolicy, Settings},
+        settings::Settings,
     },
-    member::{Member, View},
-    plane::PlaneEvent,
+    member::{Capacity, Member, Standing as MemberStanding, View, WEIGHT_ONE},
+    ownership::PartitionPolicy,
+    plane::Event as PlaneEvent,
 };
 use rondache_protocol::bus::identity::Identity;
+use rondache_store::DATABASES;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use super::{reports::Reports, snapshot::Snapshots};
+use super::{departure::Departure, reports::Reports, snapshot::Snapshots, whole_sizes::WholeSizes};
 use crate::{
     cluster::{
         bus::control::Control,
+        catalog::Catalog,
+        problems,
         routing::{Peer, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
+        shared_catalog::Outbox,
         thread::net::{ClusterNet, Joined, JoinedAs, Standing},
     },
     config::{cluster as config, settings::Settings as NodeSettings},
     node::{Node, progress::StallWatch},
     replication::{Replication, plane::Plane},
     report::audit::Event,
+    runtime::limits,
     system::clock,
 };
 
@@ -43,12 +49,12 @@ const STREAMS_TICKS: u64 = 5;
 const BEAT_TICKS: u64 = 50;
 /// The replicas that serve reads are chosen again every this many ticks.
 const READS_TICKS: u64 = 10;
-/// The settings are compared with another member's every this many ticks.
-const SETTINGS_TICKS: u64 = 100;
+/// The catalog is compared with another member's every this many ticks.
+const CATALOG_TICKS: u64 = 50;
 /// How many slots of the whole cluster may be in handoff at the same time, if this node is idle.
-const HANDOFFS_IDLE_MAX: usize = 64;
-/// Each time that this node executes this many more commands per second, the limit is lower by one.
-const COMMANDS_PER_HANDOFF: usize = 20;
+const HANDOFFS_IDLE_MAX: usize = 768;
+/// At this many commands per second on this node the limit is a half, at twice as many a third, and so on.
+const COMMANDS_PER_STEP: usize = 16;
 /// The lowest limit. It is low because all requests of a pipeline wait for the one whose slot is in handoff.
 const HANDOFFS_BUSY_MAX: usize = 12;
 /// Messages or events that are handled before other work.
@@ -57,7 +63,7 @@ const TAKEN_AT_ONCE: usize = 64;
 /// The channels to the coordinator.
 pub(super) struct Ends {
     pub(super) control: mpsc::Receiver<(Identity, Control)>,
-    pub(super) events: mpsc::UnboundedReceiver<PlaneEvent>,
+    pub(super) events: mpsc::UnboundedReceiver<(u16, PlaneEvent)>,
     pub(super) fences: mpsc::Receiver<Fence>,
 }
 
@@ -69,7 +75,8 @@ pub(crate) struct Coordination {
     pub(super) coordinator: Coordinator,
     pub(super) departure: Option<Departure>,
     snapshots: Snapshots,
-    reports: Reports,
+    whole_sizes: WholeSizes,
+    pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ChosenBy,
     plane: Plane,
@@ -81,8 +88,8 @@ pub(crate) struct Coordination {
     fences: Vec<Fence>,
     /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
     has_entered: bool,
-    weight: u32,
-    zone: String,
+    /// The weight, zone and memory that the other members were last told.
+    announced: Option<(u32, String, Capacity)>,
 }
 
 impl Coordination {
@@ -96,9 +103,9 @@ impl Coordination {
             fastrand::u64(..),
         );
         let mut this = Self {
-            weight: settings.cluster.weight,
-            zone: settings.cluster.zone.clone(),
+            announced: None,
             snapshots: Snapshots::default(),
+            whole_sizes: WholeSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ChosenBy::default(),
             plane: Plane::new(replication.clone()),
@@ -145,7 +152,11 @@ impl Coordination {
             // Until now no slot was served, so the store should be empty.
             tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
         }
-        self.node.cluster.control.enter(joined.facts.id, joined.role != JoinedAs::Member, &self.node.settings);
+        let store = &self.node.store;
+        self.coordinator.set_whole_slots((0..DATABASES).filter_map(|db| store.database(db).whole_slot()).collect());
+        self.node.cluster.catalog.enter(joined.facts.id, joined.role != JoinedAs::Member, &self.node.settings);
+        self.node.settings_changed.notify_one();
+        self.node.cluster.control.note_own_change();
         match joined.role {
             JoinedAs::Member => {}
             JoinedAs::Founder => self.drive(|coordinator, io| coordinator.found(io)),
@@ -199,13 +210,14 @@ impl Coordination {
                     self.drive(|coordinator, io| coordinator.fence(io));
                 }
                 () = node.cluster.control.changed() => self.handle_control_requests().await,
+                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
                 _ = tick.tick() => self.tick().await,
             }
             self.plane.carry_out_late();
             self.plane.publish_routes();
-            if self.coordinator.has_new_owner() {
+            if self.coordinator.has_urgent_news() {
                 // Requests wait for this message, so it is sent before the next tick.
-                self.drive(|coordinator, io| coordinator.announce(io));
+                self.drive(|coordinator, io| coordinator.flush(io));
             }
             if !self.fences.is_empty() && self.coordinator.unfenced() == 0 {
                 // The requester may have given up.
@@ -217,7 +229,11 @@ impl Coordination {
     /// Calls the coordinator, and sends the messages that it produces.
     pub(super) fn drive(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        act(&mut self.coordinator, &mut Io { now_ms, plane: &mut self.plane, out: &mut self.out });
+        let io = &mut Io { now_ms, plane: &mut self.plane, out: &mut self.out };
+        if self.node.cluster.guard.take_long_gap() {
+            self.coordinator.thaw(io);
+        }
+        act(&mut self.coordinator, io);
         for Outgoing { to, message } in self.out.drain(..) {
             let message = Control::Coordinator(message);
             match to {
@@ -233,10 +249,12 @@ impl Coordination {
         let view = self.net.view.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.view, view.clone());
         take_in(&view, &self.replication);
-        let agreed = Control::Settings(self.node.cluster.control.agreed());
+        self.node.cluster.catalog.see(&view);
+        let question = Control::Catalog(self.node.cluster.catalog.question());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
-        self.net.links.send_all(new, &agreed);
+        self.net.links.send_all(new, &question);
         self.audit(&before, &view);
+        log_members(&before, &view, self.node.cluster.identity);
         self.drive(|coordinator, io| coordinator.view_changed(io, view));
         self.tell_workers();
     }
@@ -263,40 +281,54 @@ impl Coordination {
         self.node.cluster.awaited.set_possible(self.coordinator.replicas_possible());
     }
 
-    fn plane_event(&mut self, event: PlaneEvent) {
-        self.drive(|coordinator, io| coordinator.plane_event(io, event));
+    fn plane_event(&mut self, (slot, event): (u16, PlaneEvent)) {
+        self.drive(|coordinator, io| coordinator.plane_event(io, slot, event));
     }
 
     async fn message(&mut self, from: Identity, message: Control) {
-        let control = &self.node.cluster.control;
         match message {
             Control::Coordinator(message) => self.drive(|coordinator, io| coordinator.message(io, from, message)),
-            Control::Settings(message) => {
-                let users = self.node.settings.load().users.clone();
-                if control.merge(message, &self.node.settings) {
-                    self.node.enforce_users(&users);
-                    self.node.apply_settings();
-                    self.apply_settings().await;
-                }
-            }
-            Control::SettingsDigest(theirs) => {
-                if control.digest() != theirs {
-                    self.net.links.send(from, &Control::Settings(control.agreed()));
-                }
+            Control::Catalog(message) => {
+                let before = self.node.settings.load();
+                let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
+                self.send_catalog(replies);
+                self.follow_catalog(&before).await;
             }
             Control::Report(report) => self.reports.note(from, report, &self.view),
-            Control::Kill(kind) => self.node.scripts.busy.kill_ahead(kind),
-            // The membership's own.
-            Control::Members(_) | Control::DatagramKeys(_) => {}
+            // The cluster thread handles these.
+            Control::Members(_) | Control::DatagramKeys(_) | Control::Kill(_) | Control::Busy => {}
+            Control::Datagram(_) | Control::Doubt(_) | Control::Yield(_) => {}
+        }
+    }
+
+    fn send_catalog(&self, messages: Outbox) {
+        for (to, message) in messages {
+            let receivers = to.into_iter().chain(others(&self.view, &self.node).filter(|_| to.is_none()));
+            self.net.links.send_all(receivers, &Control::Catalog(message));
+        }
+    }
+
+    /// Lets the node follow what the catalog has changed in the settings.
+    async fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
+        let differing = self.node.cluster.catalog.agree(&self.view, &self.node.settings);
+        if !differing.is_empty() {
+            self.node.cluster.problems.raise(
+                problems::PRESENT,
+                format!("this node's configuration differs from that of other members in: {differing}"),
+                "the cluster's values apply until all members have the same: restart the others with it, or use CONFIG \
+                 SET, ACL SETUSER or SHIELD SET",
+            );
+        }
+        if !Arc::ptr_eq(before, &self.node.settings.load()) {
+            self.node.enforce_users(&before.users);
+            self.node.apply_settings();
+            self.apply_settings().await;
         }
     }
 
     async fn handle_control_requests(&mut self) {
-        for kind in self.node.cluster.control.take_kills() {
-            self.net.links.send_all(others(&self.view, &self.node), &Control::Kill(kind));
-        }
-        if let Some(unsent) = self.node.cluster.control.take_unsent() {
-            self.net.links.send_all(others(&self.view, &self.node), &Control::Settings(unsent));
+        for member in self.node.cluster.control.take_forgotten() {
+            self.net.forget(member).await;
         }
         self.apply_settings().await;
         if self.node.cluster.control.is_leaving() {
@@ -311,33 +343,48 @@ impl Coordination {
             coordinator.set_replicas(io.now_ms, replicas);
             coordinator.set_policy(policy);
         });
-        let weight = settings.cluster.weight;
-        if weight != self.weight || settings.cluster.zone != self.zone {
-            let zone = settings.cluster.zone.clone();
-            (self.weight, self.zone) = (weight, zone.clone());
-            self.net.change(move |me| (me.weight, me.zone) = (weight, zone)).await;
+        self.announce().await;
+    }
+
+    /// Gossips what the placement needs to know of this node, if it has changed.
+    async fn announce(&mut self) {
+        let settings = self.node.settings.load();
+        let capacity = Capacity {
+            bytes: settings.maxmemory_bytes,
+            sets_weight: settings.cluster.weight.is_none(),
+            whole_databases: self.whole_sizes.announced(),
+        };
+        let own = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone(), capacity);
+        if self.announced.replace(own.clone()).as_ref() != Some(&own) {
+            self.net.change(move |me| (me.weight, me.zone, me.capacity) = own).await;
         }
     }
 
     async fn tick(&mut self) {
         self.ticks += 1;
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
-        let handoffs_max =
-            HANDOFFS_IDLE_MAX.saturating_sub(commands_per_s / COMMANDS_PER_HANDOFF).max(HANDOFFS_BUSY_MAX);
+        let handoffs_max = (HANDOFFS_IDLE_MAX / (1 + commands_per_s / COMMANDS_PER_STEP)).max(HANDOFFS_BUSY_MAX);
         self.coordinator.set_handoffs_max(handoffs_max);
         let awaited = self.node.cluster.awaited.slots();
         self.drive(|coordinator, io| coordinator.replicate_first(io, &awaited));
         self.drive(|coordinator, io| coordinator.tick(io));
+        // A node that has found nobody at its seeds may be wrong, and another cluster then needs all its changes.
+        let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
+        self.plane.tend_changes(self.coordinator.is_calm() && !may_merge);
         if self.ticks.is_multiple_of(STREAMS_TICKS) {
             self.replication.tick();
         }
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             self.replication.beat(clock::unix_ms());
+            self.whole_sizes.measure(&self.node);
+            self.announce().await;
+            limits::raise_problems(&self.node, self.view.live().count());
         }
-        if self.ticks.is_multiple_of(SETTINGS_TICKS)
-            && let Some(peer) = fastrand::choice(others(&self.view, &self.node).collect::<Vec<_>>())
-        {
-            self.net.links.send(peer, &Control::SettingsDigest(self.node.cluster.control.digest()));
+        let catalog = &self.node.cluster.catalog;
+        if self.ticks.is_multiple_of(if catalog.read(Catalog::is_known) { CATALOG_TICKS } else { STREAMS_TICKS }) {
+            let peer = fastrand::choice(others(&self.view, &self.node).collect::<Vec<_>>());
+            self.net.links.send_all(peer, &Control::Catalog(catalog.question()));
+            self.follow_catalog(&self.node.settings.load()).await;
         }
         if let Some(report) = self.reports.due(&self.node, &self.replication, &self.view) {
             self.net.links.send_all(others(&self.view, &self.node), &Control::Report(report));
@@ -364,6 +411,30 @@ impl Coordination {
     }
 }
 
+/// Logs the members that have died or are back, and the loss or return of the quorum.
+fn log_members(before: &View, view: &View, me: Identity) {
+    for (Member { info, .. }, standing) in view.standings().filter(|(member, _)| member.info.identity != me) {
+        let (member, address) = (&info.name, info.addrs.client);
+        match (before.is_alive(&info.identity), standing) {
+            (true, MemberStanding::Missing) => tracing::warn!(member, %address, "a member is dead, frozen or cut off"),
+            (true, MemberStanding::Ended) => tracing::warn!(member, %address, "a member's process has ended"),
+            (false, MemberStanding::Alive) => tracing::info!(member, %address, "a member has joined, or is back"),
+            _ => {}
+        }
+    }
+    for (Member { info, .. }, standing) in before.standings() {
+        if standing != MemberStanding::Gone && !view.members.contains_key(&info.identity.id) {
+            tracing::warn!(member = info.name, "a dead member is forgotten: no slot waits for it any more");
+        }
+    }
+    let (live, members) = (view.live().count(), view.counted());
+    match (before.has_quorum() || before.members.is_empty(), view.has_quorum()) {
+        (true, false) => tracing::warn!(live, members, "this node has no quorum; see 'rondache status'"),
+        (false, true) => tracing::info!(live, members, "this node has a quorum again"),
+        _ => {}
+    }
+}
+
 /// The live members without this node.
 fn others<'a>(view: &'a View, node: &Node) -> impl Iterator<Item = Identity> + use<'a> {
     let me = node.cluster.identity;
@@ -383,59 +454,6 @@ pub(crate) fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
     }
 }
 
-/// A node that could not hand over any slot for this long ends anyway.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// A node that is leaving.
-#[derive(Debug)]
-pub(super) struct Departure {
-    /// The time since when no slot was handed over.
-    stuck_since: Instant,
-    /// Slots that were left at that time.
-    left: usize,
-}
-
-impl Coordination {
-    /// Begins to leave: notifies the others and hands slots over to replicas in sync.
-    pub(super) async fn begin_departure(&mut self) {
-        if self.departure.is_some() {
-            return;
-        }
-        let left = self.coordinator.owned();
-        tracing::info!(slots = left, "leaving: slots are handed to the other nodes first");
-        self.departure = Some(Departure { stuck_since: Instant::now(), left });
-        self.net.change(|me| me.is_leaving = true).await;
-        self.drive(|coordinator, io| coordinator.leave(io));
-    }
-
-    /// Ends the node once it has left, or if no other node can take its slots.
-    pub(super) async fn tick_departure(&mut self) {
-        // Counted only while leaving, because it looks at every slot.
-        let Some(departure) = &self.departure else { return };
-        let (owned, has_takers) = (self.coordinator.owned(), self.has_takers());
-        let is_stuck = departure.stuck_since.elapsed() > PATIENCE;
-        if owned < departure.left {
-            self.departure = Some(Departure { stuck_since: Instant::now(), left: owned });
-        }
-        if !self.coordinator.has_left() && has_takers && !is_stuck {
-            return;
-        }
-        if owned > 0 && has_takers {
-            tracing::warn!(slots = owned, "leaving although some slots could not be handed over");
-        }
-        self.coordinator.depart();
-        self.net.depart().await;
-        tracing::info!("left the cluster");
-        self.node.shutdown.cancel();
-    }
-
-    /// Whether there is another node that can take slots.
-    fn has_takers(&self) -> bool {
-        let me = self.node.cluster.identity;
-        self.net.view().live().any(|member| member.info.identity != me && !member.info.is_leaving)
-    }
-}
-
 /// Asks the coordinator to compare slot tables with all members. Resolved when all have replied.
 pub(super) type Fence = oneshot::Sender<()>;
 
@@ -448,7 +466,6 @@ pub(super) async fn keep_guard(node: Arc<Node>, net: ClusterNet, fences: mpsc::S
     let guard = &node.cluster.guard;
     let mut beats = interval(Duration::from_millis(BEAT_INTERVAL_MS));
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let me = node.cluster.identity;
     let mut stalls = StallWatch::default();
     loop {
         beats.tick().await;
@@ -456,25 +473,40 @@ pub(super) async fn keep_guard(node: Arc<Node>, net: ClusterNet, fences: mpsc::S
         if guard.beat(clock::boot_ms()) {
             continue;
         }
-        let is_alone = || net.view().live().all(|member| member.info.identity == me);
-        let standing = if is_alone() { Standing::Alone } else { net.confirm_membership().await };
-        match standing {
-            Standing::Alone => {}
-            Standing::Member => {
-                let (asked, answered) = oneshot::channel();
-                if fences.send(asked).await.is_err() {
-                    return;
-                }
-                // Members that do not reply in time report later, as after any partition.
-                let _ = timeout(FENCE_DEADLINE, answered).await;
+        // Without heartbeats, a slow check would look like another freeze.
+        let frozen_again = async {
+            while !guard.has_gap(clock::boot_ms()) {
+                let _ = guard.beat(clock::boot_ms());
+                beats.tick().await;
             }
+        };
+        let standing = tokio::select! {
+            biased;
+            () = frozen_again => continue,
+            standing = check_standing(&net, &fences) => standing,
+        };
+        if matches!(standing, Standing::Dead | Standing::Unknown) {
             // The node comes back by itself, or becomes alone in its own view. The next heartbeat then opens the guard.
-            Standing::Dead | Standing::Unknown => continue,
+            continue;
         }
         // If the node freezes between the reply and this line, the next heartbeat detects the gap.
         tracing::warn!(?standing, "the node was frozen; it has checked its slots and continues");
         guard.open();
     }
+}
+
+/// Asks whether this node is still a member. If so, waits for the slots that the others have taken over.
+async fn check_standing(net: &ClusterNet, fences: &mpsc::Sender<Fence>) -> Standing {
+    let standing = net.confirm_membership().await;
+    if standing == Standing::Member {
+        let (asked, answered) = oneshot::channel();
+        if fences.send(asked).await.is_err() {
+            return Standing::Unknown;
+        }
+        // Members that do not reply in time report later, as after any partition.
+        let _ = timeout(FENCE_DEADLINE, answered).await;
+    }
+    standing
 }
 
 /// Updates the data plane for a new view. Called before the coordinator gets the view, because its orders refer to

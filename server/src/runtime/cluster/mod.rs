@@ -10,19 +10,29 @@
 //! | module | holds |
 //! |---|---|
 //! | [`coordination`] | the coordinator's thread |
+//! | `departure` | a node that leaves |
+//! | `merge` | two clusters that become one |
 //! | [`reports`] | keys, memory, lag and clocks that members report to each other |
 //! | `snapshot` | the status for users and operators |
 //! | `streams` | replication streams and forward links on the workers |
+//! | `whole_sizes` | the bytes of whole databases, for the placement |
 
 pub mod coordination;
+mod departure;
+mod merge;
 pub mod reports;
-pub(crate) mod saved_users;
+pub(crate) mod saved_catalog;
+mod scripts;
 mod snapshot;
 mod streams;
+mod whole_sizes;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use rondache_cluster::{member::MemberInfo, membership::Tuning};
+use rondache_cluster::{
+    member::{Capacity, MemberInfo, WEIGHT_ONE},
+    membership::Tuning,
+};
 use rondache_protocol::bus::hello::VERSIONS;
 
 use self::coordination::Coordination;
@@ -35,7 +45,7 @@ use crate::{
         own_addrs,
         saved::{self, SavedAt},
         thread as cluster_thread,
-        thread::{Options, Sockets, seeds::Seed},
+        thread::{Options, Sockets, joining::Search, seeds::Seed},
     },
     config::cluster::ClusterSettings,
     net::worker::Workers,
@@ -46,14 +56,21 @@ use crate::{
 };
 
 /// This node's own info.
-fn member_info(node: &Node) -> MemberInfo {
+fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
     let settings = node.settings.load();
     MemberInfo {
         identity: node.cluster.identity,
         version: 0,
         name: settings.node_name(),
+        is_name_configured: !settings.cluster.node_name.is_empty(),
+        dir_id,
         addrs: own_addrs(&settings),
-        weight: settings.cluster.weight,
+        weight: settings.cluster.weight.unwrap_or(WEIGHT_ONE),
+        capacity: Capacity {
+            bytes: settings.maxmemory_bytes,
+            sets_weight: settings.cluster.weight.is_none(),
+            whole_databases: Vec::new(),
+        },
         zone: settings.cluster.zone.clone(),
         is_leaving: false,
         protocol: VERSIONS,
@@ -109,19 +126,22 @@ pub(crate) fn start(
     let settings = node.settings.load();
     let stream_count = u16::try_from(settings.threads).unwrap_or(u16::MAX);
     let (replication, outlets) = Replication::new(node.clone(), stream_count);
+    let saved = file.as_ref().and_then(|file| file.before.clone());
+    let dir_id = file.as_ref().map(|_| saved.as_ref().and_then(|saved| saved.dir_id).unwrap_or(fastrand::u64(..)));
+    let me = member_info(node, dir_id);
+    let (nodes_expected, whole_databases) = (settings.cluster.nodes_expected, settings.cluster.whole_databases);
     let started = cluster_thread::start(Options {
-        me: member_info(node),
+        me: me.clone(),
         cluster_name: settings.cluster.name.clone(),
         secret: settings.cluster.secret.clone(),
-        seeds,
-        whole_databases: settings.cluster.whole_databases,
-        saved: file.as_ref().and_then(|file| file.before.clone()),
+        search: Search { seeds, saved, nodes_expected, whole_databases },
         tuning: tuning(&settings.cluster),
         sockets,
         admits: admits(node),
         on_stream: streams::on_stream(&replication, workers),
         on_refusal: on_refusal(node),
         stats: node.cluster.gossip_stats.clone(),
+        problems: node.cluster.problems.clone(),
         memory: node.memory.clone(),
         shutdown: node.shutdown.clone(),
     })?;
@@ -130,10 +150,12 @@ pub(crate) fn start(
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(SavedAt { path, before }) = file {
         let name = settings.cluster.name.clone();
-        started.runtime.spawn(saved::keep(started.net.clone(), member_info(node), name, path, before));
+        started.runtime.spawn(saved::keep(started.net.clone(), me, name, path, before));
     }
     let (fences, fences_asked) = tokio::sync::mpsc::channel(1);
     started.runtime.spawn(coordination::keep_guard(node.clone(), started.net.clone(), fences));
+    started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));
+    started.runtime.spawn(merge::run(node.clone(), started.net.clone(), started.merges));
     let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone());
     let ends = coordination::Ends { control: started.control, events: outlets.events, fences: fences_asked };
     let runtime = node.memory.runtime()?;
@@ -145,4 +167,15 @@ pub(crate) fn start(
     ));
     let coordinator = node.memory.spawn("coordinator", move || runtime.block_on(coordination.run(ends)))?;
     Ok(vec![started.thread, coordinator, Mover::spawn(replication)?])
+}
+
+/// Completes a merge into another cluster, if that is why the node has stopped. Returns whether the caller has to start
+/// the node again.
+///
+/// # Errors
+/// The file in which the node saves its cluster cannot be replaced.
+pub fn finish_merge(node: &Arc<Node>) -> io::Result<bool> {
+    let Some(winner) = node.cluster.control.winner.get() else { return Ok(false) };
+    merge::finish(node, winner, admits(node))?;
+    Ok(!node.cluster.control.is_leaving())
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
@@ -27,6 +28,8 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         lag_ms: replication.lag(now_ms).ms,
+        copied_bytes: replication.stats.copied_bytes.load(Relaxed),
+        has_dropped_changes: node.store.changes().has_dropped(),
         now_ms,
     }
 }
@@ -47,7 +50,11 @@ impl Reports {
             return None;
         }
         self.made = Some(Instant::now());
-        self.latest.retain(|identity, _| view.is_alive(identity));
+        for (_, (report, _)) in self.latest.extract_if(|identity, _| !view.is_alive(identity)) {
+            if report.has_dropped_changes {
+                node.store.changes().note_dropped_elsewhere();
+            }
+        }
         let report = own_report(node, replication);
         self.latest.insert(node.cluster.identity, (report, 0));
         Some(report)
@@ -61,6 +68,11 @@ impl Reports {
         }
     }
 
+    /// The bytes that the live members have sent to fill replicas.
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.latest.values().fold(0, |sum, (report, _)| sum.wrapping_add(report.copied_bytes))
+    }
+
     /// Adds the reported values to a member's status.
     pub(super) fn complete(&self, identity: &Identity, member: &mut MemberStatus) {
         if let Some((report, skew_ms)) = self.latest.get(identity) {
@@ -70,6 +82,15 @@ impl Reports {
             member.lag_ms = Some(report.lag_ms);
             member.clock_skew_ms = Some(*skew_ms);
         }
+    }
+
+    /// The bytes that the other members lack to take all that `me` holds. `None`: they lack none, or have no limit.
+    pub(super) fn lacking_bytes(&self, me: Identity) -> Option<u64> {
+        let others = self.latest.iter().filter(|(identity, _)| **identity != me).map(|(_, (report, _))| report);
+        let free = |report: &Report| {
+            Some(report.memory_bytes_max).filter(|max| *max > 0).map(|max| max.saturating_sub(report.memory_bytes))
+        };
+        self.latest.get(&me)?.0.memory_bytes.checked_sub(others.map(free).sum::<Option<u64>>()?)
     }
 
     /// Free bytes that the other members would have left if the fullest member died. `None` if a member has no limit,

@@ -1,19 +1,22 @@
 //! Builds the status for users and operators from the coordinator's table and placement.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use hashbrown::HashMap;
 use rondache_cluster::{
     coordinator::{Coordinator, placement::Placement, progress::Progress},
-    member::{Health, Member, View},
+    member::{Health, Member, Standing, View},
+    placement::memory,
+    table::epoch_count,
 };
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 
 use super::reports::Reports;
 use crate::{
+    cluster::catalog::Catalog,
     cluster::status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
     node::Node,
     replication::Replication,
@@ -32,9 +35,13 @@ pub(super) struct Snapshots {
     /// The digest of the table, version of the view and number of the placement that the last snapshot shows.
     shows: (u64, u64, u64),
     slots: Slots,
+    has_been_warm: bool,
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
+    /// The counts of [`Snapshots::log_trouble`] at the last snapshot, and when they were last logged.
+    trouble_seen: [u64; 5],
+    trouble_logged: [u64; 5],
 }
 
 /// A running rebalancing.
@@ -89,10 +96,40 @@ impl Snapshots {
         if !is_known {
             self.slots = Slots::walk(view, coordinator);
         }
+        self.log_trouble(replication.stats.outdated_keys.load(Relaxed));
         let status = self.make(node, view, (replication, reports), cluster_id);
         // Limits that apply to the whole cluster are shared by the owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         node.cluster.status.publish(status);
+    }
+
+    /// Logs what faults have done to the slots, once the counts have stopped changing.
+    fn log_trouble(&mut self, outdated_keys: u64) {
+        let Progress { failovers, orphans, .. } = self.slots.progress;
+        let counts =
+            [failovers.firm + failovers.provisional, failovers.cold, failovers.lost, outdated_keys, orphans as u64];
+        if std::mem::replace(&mut self.trouble_seen, counts) != counts {
+            return;
+        }
+        let logged = std::mem::replace(&mut self.trouble_logged, counts);
+        let [slots, begun_empty, given_up, deleted_keys, more_orphans] =
+            std::array::from_fn(|at| counts[at].saturating_sub(logged[at]));
+        if slots > 0 {
+            tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
+        }
+        if given_up + deleted_keys > 0 {
+            tracing::warn!(
+                given_up,
+                deleted_keys,
+                "other nodes have served the same slots as this one; the conflicts are settled"
+            );
+        }
+        if more_orphans > 0 {
+            tracing::warn!(
+                slots = orphans,
+                "slots wait for dead members, and their commands fail; see 'rondache status'"
+            );
+        }
     }
 
     fn make(
@@ -113,18 +150,18 @@ impl Snapshots {
         let rebalancing = self.rebalancing(node, progress.copying, progress.owned + progress.copied);
         let places = places(view);
         self.met_ms.retain(|identity, _| places.contains_key(identity));
+        let live: Vec<_> = view.live().map(|member| &member.info).collect();
+        let weights: HashMap<_, _> = live.iter().map(|info| info.identity).zip(memory::weights(&live)).collect();
         let mut members: Vec<MemberStatus> = Vec::new();
-        let taken = view.places_taken();
-        for (member, share) in view.members.values().zip(&self.slots.shares) {
+        for ((member, standing), share) in view.standings().zip(&self.slots.shares) {
             self.met_ms.entry(member.info.identity).or_insert(now_ms);
-            let is_replaced = taken.contains(&member.info.addrs.bus);
             let mut shown = MemberStatus {
                 id: member.info.identity.id.to_string(),
                 generation: member.info.identity.generation,
                 name: member.info.name.clone(),
                 addrs: member.info.addrs,
-                state: state(member, is_replaced, *share),
-                weight: member.info.weight,
+                state: state(member, standing == Standing::Gone, *share),
+                weight: weights.get(&member.info.identity).copied().unwrap_or(member.info.weight),
                 zone: member.info.zone.clone(),
                 slots_owned: share.owned,
                 slots_planned: share.planned,
@@ -139,12 +176,13 @@ impl Snapshots {
             members.push(shown);
         }
         let takeovers = progress.failovers;
+        self.has_been_warm |= progress.is_warm;
         ClusterStatus {
             cluster_id,
             myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
             is_clustered: node.cluster.routing.is_clustered(),
             has_majority: view.has_quorum(),
-            is_warm: progress.is_warm,
+            is_warm: self.has_been_warm && node.cluster.catalog.read(Catalog::is_known),
             is_settled: self.slots.are_settled,
             live_members: view.live().count() as u32,
             epoch: self.slots.epoch_max,
@@ -209,15 +247,12 @@ impl Slots {
         let ranges = ranges(coordinator, &places, &mut shares);
         let left = slots_left(coordinator, view);
         let progress = coordinator.progress();
-        // With a quorum, a claim does not stay provisional for long: either another node still has to agree, or one of
-        // two claims has to yield.
-        let is_contested = progress.provisional > 0 && view.has_quorum();
         Self {
             ranges,
             shares,
-            epoch_max: (0..SLOTS).map(|slot| coordinator.table().epoch(slot)).max().unwrap_or(0),
+            epoch_max: (0..SLOTS).map(|slot| epoch_count(coordinator.table().epoch(slot))).max().unwrap_or(0),
             left,
-            are_settled: progress.is_warm && left == 0 && progress.orphans == 0 && !is_contested,
+            are_settled: progress.is_warm && left == 0 && progress.open == 0,
             progress,
         }
     }
@@ -271,12 +306,12 @@ fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
     coordinator.survey().slots_left() as u32
 }
 
-/// `is_replaced`: a live member has the address of this dead one.
+/// `is_replaced`: a live member has taken the place of this dead one.
 fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
     let is_leaving = member.info.is_leaving;
     match member.health {
-        Health::Dead if (is_leaving || is_replaced) && share.owned == 0 => MemberState::Left,
-        Health::Dead => MemberState::Dead,
+        Health::Dead | Health::Ended if (is_leaving || is_replaced) && share.owned == 0 => MemberState::Left,
+        Health::Dead | Health::Ended => MemberState::Dead,
         _ if is_leaving => MemberState::Leaving,
         Health::Suspect => MemberState::Suspect,
         Health::Alive if share.owned < share.planned && share.owned == 0 => MemberState::Joining,

@@ -12,26 +12,66 @@ use rondache_protocol::{
     slot::slot_of,
 };
 
-/// The keys that a history describes: a slot's single key, or a slot's pair of keys that are always changed together.
+/// The subject of one history: a key, a hash's field, or a pair of keys that are always changed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) struct Subject {
-    slot: u16,
-    is_pair: bool,
+    pub(in crate::simulation) slot: u16,
+    key: Key,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    /// Clients use it all the time.
+    Hot,
+    Pair,
+    /// Clients write it rarely, so a wrong value stays until it is checked. Those with odd numbers are hashes.
+    Cold(u8),
 }
 
 impl Subject {
-    pub(super) fn slot(self) -> u16 {
-        self.slot
+    pub(super) fn hot(slot: u16) -> Self {
+        Self { slot, key: Key::Hot }
+    }
+
+    /// The cold keys of a slot.
+    pub(super) fn cold(slot: u16) -> impl ExactSizeIterator<Item = Self> {
+        (0..COLD_KEYS).map(move |number| Self { slot, key: Key::Cold(number) })
+    }
+
+    /// A command for it: one of two names, the key, and a hash's field.
+    fn command(self, for_string: &str, for_hash: &str) -> String {
+        match self.key {
+            Key::Cold(number) if number % 2 == 1 => format!("{for_hash} {} f", self.name()),
+            _ => format!("{for_string} {}", self.name()),
+        }
+    }
+
+    /// The name of its key, or of the first of a pair.
+    pub(super) fn name(self) -> String {
+        match self.key {
+            Key::Hot => tag_of(self.slot).to_owned(),
+            Key::Pair => format!("{}a", tag_of(self.slot)),
+            Key::Cold(number) => format!("{}{number}", tag_of(self.slot)),
+        }
+    }
+
+    /// The command that reads its value.
+    pub(in crate::simulation) fn read(self) -> String {
+        self.command("GET", "HGET")
     }
 }
 
 /// A command or transaction on the keys of some slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::simulation) enum Ask {
-    Get(u16),
-    Set(u16, i64),
-    Increment(u16),
-    Delete(u16),
+    Get(Subject),
+    Set(Subject, i64),
+    Increment(Subject),
+    Delete(Subject),
+    /// RPUSH to a slot's list.
+    Push(u16, i64),
+    /// BLPOP from the lists of some slots.
+    Pop(Vec<u16>),
     /// SET with PX of a separate key, whose deadline is checked.
     SetFor(u16, i64, u64),
     /// MGET, MSET and DEL of the keys of several slots.
@@ -48,10 +88,22 @@ pub(in crate::simulation) enum Ask {
     GetPairInTurn(u16),
 }
 
+/// The kinds of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::simulation) enum Role {
+    /// It has this number, and reads and writes any keys.
+    Plain(usize),
+    /// It waits for the elements of lists.
+    Consumer,
+    /// It keeps the values that it has read until they are invalidated.
+    Caching,
+}
+
 /// The requests that a client has sent together.
 pub(in crate::simulation) struct Call {
     /// The client's number in histories. Each call has its own.
     pub(super) client: usize,
+    pub(super) role: Role,
     pub(super) asks: Vec<Ask>,
     /// The host that the client is connected to.
     pub(super) host: usize,
@@ -62,6 +114,8 @@ pub(in crate::simulation) struct Call {
 const TTL_MS: std::ops::Range<u64> = 300..20_000;
 /// Half of the commands use one of this many keys.
 const HOT_KEYS: u16 = 4;
+/// The number of cold keys in each slot.
+const COLD_KEYS: u8 = 16;
 /// The number of slots in one command, and of commands in one pipeline.
 const SEVERAL: std::ops::Range<usize> = 2..6;
 
@@ -73,11 +127,13 @@ pub(super) fn draw_slot(random: &mut fastrand::Rng, slots: u16) -> u16 {
 impl Ask {
     /// Chooses a command on one key. `value` must be unique.
     pub(super) fn draw(random: &mut fastrand::Rng, slot: u16, value: i64) -> Self {
+        let cold = random.choice(Subject::cold(slot)).filter(|_| slot >= HOT_KEYS && random.bool());
+        let subject = cold.unwrap_or(Subject::hot(slot));
         match random.u8(..20) {
-            0..=8 => Self::Get(slot),
-            9..=12 => Self::Set(slot, value),
-            13..=16 => Self::Increment(slot),
-            17 => Self::Delete(slot),
+            0..=8 => Self::Get(subject),
+            9..=12 => Self::Set(subject, value),
+            13..=16 => Self::Increment(subject),
+            17 | 18 => Self::Delete(subject),
             _ => Self::SetFor(slot, value, random.u64(TTL_MS)),
         }
     }
@@ -114,10 +170,14 @@ impl Ask {
             ["MULTI", &format!("{name} {tag}a"), &format!("{name} {tag}b"), "EXEC"].map(str::to_owned).to_vec()
         };
         let line = match self {
-            Self::Get(slot) => format!("GET {}", tag_of(*slot)),
-            Self::Set(slot, value) => format!("SET {} {value}", tag_of(*slot)),
-            Self::Increment(slot) => format!("INCR {}", tag_of(*slot)),
-            Self::Delete(slot) => format!("DEL {}", tag_of(*slot)),
+            Self::Get(subject) => subject.read(),
+            Self::Set(subject, value) => format!("{} {value}", subject.command("SET", "HSET")),
+            Self::Increment(subject) => format!("{} 1", subject.command("INCRBY", "HINCRBY")),
+            Self::Delete(subject) => subject.command("DEL", "HDEL"),
+            Self::Push(slot, value) => format!("RPUSH {} {value}", queue_of(*slot)),
+            Self::Pop(slots) => {
+                slots.iter().fold("BLPOP".to_owned(), |line, slot| format!("{line} {}", queue_of(*slot))) + " 1"
+            }
             Self::SetFor(slot, value, ttl_ms) => format!("SET {}ttl {value} PX {ttl_ms}", tag_of(*slot)),
             Self::GetSome(slots) => format!("MGET {}", tags(slots)),
             Self::SetSome(slots, value) => {
@@ -150,11 +210,13 @@ impl Ask {
 
     pub(in crate::simulation) fn slots(&self) -> Vec<u16> {
         match self {
-            Self::GetSome(slots) | Self::SetSome(slots, _) | Self::DeleteSome(slots) => slots.clone(),
-            Self::Get(slot)
-            | Self::Set(slot, _)
-            | Self::Increment(slot)
-            | Self::Delete(slot)
+            Self::GetSome(slots) | Self::SetSome(slots, _) | Self::DeleteSome(slots) | Self::Pop(slots) => {
+                slots.clone()
+            }
+            Self::Get(subject) | Self::Set(subject, _) | Self::Increment(subject) | Self::Delete(subject) => {
+                vec![subject.slot]
+            }
+            Self::Push(slot, _)
             | Self::SetFor(slot, ..)
             | Self::SetPair(slot, _)
             | Self::IncrementPair(slot)
@@ -169,16 +231,16 @@ impl Ask {
 
     /// The effects on keys according to the last reply.
     pub(super) fn done(&self, reply: &Value) -> Vec<(Subject, Action)> {
-        let key = |slot: &u16| Subject { slot: *slot, is_pair: false };
-        let pair = |slot: &u16| Subject { slot: *slot, is_pair: true };
+        let key = |slot: &u16| Subject::hot(*slot);
+        let pair = |slot: &u16| Subject { slot: *slot, key: Key::Pair };
         match (self, reply) {
-            (Self::Get(slot), found) => vec![(key(slot), read_of(found))],
-            (Self::Set(slot, value), Value::Simple(_)) => vec![(key(slot), Action::Write(*value))],
-            (Self::Increment(slot), Value::Integer(number)) => vec![(key(slot), Action::Increment(*number))],
-            (Self::Delete(slot), Value::Integer(count)) => vec![(key(slot), Action::Delete(*count == 1))],
-            (Self::SetFor(..), Value::Simple(_)) => Vec::new(),
+            (Self::Get(subject), found) => vec![(*subject, Action::Read(value_of(found)))],
+            (Self::Set(subject, value), _) => vec![(*subject, Action::Write(*value))],
+            (Self::Increment(subject), Value::Integer(number)) => vec![(*subject, Action::Increment(*number))],
+            (Self::Delete(subject), Value::Integer(count)) => vec![(*subject, Action::Delete(*count == 1))],
+            (Self::SetFor(..) | Self::Push(..) | Self::Pop(_), _) => Vec::new(),
             (Self::GetSome(slots), Value::Array(found)) if found.len() == slots.len() => {
-                slots.iter().zip(found).map(|(slot, found)| (key(slot), read_of(found))).collect()
+                slots.iter().zip(found).map(|(slot, found)| (key(slot), Action::Read(value_of(found)))).collect()
             }
             (Self::SetSome(slots, value), Value::Simple(_)) => {
                 slots.iter().map(|slot| (key(slot), Action::Write(*value))).collect()
@@ -199,7 +261,7 @@ impl Ask {
                 _ => panic!("a pair was torn: {numbers:?}"),
             },
             (Self::GetPair(slot) | Self::GetPairInTurn(slot), Value::Array(found)) => match found.as_slice() {
-                [one, other] if one == other => vec![(pair(slot), read_of(one))],
+                [one, other] if one == other => vec![(pair(slot), Action::Read(value_of(one)))],
                 _ => panic!("a pair was torn: {found:?}"),
             },
             _ => panic!("{self:?} was answered {reply:?}"),
@@ -208,19 +270,17 @@ impl Ask {
 
     /// The effects that are possible if it is unknown whether the request was, or will be, executed.
     pub(super) fn unknown(&self) -> Vec<(Subject, Action)> {
-        let key = |slot: &u16| Subject { slot: *slot, is_pair: false };
-        let pair = |slot: &u16| Subject { slot: *slot, is_pair: true };
+        let key = |slot: &u16| Subject::hot(*slot);
+        let pair = |slot: &u16| Subject { slot: *slot, key: Key::Pair };
         match self {
-            Self::Set(slot, value) => vec![(key(slot), Action::Write(*value))],
-            Self::Increment(slot) => vec![(key(slot), Action::IncrementUnseen)],
-            Self::Delete(slot) => vec![(key(slot), Action::DeleteUnseen)],
+            Self::Set(subject, value) => vec![(*subject, Action::Write(*value))],
+            Self::Increment(subject) => vec![(*subject, Action::IncrementUnseen)],
+            Self::Delete(subject) => vec![(*subject, Action::DeleteUnseen)],
             Self::SetSome(slots, value) => slots.iter().map(|slot| (key(slot), Action::Write(*value))).collect(),
             Self::DeleteSome(slots) => slots.iter().map(|slot| (key(slot), Action::DeleteUnseen)).collect(),
             Self::SetPair(slot, value) => vec![(pair(slot), Action::Write(*value))],
             Self::IncrementPair(slot) => vec![(pair(slot), Action::IncrementUnseen)],
-            Self::SetFor(..) | Self::Get(_) | Self::GetSome(_) | Self::GetPair(_) | Self::GetPairInTurn(_) => {
-                Vec::new()
-            }
+            _ => Vec::new(),
         }
     }
 }
@@ -234,12 +294,18 @@ impl Call {
     }
 }
 
-fn read_of(found: &Value) -> Action {
+/// The number in the reply to a read.
+pub(in crate::simulation) fn value_of(found: &Value) -> Option<i64> {
     match found {
-        Value::Null => Action::Read(None),
-        Value::Bulk(text) => Action::Read(Some(number_of(text))),
+        Value::Null => None,
+        Value::Bulk(text) => Some(number_of(text)),
         _ => panic!("a read was answered {found:?}"),
     }
+}
+
+/// The name of a slot's list.
+pub(in crate::simulation) fn queue_of(slot: u16) -> String {
+    format!("{}list", tag_of(slot))
 }
 
 pub(super) fn number_of(text: &Bytes) -> i64 {
@@ -247,7 +313,7 @@ pub(super) fn number_of(text: &Bytes) -> i64 {
 }
 
 /// Parses all replies of a call.
-pub(super) fn replies_of(mut bytes: &[u8]) -> Vec<Value> {
+pub(in crate::simulation) fn replies_of(mut bytes: &[u8]) -> Vec<Value> {
     let mut decoder = ReplyDecoder::new(ReplyLimits::default());
     let mut replies = Vec::new();
     while !bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! The replies that clients got, and the check whether they are possible.
+//! The replies that clients got during a round, and the check whether they are possible.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,17 +6,26 @@ use std::{
 };
 
 use rondache_cluster::simulation::shows_steps;
-use rondache_linearizable::{Action, Operation, Violation, check};
+use rondache_linearizable::{Action, Operation, check};
 use rondache_protocol::resp::value::Value;
 
-use super::ask::{Ask, Call, Subject, draw_slot, replies_of};
-use crate::simulation::{
-    node::Now,
-    world::{Asks, Options},
+use super::{
+    ask::{Ask, Call, Role, Subject, draw_slot, replies_of, value_of},
+    queues::{QUEUE_SLOTS, Queues},
+};
+use crate::{
+    config::cluster::ReadFrom,
+    simulation::{
+        node::Now,
+        world::{Asks, Faults, Options, Promise},
+    },
 };
 
 /// The difference between two values that clients write. A key may be incremented this often before values collide.
 const VALUE_STEP: i64 = 1000;
+/// How old the value of a read from a replica may be. A replica whose stream has broken does not know what it lacks
+/// until the stream is connected again, or its owner has dropped the replica.
+const STALE_MAX: Duration = Duration::from_secs(3);
 
 /// A key that was set with a TTL.
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +62,14 @@ pub(in crate::simulation) struct History {
     values: i64,
     calls: usize,
     operations: BTreeMap<Subject, Vec<Operation>>,
+    queues: Queues,
+    /// The values that the caching client has, by the names of their keys.
+    pub(super) cache: BTreeMap<String, (Subject, Option<i64>)>,
+    /// The slots whose cold keys have to be written once.
+    pub(in crate::simulation) unfilled: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
     pub(in crate::simulation) timed: Vec<Timed>,
-    /// The errors that clients got.
+    /// The errors that clients got, and that were not checked yet.
     pub(in crate::simulation) errors: Vec<SeenError>,
     /// For each call: when the client got the replies, or lost its connection.
     ended: BTreeMap<usize, Duration>,
@@ -70,26 +84,56 @@ pub(in crate::simulation) struct History {
 
 impl History {
     /// Chooses the next request of a client.
-    pub(super) fn draw(&mut self, random: &mut fastrand::Rng, options: &Options, host: usize, now: Now) -> Call {
-        self.calls += 1;
+    pub(super) fn draw(&mut self, role: Role, random: &mut fastrand::Rng, options: &Options) -> Vec<Ask> {
         let mut value = || {
             self.values += VALUE_STEP;
             self.values
         };
-        let asks = match options.asks {
-            Asks::Several if random.u8(..3) > 0 => Ask::draw_several(random, options.slots, value),
-            Asks::Several | Asks::One => {
-                let slot = draw_slot(random, options.slots);
-                vec![Ask::draw(random, slot, value())]
+        let (slot, queues) = (draw_slot(random, options.slots), random.usize(1..3));
+        let queues = random.choose_multiple(QUEUE_SLOTS, queues);
+        match role {
+            Role::Consumer => vec![Ask::Pop(queues)],
+            Role::Caching => {
+                let cold = random.choice(Subject::cold(slot)).filter(|cold| !self.cache.contains_key(&cold.name()));
+                cold.map(Ask::Get).into_iter().collect()
             }
-        };
-        Call { client: self.calls, asks, host, called_ms: now.ms }
+            Role::Plain(_) if self.unfilled > 0 => {
+                self.unfilled -= 1;
+                Subject::cold(self.unfilled).map(|subject| Ask::Set(subject, value())).collect()
+            }
+            Role::Plain(_) if random.u8(..30) == 0 => vec![Ask::Push(queues[0], value())],
+            Role::Plain(_) if options.asks == Asks::Several && random.u8(..3) > 0 => {
+                Ask::draw_several(random, options.slots, value)
+            }
+            Role::Plain(_) => vec![Ask::draw(random, slot, value())],
+        }
+    }
+
+    /// Numbers a call.
+    pub(super) fn call(&mut self, role: Role, asks: Vec<Ask>, host: usize, now: Now) -> Call {
+        self.calls += 1;
+        Call { client: self.calls, role, asks, host, called_ms: now.ms }
+    }
+
+    /// Handles the invalidations that the caching client has got.
+    pub(super) fn note_invalidations(&mut self, pushes: impl IntoIterator<Item = Value>) {
+        for push in pushes {
+            let Value::Push(parts) = &push else { panic!("{push:?} is no invalidation") };
+            match &parts[1] {
+                Value::Array(keys) => keys.iter().filter_map(Value::as_bytes).for_each(|key| {
+                    self.cache.remove(&*String::from_utf8_lossy(key));
+                }),
+                _ => self.cache.clear(),
+            }
+        }
     }
 
     /// Records the replies to a call.
     pub(super) fn note_answer(&mut self, call: &Call, replies: &[u8], now: Now) {
         self.note_end(call, now);
-        let replies = replies_of(replies);
+        let mut replies = replies_of(replies);
+        let pushes = replies.iter().take_while(|reply| matches!(reply, Value::Push(_))).count();
+        self.note_invalidations(replies.drain(..pushes));
         let mut rest = replies.as_slice();
         for ask in &call.asks {
             let (its, others) = rest.split_at_checked(ask.replies()).expect("no reply is missing");
@@ -112,8 +156,16 @@ impl History {
         match outcome {
             Ok(actions) => {
                 self.answered += 1;
-                if let Ask::SetFor(slot, value, ttl_ms) = *ask {
-                    self.timed.push(Timed { slot, value, ttl_ms, called_ms: call.called_ms });
+                match (ask, reply) {
+                    (&Ask::SetFor(slot, value, ttl_ms), _) => {
+                        self.timed.push(Timed { slot, value, ttl_ms, called_ms: call.called_ms });
+                    }
+                    (Ask::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
+                    (Ask::Pop(_), Value::Array(popped)) => self.queues.popped.extend(value_of(&popped[1])),
+                    (Ask::Get(subject), _) if call.role == Role::Caching => {
+                        self.cache.insert(subject.name(), (*subject, value_of(reply)));
+                    }
+                    _ => {}
                 }
                 let is_stale = self.cut_off.contains(&call.host) && !ask.is_write();
                 for (subject, action) in actions.into_iter().filter(|_| !is_stale) {
@@ -144,6 +196,11 @@ impl History {
     }
 
     fn note_unknown(&mut self, call: &Call, ask: &Ask) {
+        match ask {
+            Ask::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
+            Ask::Pop(_) => self.queues.maybe_popped += 1,
+            _ => {}
+        }
         for (subject, action) in ask.unknown() {
             self.note(call, subject, action, None);
         }
@@ -160,25 +217,71 @@ impl History {
         self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
     }
 
-    /// Finds a key with an impossible history. Reads do not wait for replicas. So a read may return a write that no
-    /// client has a reply for yet, and a failover may then undo this write. Such reads are not checked. If replicas
-    /// serve reads, a value may be up to `stale_ms` old.
-    pub(in crate::simulation) fn violation(&self, stale_ms: u64) -> Option<(Subject, Violation, Vec<Operation>)> {
-        self.operations.iter().find_map(|(subject, operations)| {
-            let as_of_before = |operation: &Operation| match operation.action {
-                Action::Read(_) => {
-                    Operation { called: operation.called.saturating_sub(Duration::from_millis(stale_ms)), ..*operation }
+    /// Checks a round, and begins the next. `read` returns a value as the owner has it now, and `left` are the elements
+    /// in the lists.
+    pub(in crate::simulation) fn end_round(
+        &mut self,
+        (faults, options): (&Faults, &Options),
+        read: impl Fn(Subject) -> Option<i64>,
+        left: &[i64],
+        now: Now,
+    ) -> Result<(), String> {
+        let (promise, now) = (faults.promise(options), Duration::from_millis(now.ms));
+        let mut next = BTreeMap::new();
+        for (subject, mut operations) in std::mem::take(&mut self.operations) {
+            let value = read(subject);
+            let last = Operation { client: 0, action: Action::Read(value), called: now, returned: Some(now) };
+            let is_read = |operation: &Operation| matches!(operation.action, Action::Read(_));
+            let is_old = |write: &Operation| write.returned.is_some_and(|at| faults.is_old(at.as_millis() as u64));
+            if promise == Promise::Linearizable && faults.may_strand_replicas(options) {
+                let unknown = operations.iter().find(|write| write.returned.is_none());
+                operations.extend(unknown.map(|write| Operation { action: Action::DeleteUnseen, ..*write }));
+            }
+            let is_right = match promise {
+                Promise::Linearizable => self.is_linearizable(options, subject, &operations, last),
+                Promise::OldKeysStay if operations.iter().all(|operation| is_read(operation) || is_old(operation)) => {
+                    operations.retain(|operation| !is_read(operation));
+                    self.is_linearizable(options, subject, &operations, last)
                 }
-                _ => *operation,
+                // The winner of a whole database keeps its data.
+                _ => options.is_whole || value.is_none_or(|value| is_true(value, subject, &operations, faults)),
             };
-            let kept = operations.iter().filter(|operation| !self.may_be_undone(*subject, operation, operations));
-            let history: Vec<Operation> = kept.map(as_of_before).collect();
-            check(&history).err().map(|violation| (*subject, violation, history))
-        })
+            if !is_right {
+                operations.iter().for_each(|operation| eprintln!("{operation:?}"));
+                return Err(format!("{promise:?} does not hold for {subject:?}, which is {value:?} now"));
+            }
+            let action = value.map_or(Action::DeleteUnseen, Action::Write);
+            let first = Operation { client: 0, action, called: Duration::ZERO, returned: Some(Duration::ZERO) };
+            next.insert(subject, vec![first]);
+        }
+        self.queues.check(left, promise == Promise::Linearizable)?;
+        // Owners evict at any time, and that invalidation may still be on its way.
+        let is_evicted = |subject: Subject| options.lacks_memory && read(subject).is_none();
+        let mut wrong = self.cache.values().filter(|(subject, cached)| read(*subject) != *cached);
+        if let Some((subject, cached)) = wrong.find(|(subject, _)| !is_evicted(*subject)) {
+            return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
+        }
+        (self.operations, self.ended) = (next, BTreeMap::from([(0, Duration::ZERO)]));
+        self.queues = Queues { pushed: left.iter().copied().collect(), ..Queues::default() };
+        Ok(())
+    }
+
+    /// Reads do not wait for replicas. So a read may return a write that no client has a reply for yet, and a failover
+    /// may then undo this write. Such reads are not checked. If replicas serve reads, a value may be seconds old.
+    fn is_linearizable(&self, options: &Options, subject: Subject, operations: &[Operation], last: Operation) -> bool {
+        let stale = if options.read_from == ReadFrom::Owner { Duration::ZERO } else { STALE_MAX };
+        let as_of_before = |operation: &Operation| match operation.action {
+            Action::Read(_) => Operation { called: operation.called.saturating_sub(stale), ..*operation },
+            _ => *operation,
+        };
+        let slot = options.slot_of(subject.slot);
+        let kept = operations.iter().filter(|operation| !self.may_be_undone(slot, operation, operations));
+        let history: Vec<Operation> = kept.map(as_of_before).chain([last]).collect();
+        check(&history).inspect_err(|violation| eprintln!("{violation:?}")).is_ok()
     }
 
     /// Whether a read has returned a write that no client had a reply for when the slot's next failover happened.
-    fn may_be_undone(&self, subject: Subject, read: &Operation, operations: &[Operation]) -> bool {
+    fn may_be_undone(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
@@ -187,7 +290,7 @@ impl History {
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,
         };
-        let failovers = self.failovers.get(&subject.slot()).map_or(&[][..], Vec::as_slice);
+        let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
         // An event at the same time as a failover may have been before or after it. A write without a reply is either
         // undone by the next failover, or stays.
@@ -203,4 +306,22 @@ impl History {
         // A read may run before a failover and get its reply after it: with its pipeline, or from a frozen node.
         [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
     }
+}
+
+/// Whether a value stems from a write that no acknowledged replacement or deletion has followed.
+fn is_true(value: i64, subject: Subject, operations: &[Operation], faults: &Faults) -> bool {
+    let counts = |write: &&Operation| {
+        let is_safe = |at: Duration| {
+            !faults.may_have_buried(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
+        };
+        matches!(write.action, Action::Write(_) | Action::Delete(_) | Action::DeleteUnseen)
+            && write.returned.is_some_and(is_safe)
+    };
+    let latest = operations.iter().filter(counts).map(|write| write.called).max().unwrap_or_default();
+    let is_source = |write: &&Operation| match write.action {
+        Action::Write(written) => written / VALUE_STEP == value / VALUE_STEP,
+        Action::Increment(_) | Action::IncrementUnseen => value < VALUE_STEP,
+        Action::Read(_) | Action::Delete(_) | Action::DeleteUnseen => false,
+    };
+    operations.iter().filter(is_source).any(|source| source.returned.is_none_or(|at| at >= latest))
 }

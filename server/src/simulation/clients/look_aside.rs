@@ -14,7 +14,7 @@ use rondache_protocol::resp::value::Value;
 
 use super::{
     Application, Now, Options,
-    ask::{Ask, Call, number_of, replies_of},
+    ask::{Ask, Call, Role, Subject, number_of, replies_of},
 };
 
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
@@ -53,7 +53,8 @@ pub(in crate::simulation) struct LookAside {
 }
 
 impl Application for LookAside {
-    fn next(&mut self, client: usize, random: &mut fastrand::Rng, _: &Options, host: usize, now: Now) -> Option<Call> {
+    fn next(&mut self, role: Role, random: &mut fastrand::Rng, _: &Options, host: usize, now: Now) -> Option<Call> {
+        let Role::Plain(client) = role else { return None };
         let ask = match self.loading.get(&client) {
             Some((done_ms, _)) if now.ms < *done_ms => return None,
             Some(_) => {
@@ -62,16 +63,20 @@ impl Application for LookAside {
                 self.rows.entry(set.slots()[0]).or_default().loads -= 1;
                 set
             }
-            None if client >= WRITERS => Ask::Get(random.choice(SLOTS)?),
+            None if client >= WRITERS => Ask::Get(Subject::hot(random.choice(SLOTS)?)),
             None if self.is_writing && random.u8(..12) == 0 => {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
                 let row = self.rows.entry(slot).or_default();
                 (row.version, row.written_ms) = (row.version + 1, None);
-                if self.is_unruly && random.bool() { Ask::Set(slot, row.version) } else { Ask::Delete(slot) }
+                if self.is_unruly && random.bool() {
+                    Ask::Set(Subject::hot(slot), row.version)
+                } else {
+                    Ask::Delete(Subject::hot(slot))
+                }
             }
             None => return None,
         };
-        Some(Call { client, asks: vec![ask], host, called_ms: now.ms })
+        Some(Call { client, role, asks: vec![ask], host, called_ms: now.ms })
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
@@ -86,7 +91,7 @@ impl Application for LookAside {
                 row.loads += 1;
                 assert!(self.is_unruly || row.loads <= 2, "a third load at a time: {}", told());
                 let load_ms = fastrand::u64(20..if self.is_unruly { 3 * WAIT_MS } else { WAIT_MS / 4 });
-                self.loading.insert(call.client, (now.ms + load_ms, Ask::Set(slot, row.version)));
+                self.loading.insert(call.client, (now.ms + load_ms, Ask::Set(Subject::hot(slot), row.version)));
             }
             Value::Bulk(text) => {
                 if row.written_ms.is_some_and(|written_ms| {
@@ -98,7 +103,7 @@ impl Application for LookAside {
             }
             _ if call.client < WRITERS => row.written_ms = Some(now.ms),
             _ => {
-                if *ask != Ask::Set(slot, row.version) {
+                if *ask != Ask::Set(Subject::hot(slot), row.version) {
                     row.outdated_ms = now.ms;
                 }
             }

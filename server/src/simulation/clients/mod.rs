@@ -4,6 +4,7 @@
 mod ask;
 mod history;
 pub(super) mod look_aside;
+mod queues;
 
 use std::{
     pin::Pin,
@@ -18,8 +19,9 @@ use rondache_protocol::{
 
 use self::ask::Call;
 pub(super) use self::{
-    ask::{Subject, tag_of},
+    ask::{Role, Subject, queue_of, replies_of, tag_of, value_of},
     history::{History, SeenError, Timed, Told},
+    queues::QUEUE_SLOTS,
 };
 use super::{
     node::{Now, SimNode, bus_addr},
@@ -32,6 +34,7 @@ use crate::{
         withheld::{self, Withheld},
     },
     remote::{
+        batch::write_failure,
         entry::{Entry, Progress},
         links::RemoteBatchKey,
     },
@@ -49,7 +52,7 @@ pub(super) trait Application {
     /// The next requests of an idle client, if it has any.
     fn next(
         &mut self,
-        client: usize,
+        role: Role,
         random: &mut fastrand::Rng,
         options: &Options,
         host: usize,
@@ -60,8 +63,16 @@ pub(super) trait Application {
 }
 
 impl Application for History {
-    fn next(&mut self, _: usize, random: &mut fastrand::Rng, options: &Options, host: usize, now: Now) -> Option<Call> {
-        Some(self.draw(random, options, host, now))
+    fn next(
+        &mut self,
+        role: Role,
+        random: &mut fastrand::Rng,
+        options: &Options,
+        host: usize,
+        now: Now,
+    ) -> Option<Call> {
+        let asks = self.draw(role, random, options);
+        (!asks.is_empty()).then(|| self.call(role, asks, host, now))
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
@@ -75,8 +86,10 @@ enum State {
     },
     /// The guard of a frozen node holds the command back.
     Held(Call),
-    /// A read waits at its entry node for another client's load, since this time.
+    /// The command is blocked at its entry node, since this time.
     Blocked(Call, Blocked, u64),
+    /// It has this reply, for which replicas have to confirm its write.
+    Unblocked(Call, Vec<u8>, Confirming),
     Waiting(Call, RemoteBatchKey),
     Confirming(Call, RemoteBatchKey, Confirming),
 }
@@ -89,14 +102,14 @@ struct Connection {
 }
 
 pub(super) struct Client {
-    number: usize,
+    role: Role,
     connection: Option<Connection>,
     state: State,
 }
 
 impl Client {
-    pub(super) fn new(number: usize, now: Now) -> Self {
-        Self { number, connection: None, state: State::Idle { until_ms: now.ms } }
+    pub(super) fn new(role: Role, now: Now) -> Self {
+        Self { role, connection: None, state: State::Idle { until_ms: now.ms } }
     }
 
     /// The host that the client is connected to.
@@ -109,10 +122,24 @@ impl Client {
         matches!(self.state, State::Idle { .. })
     }
 
-    pub(super) fn connect(&mut self, host: usize, node: &SimNode) {
+    pub(super) fn connect(&mut self, host: usize, node: &SimNode, history: &mut History) {
         let client = node.node.clients.admit(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
-        let session = Session::logged_in(client);
+        let mut session = Session::logged_in(client);
+        if self.role == Role::Caching {
+            node.run_in(&mut session, "HELLO 3");
+            assert_eq!(node.run_in(&mut session, "CLIENT TRACKING ON").as_bytes(), Some(&b"OK"[..]));
+            history.cache.clear();
+        }
         self.connection = Some(Connection { host, life: node.identity, session });
+    }
+
+    /// Takes the invalidations that have arrived. As on a real connection, they wait for a reply that is under way.
+    pub(super) fn take_mail(&mut self, history: &mut History) {
+        if let Some(connection) = self.connection.as_ref().filter(|_| self.is_idle() && self.role == Role::Caching) {
+            let mut mail = Vec::new();
+            assert!(connection.session.client.mailbox.take(&mut mail).is_none());
+            history.note_invalidations(replies_of(&mail));
+        }
     }
 
     /// The client's node has ended.
@@ -120,9 +147,12 @@ impl Client {
         self.connection = None;
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms + PAUSE_MS });
         match state {
-            State::Waiting(call, _) | State::Confirming(call, ..) => history.note_lost(&call, now),
+            State::Waiting(call, _)
+            | State::Confirming(call, ..)
+            | State::Blocked(call, ..)
+            | State::Unblocked(call, ..) => history.note_lost(&call, now),
             // The node has not executed it.
-            State::Idle { .. } | State::Held(_) | State::Blocked(..) => {}
+            State::Idle { .. } | State::Held(_) => {}
         }
     }
 
@@ -140,7 +170,7 @@ impl Client {
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
-            State::Idle { .. } => match application.next(self.number, random, options, connection.host, now) {
+            State::Idle { .. } => match application.next(self.role, random, options, connection.host, now) {
                 Some(call) => self.ask(call, &mut connection, node, application, now),
                 None => State::Idle { until_ms: now.ms },
             },
@@ -151,12 +181,24 @@ impl Client {
                 }
                 if let Ok(answer) = blocked.reply.try_recv() {
                     blocked.leave(&node.node);
-                    application.take_replies(&call, &answer.reply, now);
-                    State::Idle { until_ms: now.ms + PAUSE_MS }
+                    State::Unblocked(call, answer.reply, confirming(node, answer.withheld))
                 } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
                     State::Held(call)
                 } else {
                     State::Blocked(call, blocked, since_ms)
+                }
+            }
+            State::Unblocked(call, mut reply, mut confirming) => {
+                match confirming.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Pending => State::Unblocked(call, reply, confirming),
+                    Poll::Ready(unconfirmed) => {
+                        if let Some(write) = unconfirmed.first() {
+                            reply.clear();
+                            write_failure(write.failure(), false, &mut reply);
+                        }
+                        application.take_replies(&call, &reply, now);
+                        State::Idle { until_ms: now.ms + PAUSE_MS }
+                    }
                 }
             }
             State::Held(call) => self.ask(call, &mut connection, node, application, now),
@@ -224,14 +266,8 @@ impl Client {
         let (progress, came_home) = (entry.go_on(key, now.instant), entry.came_home);
         match progress {
             Progress::Waiting => State::Waiting(call, key),
-            Progress::Written(mut withheld) => {
-                let of = Arc::clone(&node.node);
-                let confirming = async move {
-                    withheld::wait(&of, &mut withheld, withheld::patience(&of)).await;
-                    withheld
-                };
-                State::Confirming(call, key, Box::pin(confirming))
-            }
+            Progress::Partial => unreachable!("simulated values are short"),
+            Progress::Written(withheld) => State::Confirming(call, key, confirming(node, withheld)),
             Progress::Through | Progress::Gone => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
@@ -245,4 +281,13 @@ impl Client {
             }
         }
     }
+}
+
+/// Waits for the replicas. Returns the writes that they have not confirmed.
+fn confirming(node: &SimNode, mut withheld: Vec<Withheld>) -> Confirming {
+    let node = Arc::clone(&node.node);
+    Box::pin(async move {
+        withheld::wait(&node, &mut withheld, withheld::patience(&node)).await;
+        withheld
+    })
 }

@@ -21,10 +21,19 @@ use rondache_cluster::{
         Membership, Output, Tuning,
         exchange::{Entry, Exchange},
     },
-    plane::{PlaneEvent, Row},
+    plane::Event,
     simulation::{Favourites, shows_steps},
+    table::Row,
 };
-use rondache_protocol::bus::{hello::VERSIONS, identity::Identity, replicate::SlotPosition};
+use rondache_protocol::{
+    bus::{
+        hello::VERSIONS,
+        identity::{ClusterId, Identity},
+        replicate::SlotPosition,
+    },
+    resp::value::Value,
+    slot::WholeDatabases,
+};
 use rondache_store::{
     evict::Scope,
     replicate::Role,
@@ -32,11 +41,13 @@ use rondache_store::{
 };
 
 use self::streams::Streams;
-use super::world::Options;
+use super::{clients::replies_of, world::Options};
 use crate::{
+    clients::session::Session,
     cluster::{
         bus::control::Control,
         routing::{PeerIndex, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
+        shared_catalog::Outbox,
         thread::seeds::Founding,
     },
     config::{cluster::ClusterSettings, settings::Settings},
@@ -48,6 +59,7 @@ use crate::{
     },
     replication::{Outlets, Replication, mover::Mover, plane::Plane},
     runtime::cluster::coordination,
+    session::{execute::Tools, harness::run_on},
     system::clock,
 };
 
@@ -104,6 +116,7 @@ pub(super) struct SimNode {
     /// Set if its host has saved a cluster.
     pub(super) founding: Option<Founding>,
     lacks_memory: bool,
+    whole: WholeDatabases,
     guarding: Guarding,
     reads_chosen_by: ChosenBy,
     plane: Plane,
@@ -151,6 +164,7 @@ impl SimNode {
             identity,
             version: 0,
             name: format!("host-{host}"),
+            is_name_configured: true,
             addrs: Addrs {
                 client: addr(6379),
                 redirect: addr(7379),
@@ -160,16 +174,20 @@ impl SimNode {
                 tls: None,
             },
             weight: WEIGHT_ONE,
+            capacity: Default::default(),
+            dir_id: None,
             zone: String::new(),
             is_leaving: false,
             protocol: VERSIONS,
         };
         let (slots, replicas) = (options.slots, options.replicas);
-        let settings = CoordinatorSettings { slots, replicas, policy, ..CoordinatorSettings::default() };
+        let whole_slots = options.is_whole.then_some(0).into_iter().collect();
+        let tuning = Tuning { forget_after: options.forget_after, ..Tuning::default() };
+        let settings = CoordinatorSettings { slots, replicas, policy, whole_slots, ..CoordinatorSettings::default() };
         Self {
             identity,
             coordinator: Coordinator::new(identity, settings, Box::new(Favourites), fastrand::u64(..)),
-            membership: Membership::new(me, Tuning::default(), fastrand::u64(..), now.ms),
+            membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
             worker: Worker::without_sockets(&node),
             streams: Streams::default(),
             forwards: Forwards::default(),
@@ -180,6 +198,7 @@ impl SimNode {
             ends_ms: None,
             founding: None,
             lacks_memory: options.lacks_memory,
+            whole: WholeDatabases::from_bits(options.is_whole.into()),
             guarding: Guarding::default(),
             reads_chosen_by: ChosenBy::default(),
             plane: Plane::new(replication.clone()),
@@ -194,13 +213,15 @@ impl SimNode {
 
     /// Starts as the first node of a cluster.
     pub(super) fn found(&mut self, now: Now) {
-        self.enter(now, Vec::new());
+        self.mark_joined(true);
+        self.membership.on_welcome(now.ms, Vec::new());
+        self.after_gossip(now);
         self.drive(now, |coordinator, io| coordinator.found(io));
     }
 
     /// Starts its former cluster again, whose other members count as dead.
     pub(super) fn found_again(&mut self, now: Now, saved: Vec<MemberInfo>) {
-        self.mark_joined();
+        self.mark_joined(true);
         self.drive(now, |coordinator, io| coordinator.found_again(io));
         self.enter(now, saved.into_iter().map(|info| Entry { info, renewal: 0, dead_for_ms: Some(0) }).collect());
     }
@@ -215,7 +236,7 @@ impl SimNode {
     /// The node has joined a cluster with these members.
     pub(super) fn enter(&mut self, now: Now, members: Vec<Entry>) {
         if !self.is_joined {
-            self.mark_joined();
+            self.mark_joined(false);
         } else if self.founding.is_none() {
             return;
         }
@@ -223,9 +244,10 @@ impl SimNode {
         self.after_gossip(now);
     }
 
-    fn mark_joined(&mut self) {
+    fn mark_joined(&mut self, is_founder: bool) {
         self.is_joined = true;
-        assert!(self.node.store.reseed(HASH_SEED, Default::default()), "nothing was served before");
+        assert!(self.node.store.reseed(HASH_SEED, self.whole), "nothing was served before");
+        self.node.cluster.catalog.enter(ClusterId(1), is_founder, &self.node.settings);
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<Entry> {
@@ -253,7 +275,17 @@ impl SimNode {
             Control::Coordinator(message) if self.is_joined => {
                 self.drive(now, |coordinator, io| coordinator.message(io, from, message));
             }
+            Control::Catalog(message) if self.is_joined => {
+                self.send_catalog(self.node.cluster.catalog.on_message(from, message, &self.node.settings));
+            }
             _ => {}
+        }
+    }
+
+    fn send_catalog(&mut self, messages: Outbox) {
+        for (to, message) in messages {
+            let receivers = to.map_or_else(|| self.others(), |to| vec![to]);
+            self.outbox.extend(receivers.into_iter().map(|to| Parcel::Control(to, Control::Catalog(message.clone()))));
         }
     }
 
@@ -281,6 +313,7 @@ impl SimNode {
         if self.is_joined && !Arc::ptr_eq(&view, &self.view) {
             self.view = view.clone();
             coordination::take_in(&view, &self.replication);
+            self.node.cluster.catalog.see(&view);
             self.drive(now, |coordinator, io| coordinator.view_changed(io, view));
             self.tell_workers();
         }
@@ -300,7 +333,11 @@ impl SimNode {
     /// Calls the coordinator, and takes the messages that it wants to send.
     fn drive(&mut self, now: Now, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let mut out = Vec::new();
-        act(&mut self.coordinator, &mut Io { now_ms: now.ms, plane: &mut self.plane, out: &mut out });
+        let io = &mut Io { now_ms: now.ms, plane: &mut self.plane, out: &mut out };
+        if self.node.cluster.guard.take_long_gap() {
+            self.coordinator.thaw(io);
+        }
+        act(&mut self.coordinator, io);
         for Outgoing { to, message } in out {
             let receivers = match to {
                 To::One(to) => vec![to],
@@ -336,7 +373,10 @@ impl SimNode {
         }
         if age_ms.is_multiple_of(BEAT_MS) {
             self.replication.beat(clock::unix_ms());
+            let question = |to| (Some(to), self.node.cluster.catalog.question());
+            self.send_catalog(random.choice(self.others()).map(question).into_iter().collect());
         }
+        self.send_catalog(self.node.cluster.catalog.take_news());
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
             // Real control links are connected again and again while they are down.
             self.outbox.extend(self.others().into_iter().map(Parcel::Probe));
@@ -352,12 +392,13 @@ impl SimNode {
         let awaited = self.node.cluster.awaited.slots();
         self.drive(now, |coordinator, io| coordinator.replicate_first(io, &awaited));
         self.drive(now, Coordinator::tick);
+        self.plane.tend_changes(self.coordinator.is_calm());
         self.tell_workers();
         let read_from = self.node.settings.load().cluster.read_from;
         self.reads_chosen_by.look(&self.node.cluster, (self.coordinator.table(), self.view.as_ref()), read_from);
         let has_takers =
             self.view.live().any(|member| member.info.identity != self.identity && !member.info.is_leaving);
-        if self.is_leaving && self.ends_ms.is_none() && (self.coordinator.has_left() || !has_takers) {
+        if self.is_leaving && self.ends_ms.is_none() && (self.coordinator.slots_held() == 0 || !has_takers) {
             self.coordinator.depart();
             self.membership.depart(now.ms);
             self.after_gossip(now);
@@ -367,21 +408,21 @@ impl SimNode {
 
     /// Passes the data plane's events to the coordinator, and then updates other nodes and the routes.
     pub(super) fn take_events(&mut self, now: Now) {
-        while let Ok(event) = self.outlets.events.try_recv() {
-            self.on_event(now, event);
+        while let Ok((slot, event)) = self.outlets.events.try_recv() {
+            self.on_event(now, slot, event);
         }
-        if self.coordinator.has_new_owner() {
-            self.drive(now, Coordinator::announce);
+        if self.coordinator.has_urgent_news() {
+            self.drive(now, Coordinator::flush);
         }
         self.plane.publish_routes();
         self.end_fence();
     }
 
-    fn on_event(&mut self, now: Now, event: PlaneEvent) {
+    fn on_event(&mut self, now: Now, slot: u16, event: Event) {
         if shows_steps() {
-            eprintln!("{} {:?} {event:?}", now.ms, self.identity);
+            eprintln!("{} {:?} {slot} {event:?}", now.ms, self.identity);
         }
-        self.drive(now, |coordinator, io| coordinator.plane_event(io, event));
+        self.drive(now, |coordinator, io| coordinator.plane_event(io, slot, event));
     }
 
     /// The work that the node has not finished.
@@ -395,6 +436,19 @@ impl SimNode {
     pub(super) fn standing(&self, slot: u16) -> (Role, SlotPosition, Option<Row>) {
         let (role, at) = self.node.store.control(slot, |control| (control.role(), control.position()));
         (role, at, self.coordinator.table().row(slot))
+    }
+
+    /// Runs a command on this node's own data, at a time before all deadlines.
+    pub(super) fn run_in(&self, session: &mut Session, line: &str) -> Value {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, |ks| ks.circumstances.now_ms = 0);
+        replies_of(&reply).remove(0)
+    }
+
+    /// The same, on a connection of its own.
+    pub(super) fn run_alone(&self, line: &str) -> Value {
+        let addr = self.membership.me().addrs.bus;
+        self.run_in(&mut Session::logged_in(self.node.clients.unlisted(addr, addr, 0)), line)
     }
 
     /// Whether the node executes the slot's commands at this moment.
@@ -418,6 +472,10 @@ impl SimNode {
     pub(in crate::simulation) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
+        // As in `remote/broadcast.rs`.
+        for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
+            self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);
+        }
         let started = self.worker.links.take_to_start().into_iter();
         started.filter_map(|peer| routing.peer(peer).map(|known| (peer, known.identity))).collect()
     }
@@ -455,10 +513,12 @@ impl SimNode {
     }
 
     pub(in crate::simulation) fn on_link_broken(&mut self, now: Now, wire: u64) {
-        self.forwards.serving.remove(&wire);
+        if let Some(serving) = self.forwards.serving.remove(&wire) {
+            self.node.hub.tracking.remove_follower(&serving.late);
+        }
         self.forwards.open.retain(|open| *open != wire);
-        if let Some(peer) = self.forwards.dialled.remove(&wire) {
-            self.worker.links.lose(peer, now.instant);
+        if self.forwards.dialled.remove(&wire).is_some_and(|peer| self.worker.links.lose(peer, now.instant)) {
+            self.node.hub.tracking.invalidate_after_gap();
         }
     }
 

@@ -9,6 +9,8 @@ use crate::{cluster::thread::seeds::Founding, simulation::node::SimNode};
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
+/// With a greater percentage of lost messages any node may be taken for dead.
+const HARMLESS_LOSS_MAX: u8 = 5;
 
 impl World {
     /// Adds a host with a node. The first node starts the cluster, and later ones join it.
@@ -30,7 +32,7 @@ impl World {
         } else {
             node.seek(now)
         }
-        node.founding = (!self.hosts[host].saved.is_empty()).then(|| Founding::new(true));
+        node.founding = (!self.hosts[host].saved.is_empty()).then(|| Founding::new(true, 1));
         self.places.insert(node.identity, host);
         self.hosts[host].node = Some(node);
         self.hosts[host].inbox.clear();
@@ -44,6 +46,10 @@ impl World {
         if self.options.saves_cluster && node.is_joined {
             let members = node.view.members.values().map(|member| MemberInfo::clone(&member.info));
             self.hosts[host].saved = members.filter(|info| info.identity != node.identity).collect();
+        }
+        if self.faults.faulty.contains(&host) {
+            self.faults.killed.insert(node.identity);
+            self.faults.killed_ms = self.now_ms;
         }
         self.end_wires_of(&node.identity);
         let now = self.now();
@@ -88,6 +94,7 @@ impl World {
     /// Kills a node, even if too few are left for a quorum.
     pub(in crate::simulation) fn kill(&mut self, host: usize) {
         self.note(&("kill", host));
+        self.faults.note([host], self.now_ms);
         self.end(host);
     }
 
@@ -95,8 +102,7 @@ impl World {
     pub(in crate::simulation) fn crash(&mut self, host: usize) -> bool {
         let is_allowed = self.may_miss_one();
         if is_allowed {
-            self.note(&("crash", host));
-            self.end(host);
+            self.kill(host);
         }
         is_allowed
     }
@@ -141,6 +147,7 @@ impl World {
 
     pub(in crate::simulation) fn freeze(&mut self, host: usize, ms: u64) {
         self.note(&("freeze", host, ms));
+        self.faults.note([host], self.now_ms);
         self.hosts[host].frozen_until_ms = self.now_ms + ms;
     }
 
@@ -153,6 +160,13 @@ impl World {
 
     pub(in crate::simulation) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
         self.note(&("cut off", side, is_one_way));
+        let rest: BTreeSet<usize> = (0..self.hosts.len()).filter(|host| !side.contains(host)).collect();
+        let nodes_on =
+            |hosts: &&BTreeSet<usize>| self.staying().into_iter().filter(|host| hosts.contains(host)).count();
+        let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
+        self.faults.note(smaller.iter().copied(), self.now_ms);
+        self.faults.has_cut = true;
+        self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.avoided);
         self.network.cut_off(side, self.hosts.len(), is_one_way);
     }
 
@@ -167,6 +181,10 @@ impl World {
     /// Makes some links slow, and all of them lossy and unordered.
     pub(in crate::simulation) fn spoil_links(&mut self, loss_max: u8, slow_ms_max: u64) {
         self.note(&"spoil links");
+        if loss_max > HARMLESS_LOSS_MAX {
+            self.faults.note(0..self.hosts.len(), self.now_ms);
+            self.faults.has_cut = true;
+        }
         self.network.loss = self.random.u8(..=loss_max);
         self.network.disorder = self.random.u8(..50);
         for from in 0..self.hosts.len() {

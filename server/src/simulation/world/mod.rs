@@ -2,26 +2,29 @@
 
 mod acts;
 mod carrying;
+mod catalog;
+mod faults;
 mod verdict;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rondache_cluster::{
     member::MemberInfo,
-    membership::exchange::Entry,
+    membership::{Tuning, exchange::Entry},
     simulation::{Network, shows_steps},
 };
 use rondache_protocol::bus::{codec, identity::Identity};
 use tokio::{runtime::Runtime, time::advance};
 use xxhash_rust::xxh3::Xxh3;
 
-use self::verdict::Checks;
+pub(super) use self::faults::{Faults, Promise};
+use self::{catalog::Operator, verdict::Checks};
 use super::{
-    clients::{Application, Client, History, look_aside::LookAside},
+    clients::{Application, Client, History, Role, look_aside::LookAside},
     node::{Now, SimNode},
     wires::{Signal, Wires},
 };
@@ -66,6 +69,16 @@ pub(super) struct Options {
     pub(super) saves_cluster: bool,
     /// Whether replicas are short of memory from time to time, and ask their owners to evict.
     pub(super) lacks_memory: bool,
+    /// Whether the clients' database is whole. All keys are in slot 0 then.
+    pub(super) is_whole: bool,
+    pub(super) forget_after: Duration,
+}
+
+impl Options {
+    /// The slot that holds the keys with the hash tag of this one.
+    pub(super) fn slot_of(&self, tagged: u16) -> u16 {
+        if self.is_whole { 0 } else { tagged }
+    }
 }
 
 impl Default for Options {
@@ -82,8 +95,26 @@ impl Default for Options {
             is_shielded: false,
             saves_cluster: false,
             lacks_memory: false,
+            is_whole: false,
+            forget_after: Tuning::default().forget_after,
         }
     }
+}
+
+/// Something that has to happen in a scenario, or it would show nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Situation {
+    /// A round was checked against this promise.
+    Checked(Promise),
+    Failover,
+    EmptyBeginning,
+    /// Two nodes executed one slot at the same time.
+    TwoOwners,
+    /// A winner deleted keys that the loser had replaced.
+    Outdated,
+    /// The nodes on one side of a cut forgot the others.
+    Forgotten,
+    Eviction,
 }
 
 /// A machine with an address, clocks, and at most one node.
@@ -127,8 +158,11 @@ pub(super) struct World {
     pub(super) random: fastrand::Rng,
     /// Whether only one fault happens at a time. Then no data may be lost, and no client may see an error.
     pub(super) is_strict: bool,
-    /// Whether more nodes were missing at a time than writes have replicas. Then acknowledged writes may be lost.
-    pub(super) is_lossy: bool,
+    /// The faults of the present round.
+    faults: Faults,
+    operator: Operator,
+    /// The situations that the run has reached.
+    pub(super) reached: BTreeSet<Situation>,
     pub(super) history: History,
     pub(super) look_aside: LookAside,
     pub(super) network: Network,
@@ -136,7 +170,6 @@ pub(super) struct World {
     pub(super) options: Options,
     pub(super) now_ms: u64,
     seed: u64,
-    began: Instant,
     runtime: Runtime,
     queue: BTreeMap<(u64, u64), Event>,
     sent: u64,
@@ -159,7 +192,9 @@ impl World {
         Self {
             random: fastrand::Rng::with_seed(seed),
             is_strict: false,
-            is_lossy: false,
+            faults: Faults::default(),
+            operator: Operator::default(),
+            reached: BTreeSet::new(),
             history: History::default(),
             look_aside: LookAside::default(),
             network: Network::default(),
@@ -167,7 +202,6 @@ impl World {
             options,
             now_ms: 1_000,
             seed,
-            began: Instant::now(),
             runtime: runtime.expect("a runtime"),
             queue: BTreeMap::new(),
             sent: 0,
@@ -184,13 +218,25 @@ impl World {
     /// Starts a cluster and its clients.
     pub(super) fn start(&mut self, nodes: usize) {
         (0..nodes).for_each(|_| self.add_host());
+        self.faults = Faults::among(nodes);
         let now = self.now();
-        self.clients = (0..self.options.clients).map(|number| Client::new(number, now)).collect();
+        let special = [Role::Consumer, Role::Consumer, Role::Caching];
+        let roles =
+            (0..self.options.clients).map(Role::Plain).chain(special.into_iter().filter(|_| !self.options.is_shielded));
+        self.clients = roles.map(|role| Client::new(role, now)).collect();
     }
 
     pub(super) fn run(&mut self, ms: u64) {
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
+            self.step();
+        }
+    }
+
+    /// Runs while a condition holds, for `max_ms` at most.
+    fn run_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
+        let until_ms = self.now_ms + max_ms;
+        while holds(self) && self.now_ms < until_ms {
             self.step();
         }
     }
@@ -221,12 +267,10 @@ impl World {
     /// Starts the clients again, or stops them after their present commands.
     pub(super) fn let_clients(&mut self, go_on: bool) {
         self.are_clients_on = go_on;
-        let until_ms = self.now_ms + 20_000;
-        while !go_on && self.clients.iter().any(|client| !client.is_idle()) {
-            self.step();
-            if self.now_ms > until_ms {
-                self.fail("a client's command has no end");
-            }
+        let is_waiting = |world: &Self| !go_on && world.clients.iter().any(|client| !client.is_idle());
+        self.run_while(20_000, is_waiting);
+        if is_waiting(self) {
+            self.fail("a client's command has no end");
         }
     }
 
@@ -247,7 +291,7 @@ impl World {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now { ms: self.now_ms, instant: self.began + Duration::from_millis(self.now_ms) }
+        Now { ms: self.now_ms, instant: simulated::instant_at(BEGAN_BOOT_MS + self.now_ms) }
     }
 
     pub(super) fn is_running(&self, host: usize) -> bool {
@@ -281,6 +325,9 @@ impl World {
         }
         self.look_at_wires();
         self.place_clients();
+        if self.are_clients_on && !self.options.is_shielded && self.random.u64(..catalog::CHANGE_MS / STEP_MS) == 0 {
+            self.change_catalog();
+        }
         self.check_step();
     }
 
@@ -337,6 +384,8 @@ impl World {
                 client.go_on(node, application, now, &mut self.random, &self.options);
             }
         }
+        let own = self.clients.iter_mut().filter(|client| client.host() == Some(host));
+        own.for_each(|client| client.take_mail(&mut self.history));
         for timed in std::mem::take(&mut self.history.timed) {
             self.note_deadline(timed);
         }
@@ -357,7 +406,7 @@ impl World {
             if let Some(host) = self.random.choice(&good) {
                 self.look_at_clocks_of(*host);
                 if let Some(node) = &self.hosts[*host].node {
-                    self.clients[at].connect(*host, node);
+                    self.clients[at].connect(*host, node, &mut self.history);
                 }
             }
         }

@@ -1,47 +1,41 @@
 //! The invariants of a simulated cluster, and the conditions for a settled one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering::Relaxed,
+};
 
-use rondache_cluster::{coordinator::placement::Placement, plane::Row};
-use rondache_protocol::bus::identity::Identity;
+use rondache_cluster::{coordinator::placement::Placement, table::Row};
+use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use rondache_store::replicate::testing::content_of;
 
-use super::{BEGAN_UNIX_MS, World};
-use crate::{
-    clients::session::Session,
-    config::cluster::ReadFrom,
-    session::{
-        execute::Tools,
-        harness::{run_on, show_reply},
-    },
-    simulation::{
-        clients::{SeenError, Timed, tag_of},
-        node::SimNode,
-    },
+use super::{BEGAN_UNIX_MS, Faults, Situation, World};
+use crate::simulation::{
+    clients::{QUEUE_SLOTS, SeenError, Subject, Timed, queue_of, tag_of, value_of},
+    node::SimNode,
 };
 
 /// The longest time that a slot may have no executor if only one fault happens at a time: 2 s until the death is
 /// confirmed, and then the failover.
 const IDLE_MAX_MS: u64 = 3_500;
-/// How old the value of a read from a replica may be. A replica whose stream has broken does not know what it lacks
-/// until the stream is connected again, or its owner has dropped the replica.
-const STALE_MAX_MS: u64 = 3_000;
-/// How long a node may keep the data of a replica that no owner knows any more: first as a replica, then as a spare.
-const ABANDONED_MAX_MS: u64 = 19_000;
+/// The longest time for which two nodes that have a quorum, and see each other, may execute one slot.
+const TWO_WRITERS_MAX_MS: u64 = 3_500;
+/// How long a node may keep data that the slot's row does not name.
+const ABANDONED_MAX_MS: u64 = 2_000;
 /// How often the slot tables are checked.
 const LOOK_MS: u64 = 50;
 
 /// The state of the checks.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// The owner of each slot and epoch, by claims that are not provisional.
+    /// The owner of each slot and epoch.
     firm: BTreeMap<(u16, u64), Identity>,
     /// The failovers that were recorded: slot, epoch and new owner.
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots without an executor, and since when.
     idle_since_ms: BTreeMap<u16, u64>,
-    /// The number of errors that were checked.
-    errors: usize,
+    /// When each slot last had no two such executors.
+    single_ms: BTreeMap<u16, u64>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
 }
@@ -49,35 +43,75 @@ pub(super) struct Checks {
 impl World {
     pub(super) fn check_step(&mut self) {
         self.note_failovers();
-        if !self.is_strict {
-            self.checks.idle_since_ms.clear();
-            return;
-        }
         // A frozen node that has lost a slot cannot know what became of the writes that it was executing.
         let was_frozen = |error: &SeenError| {
             error.reply.contains("UNKNOWN") && error.called_ms < self.hosts[error.host].frozen_until_ms
         };
-        let mut errors = self.history.errors[self.checks.errors..].iter();
-        let unexcused = errors.find(|error| !was_frozen(error));
-        self.checks.errors = self.history.errors.len();
-        if let Some(error) = unexcused {
+        if let Some(error) = self.history.errors.iter().find(|error| self.is_strict && !was_frozen(error)) {
             let views: Vec<_> =
                 self.nodes().map(|(host, node)| (host, node.others(), node.view.has_quorum())).collect();
             let SeenError { host, called_ms, reply } = error;
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
+        self.history.errors.clear();
         if self.now_ms.is_multiple_of(LOOK_MS) {
             self.check_owners();
+            self.note_situations();
         }
         for slot in 0..self.options.slots {
             self.check_executors(slot);
         }
     }
 
-    /// If `is_strict` is set, later errors and slots without an executor make the run fail.
-    pub(in crate::simulation) fn be_strict(&mut self, is_strict: bool) {
-        self.is_strict = is_strict;
-        self.checks.errors = self.history.errors.len();
+    fn note_situations(&mut self) {
+        let of_node = |(_, node): (usize, &SimNode)| {
+            let failovers = node.coordinator.progress().failovers;
+            [
+                (Situation::Failover, failovers.firm + failovers.provisional),
+                (Situation::EmptyBeginning, failovers.cold),
+                (Situation::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
+                (Situation::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
+            ]
+        };
+        let counts: Vec<(Situation, u64)> = self.nodes().flat_map(of_node).collect();
+        self.reached.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(situation, _)| situation));
+    }
+
+    /// Ends a round: stops the clients, checks all that they were told against the promise for the round's faults, and
+    /// starts them again. The faults must be over.
+    pub(in crate::simulation) fn end_round(&mut self) {
+        self.let_clients(false);
+        self.run(500);
+        self.check_catalog();
+        let (mut history, promise) = (std::mem::take(&mut self.history), self.faults.promise(&self.options));
+        let elements = |slot: u16| match self.executor(slot).run_alone(&format!("LRANGE {} 0 -1", queue_of(slot))) {
+            Value::Array(elements) => elements.iter().filter_map(value_of).collect::<Vec<i64>>(),
+            other => panic!("LRANGE was answered {other:?}"),
+        };
+        let left: Vec<i64> = QUEUE_SLOTS.into_iter().flat_map(elements).collect();
+        let read = |subject: Subject| value_of(&self.executor(subject.slot).run_alone(&subject.read()));
+        if let Err(why) = history.end_round((&self.faults, &self.options), read, &left, self.now()) {
+            self.fail(&why);
+        }
+        self.note(&("checked", promise));
+        self.reached.insert(Situation::Checked(promise));
+        (self.history, self.faults) = (history, Faults::among(self.nodes().count()));
+        self.let_clients(true);
+    }
+
+    /// The node that executes the commands for a slot's hash tag.
+    fn executor(&self, tagged: u16) -> &SimNode {
+        self.owner(self.options.slot_of(tagged))
+    }
+
+    fn owner(&self, slot: u16) -> &SimNode {
+        let executes = |(host, node): &(usize, &SimNode)| {
+            self.look_at_clocks_of(*host);
+            node.executes(slot)
+        };
+        self.nodes()
+            .find(executes)
+            .map_or_else(|| self.fail(&format!("no node executes slot {slot}")), |(_, node)| node)
     }
 
     /// Records failovers. Their claims are provisional at first.
@@ -85,10 +119,7 @@ impl World {
         let mut taken = Vec::new();
         for (_, node) in self.nodes() {
             let table = node.coordinator.table();
-            let is_taken = |slot: &u16| {
-                table.owner(*slot) == Some(node.identity)
-                    && table.claim(*slot).is_some_and(|claim| claim.provisional > 0)
-            };
+            let is_taken = |slot: &u16| table.owner(*slot) == Some(node.identity) && table.is_provisional(*slot);
             taken.extend((0..self.options.slots).filter(is_taken).map(|slot| (slot, table.epoch(slot), node.identity)));
         }
         for failover in taken {
@@ -103,8 +134,7 @@ impl World {
         for node in self.hosts.iter().filter_map(|host| host.node.as_ref()).filter(|node| node.is_joined) {
             let table = node.coordinator.table();
             for slot in 0..self.options.slots {
-                let is_firm = table.claim(slot).is_some_and(|claim| claim.provisional == 0);
-                if is_firm && let Some(owner) = table.owner(slot) {
+                if let Some(owner) = table.owner(slot) {
                     owned.push((slot, table.epoch(slot), owner));
                 }
             }
@@ -118,15 +148,26 @@ impl World {
     }
 
     fn check_executors(&mut self, slot: u16) {
-        let executes = |host: &usize| {
+        let executes = |(host, node): &(usize, &SimNode)| {
             self.look_at_clocks_of(*host);
-            self.is_running(*host) && self.hosts[*host].node.as_ref().is_some_and(|node| node.executes(slot))
+            self.is_running(*host) && node.executes(slot)
         };
-        let executors: Vec<usize> = (0..self.hosts.len()).filter(executes).collect();
-        if executors.len() > 1 {
-            self.fail(&format!("slot {slot} is executed by the hosts {executors:?}"));
+        let nodes: Vec<&SimNode> = self.nodes().filter(executes).map(|(_, node)| node).collect();
+        let sees_rival = |node: &&SimNode| {
+            nodes.iter().any(|rival| rival.identity != node.identity && node.view.is_alive(&rival.identity))
+        };
+        let rivals = nodes.iter().copied().filter(sees_rival).filter(|node| node.view.has_quorum()).count();
+        let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
+        executors.iter().for_each(|node| self.faults.note_executor(slot, *node, self.now_ms));
+        self.reached.extend((executors.len() > 1).then_some(Situation::TwoOwners));
+        if rivals < 2 {
+            self.checks.single_ms.insert(slot, self.now_ms);
         }
-        if !executors.is_empty() {
+        let is_lasting = self.now_ms - self.checks.single_ms[&slot] > TWO_WRITERS_MAX_MS;
+        if is_lasting || executors.len() > 1 && self.is_strict {
+            self.fail(&format!("slot {slot} is executed by {executors:?}"));
+        }
+        if !executors.is_empty() || !self.is_strict {
             self.checks.idle_since_ms.remove(&slot);
             return;
         }
@@ -137,7 +178,7 @@ impl World {
         }
     }
 
-    fn nodes(&self) -> impl Iterator<Item = (usize, &SimNode)> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (usize, &SimNode)> {
         self.hosts.iter().enumerate().filter_map(|(host, at)| at.node.as_ref().map(|node| (host, node)))
     }
 
@@ -193,13 +234,7 @@ impl World {
     pub(in crate::simulation) fn check_replicated(&self) {
         let possible = self.options.replicas.min(self.nodes().count() - 1);
         for slot in 0..self.options.slots {
-            let executes = |(host, node): &(usize, &SimNode)| {
-                self.look_at_clocks_of(*host);
-                node.executes(slot)
-            };
-            let Some((_, owner)) = self.nodes().find(executes) else {
-                self.fail(&format!("nobody executes slot {slot}"))
-            };
+            let owner = self.owner(slot);
             let row = owner.coordinator.table().row(slot);
             let is_replica = |replica: &&Identity| {
                 self.nodes().any(|(_, node)| node.identity == **replica && node.node.cluster.routing.is_replica(slot))
@@ -215,25 +250,18 @@ impl World {
     /// Checks that replicas have the same data as their owners. The cluster must have settled, and the clients must be
     /// stopped.
     pub(in crate::simulation) fn check_replicas(&mut self) {
-        let until_ms = self.now_ms + ABANDONED_MAX_MS;
-        while self.leftover().is_some() && self.now_ms < until_ms {
-            self.step();
-        }
+        self.run_while(ABANDONED_MAX_MS, |world| world.leftover().is_some());
         if let Some((slot, host)) = self.leftover() {
             let held = self.hosts[host].node.as_ref().map(|node| node.standing(slot));
             self.fail(&format!("slot {slot}: host {host} holds something of it and is no copy: {held:?}"));
         }
         // Owners evict even without clients, so the streams must be quiet at the moment of the comparison.
-        let until_ms = self.now_ms + 2_000;
-        while self.nodes().any(|(_, node)| !node.has_quiet_streams()) && self.now_ms < until_ms {
-            self.step();
-        }
+        self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.has_quiet_streams()));
         if let Some(why) = self.unsettled() {
             self.fail(&format!("it was settled, and is so no more: {why}"));
         }
         for slot in 0..self.options.slots {
-            let owner = self.nodes().find(|(_, node)| node.executes(slot)).expect("a settled cluster").1;
-            let content = content_of(&owner.node.store, slot);
+            let content = content_of(&self.owner(slot).node.store, slot);
             for (host, node) in self.nodes() {
                 let held = content_of(&node.node.store, slot);
                 if node.node.cluster.routing.is_replica(slot) && held != content {
@@ -261,23 +289,10 @@ impl World {
     fn check_deadlines(&self) {
         for slot in 0..self.options.slots {
             let key = format!("{}ttl", tag_of(slot));
-            let (_, owner) = self.nodes().find(|(_, node)| node.executes(slot)).expect("a settled cluster");
-            let client =
-                owner.node.clients.unlisted(owner.membership.me().addrs.bus, owner.membership.me().addrs.bus, 0);
-            let mut session = Session::logged_in(client);
-            // A time before all deadlines, so that reading the keys does not expire them.
-            let mut run = |words: &[&[u8]]| {
-                let mut tools = Tools::new(0);
-                let reply = run_on(&owner.node, &mut session, &mut tools, words, |ks| ks.circumstances.now_ms = 0);
-                show_reply(&reply)
-            };
-            let value = run(&[b"GET", key.as_bytes()]);
-            let Some(value) = value.strip_suffix('|').and_then(|value| value.rsplit('|').next()?.parse::<i64>().ok())
-            else {
+            let run = |name: &str| self.executor(slot).run_alone(&format!("{name} {key}"));
+            let (Some(value), Value::Integer(deadline_ms)) = (value_of(&run("GET")), run("PEXPIRETIME")) else {
                 continue;
             };
-            let deadline = run(&[b"PEXPIRETIME", key.as_bytes()]);
-            let deadline_ms: i64 = deadline.trim_matches([':', '|']).parse().expect("a time");
             if let Some(latest_ms) = self.checks.deadlines.get(&(slot, value))
                 && (deadline_ms < 0 || deadline_ms as u64 > *latest_ms)
             {
@@ -303,16 +318,5 @@ impl World {
                 .map(|((_, skew), _)| *skew)
         });
         (BEGAN_UNIX_MS + self.now_ms).saturating_add_signed(skews.max().unwrap_or(0))
-    }
-
-    /// Checks that the clients' histories are linearizable.
-    pub(in crate::simulation) fn check_histories(&self) {
-        let stale_ms = if self.options.read_from == ReadFrom::Owner { 0 } else { STALE_MAX_MS };
-        if let Some((subject, violation, history)) = self.history.violation(stale_ms) {
-            for operation in &history {
-                eprintln!("{operation:?}");
-            }
-            self.fail(&format!("nobody can have seen this of {subject:?}: {violation:?}"));
-        }
     }
 }

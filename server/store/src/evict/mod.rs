@@ -53,8 +53,8 @@ use super::{
     bucket::{META_FREQUENCY, META_SMALL},
 };
 
-/// The command by which replicas learn of an eviction.
-pub const EVICTION_EFFECT: &[u8] = b"DEL";
+/// The command by which replicas learn of an eviction. A client's deletion is always a DEL.
+pub const EVICTION_EFFECT: &[u8] = b"UNLINK";
 
 /// The number of domains.
 const DOMAINS: usize = 4;
@@ -139,11 +139,6 @@ impl Evictor {
         META_SMALL
     }
 
-    /// Records that keys were added to main.
-    pub(super) fn count(&self, shard: usize, count: usize) {
-        self.domains[shard % DOMAINS].entries.fetch_add(count, Relaxed);
-    }
-
     /// Records that keys were removed, for whatever reason. Their records stay in the ring until they reach its head.
     pub(super) fn forget(&self, shard: usize, count: usize) {
         let entries = &self.domains[shard % DOMAINS].entries;
@@ -219,7 +214,8 @@ impl Store {
     /// be locked by the caller. Returns whether more are due.
     pub fn age_newcomers(&self) -> bool {
         let evictor = &self.evictor;
-        if !evictor.is_on.load(Acquire) {
+        // The calling thread may be the one whose script holds the shards.
+        if !evictor.is_on.load(Acquire) || self.is_overdue() {
             return false;
         }
         for _ in 0..AGED_PER_BATCH_MAX {

@@ -195,7 +195,10 @@ impl<'s> Keyspace<'s> {
             self.note_removal(key);
         }
         match self.locate(key) {
-            None => false,
+            None => {
+                self.note_absent(key);
+                false
+            }
             Some(place) => {
                 let entry = self.take_at(key, place);
                 self.discard(entry);

@@ -5,7 +5,7 @@
 //! of the command families apply the effects to a second node, and compare.
 
 use super::*;
-use crate::replicate::{EMPTY_EFFECT, append::Forwarded};
+use crate::replicate::{EMPTY_EFFECT, append::Forwarded, changes::Listed};
 
 impl<'s> Keyspace<'s> {
     /// Records an effect, which replaces the command's own words. Several calls append several effects.
@@ -15,7 +15,46 @@ impl<'s> Keyspace<'s> {
     pub fn effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
             self.pending.is_explicit = true;
+            self.list_change(key, ChangeKind::Lapse);
             self.pend(key.slot, args.iter().copied());
+        }
+    }
+
+    /// Adds a change of a key to the slot's change list. Without a client it is a lapse.
+    #[inline]
+    pub(crate) fn list_change(&mut self, key: &Key<'_>, kind: ChangeKind) {
+        if !self.store.records_effects() {
+            return;
+        }
+        let kind = if self.circumstances.client_id == 0 { ChangeKind::Lapse } else { kind };
+        let (store, at_ms, db) = (self.store, self.change_time_ms(), self.circumstances.db as u8);
+        // An owner counts the effect after the command, and a replica before.
+        let is_uncounted = self.expiry_role == ExpiryRole::Owner;
+        let shard = self.shard_mut(key.shard());
+        let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
+        shard.list_change(Listed { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
+    }
+
+    pub(crate) fn change_time_ms(&self) -> u32 {
+        match self.retention.now_boot_ms {
+            0 => self.store.changes().now_ms(),
+            now_ms => now_ms as u32,
+        }
+    }
+
+    /// Records that a client has deleted a key or a field that is not there. A node that this one is cut off from may
+    /// still have it.
+    pub fn note_absent(&mut self, key: &Key<'_>) {
+        if self.expiry_role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
+            self.list_change(key, ChangeKind::Absent);
+        }
+    }
+
+    /// Counts changes of a key that no client can watch, wait for or cache.
+    pub fn count_changes(&mut self, key: &Key<'_>, count: u64) {
+        if count > 0 {
+            self.counts.changes += count;
+            self.list_change(key, ChangeKind::Touch);
         }
     }
 
@@ -92,6 +131,12 @@ impl<'s> Keyspace<'s> {
     pub fn end_nested(&mut self, was_transaction: bool) {
         self.is_transaction = was_transaction;
         self.pending.is_explicit = true;
+    }
+
+    /// The memory of the effects that wait for the end of the running transaction or script, in bytes.
+    #[must_use]
+    pub fn pending_bytes(&self) -> usize {
+        self.pending.bytes()
     }
 
     /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked.

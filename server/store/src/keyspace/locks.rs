@@ -3,13 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::LOOK_INTERVAL;
 
 /// How long a command that already holds shards waits for the next one. Then it releases all of them and starts again,
 /// because a script may hold the missing shard and wait for one of these.
 const WAIT_WHILE_HOLDING: Duration = Duration::from_millis(2);
-
-/// How often a command that waits for a shard checks whether a script holds shards for too long.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<'s> Keyspace<'s> {
     /// Locks exactly one shard. Does nothing if it is already the only one.

@@ -18,7 +18,7 @@ mod string;
 use std::{borrow::Cow, cell::Cell, ops::Range, sync::Arc};
 
 use rondache_protocol::{
-    bus::{identity::WriteId, replicate::SlotPosition},
+    bus::{changes::Kind as ChangeKind, identity::WriteId, replicate::SlotPosition},
     slot::Database,
 };
 
@@ -493,7 +493,7 @@ impl<'s> Keyspace<'s> {
     /// changes a key must call this once per event.
     #[inline]
     pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        self.touched(key);
+        self.touched_as(key, kind_of_event(event));
         self.event(key, class, event);
     }
 
@@ -508,7 +508,13 @@ impl<'s> Keyspace<'s> {
     /// As [`Keyspace::changed`], without an event.
     #[inline]
     pub fn touched(&mut self, key: &Key<'_>) {
+        self.touched_as(key, ChangeKind::Touch);
+    }
+
+    #[inline]
+    fn touched_as(&mut self, key: &Key<'_>, kind: ChangeKind) {
         self.counts.changes += 1;
+        self.list_change(key, kind);
         let db = self.circumstances.db;
         let shard = self.shard_mut(key.shard());
         let observed = shard.watchers.is_some() || shard.waiters.is_some();
@@ -583,5 +589,19 @@ impl<'s> Keyspace<'s> {
         counts.hits += self.hits.take();
         counts.misses += self.misses.take();
         counts
+    }
+}
+
+/// The effect of a keyspace event on earlier strings or hashes of its key. A key that expires
+/// during a client's command was given a deadline in the past.
+#[inline]
+fn kind_of_event(event: &str) -> ChangeKind {
+    match event {
+        "set" | "del" | "expired" | "restore" | "rename_from" | "rename_to" | "move_from" | "move_to" | "copy_to" => {
+            ChangeKind::Replace
+        }
+        "hset" | "hdel" | "hexpired" | "append" | "setrange" | "setbit" => ChangeKind::Edit,
+        _ if event.ends_with("store") => ChangeKind::Replace,
+        _ => ChangeKind::Touch,
     }
 }

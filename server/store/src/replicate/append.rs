@@ -132,12 +132,12 @@ impl Shard {
         replicas.retain_mut(|link| {
             let needs = match link.stage {
                 Stage::Complete => Vec::new(),
-                Stage::Filling(cursor) => {
+                Stage::Filling(_) => {
                     let effects = span.effects(pending);
                     let of = |(head, words): (EffectHead<'_>, _)| {
                         Some((usize::from(head.db), EffectWords::new(words).ok()?))
                     };
-                    self.needs(cursor, effects.filter_map(of))
+                    self.needs(link, effects.filter_map(of))
                 }
             };
             link.append_or_tell(span, now_ms, wakes, |buf| {

@@ -81,23 +81,27 @@ impl Db {
         }
     }
 
-    fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         (0..self.table.bucket_count()).flat_map(move |bucket| {
             let occupied = self.table.bucket(bucket).occupied();
             occupied.map(move |lane| self.table.entry(crate::table::Place { bucket, lane }))
         })
     }
 
-    pub(super) fn drop_slots(&mut self, slots: ShardSlots, dropped: &mut Vec<EntryBox>) {
+    fn drop_slots(&mut self, slots: ShardSlots, dropped: &mut Vec<EntryBox>) {
         let keys = self.entries().map(EntryRef::key).filter(|key| slots.has_key(self.database, key));
         let keys: Vec<Box<[u8]>> = keys.map(Box::from).collect();
+        self.drop_keys(&keys, dropped);
+    }
+
+    pub(super) fn drop_keys(&mut self, keys: &[Box<[u8]>], dropped: &mut Vec<EntryBox>) {
         for key in keys {
-            let hash = self.table.hash(&key);
-            let Some(place) = self.table.find(hash, &key) else { continue };
+            let hash = self.table.hash(key);
+            let Some(place) = self.table.find(hash, key) else { continue };
             let entry = self.table.remove(hash, place);
             self.count_deadline(entry.as_ref().deadline_ms(), None);
-            self.forget_field_deadlines(&key);
-            *self.slot_count_mut(self.database.slot_of(&key)) -= 1;
+            self.forget_field_deadlines(key);
+            *self.slot_count_mut(self.database.slot_of(key)) -= 1;
             dropped.push(entry);
         }
         self.table.shrink_if_sparse();

@@ -3,12 +3,15 @@
 use std::{sync::Arc, time::Instant};
 
 use rondache_protocol::bus::{
+    changes::{ChangeList, SENT_CHANGES_MAX},
     identity::Identity,
-    replicate::{Row, SlotPosition, put_caught_up, put_digest, put_drop, put_fill_begin, put_handoff, put_lead},
+    replicate::{
+        Fill, Rejoin, SlotPosition, put_caught_up, put_changes, put_digest, put_drop, put_fill_begin, put_lead,
+    },
 };
 
 use super::{
-    ReplicaLink, ReplicaLinks, Role, ShardSlots, SlotState, Slots, Stage,
+    Rare, ReplicaLink, ReplicaLinks, Role, ShardSlots, SlotState, Slots, Stage,
     append::Wakes,
     content::Dropped,
     filling::{FillCursor, FillStep},
@@ -16,7 +19,6 @@ use super::{
 };
 use crate::{
     SHARDS, Store,
-    evict::Evictor,
     shard::{Shard, ShardGuard},
     shield::load::Moment,
 };
@@ -25,9 +27,9 @@ use crate::{
 pub struct SlotControl<'a> {
     pub(super) slot: u16,
     pub(super) shard: &'a mut Shard,
-    pub(super) evictor: &'a Evictor,
+    pub(super) store: &'a Store,
     pub(super) dropped: &'a mut Dropped,
-    wakes: &'a mut Wakes,
+    pub(super) wakes: &'a mut Wakes,
 }
 
 /// A lost replica: the slot's epoch, and the node.
@@ -57,9 +59,8 @@ impl Store {
         change: impl FnOnce(&mut SlotControl<'_>) -> R,
     ) -> R {
         let (mut dropped, mut wakes) = (Dropped::default(), Wakes::default());
-        let evictor = &self.evictor;
         let shard = &mut *guard;
-        let result = change(&mut SlotControl { slot, shard, evictor, dropped: &mut dropped, wakes: &mut wakes });
+        let result = change(&mut SlotControl { slot, shard, store: self, dropped: &mut dropped, wakes: &mut wakes });
         drop(guard);
         if let Some(dispose) = self.disposer.get() {
             dispose(dropped.into());
@@ -106,7 +107,7 @@ impl SlotControl<'_> {
         let set = ShardSlots::of(self.slot);
         self.shard.raise_watchers_of(set);
         self.shard.drop_slots(set, db, self.dropped);
-        self.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.len - before);
+        self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.len - before);
     }
 
     /// Sets whether this node's ownership is provisional. Its replicas count for nothing then.
@@ -114,38 +115,29 @@ impl SlotControl<'_> {
         self.state().is_in_doubt = is_in_doubt;
     }
 
-    /// Makes this node the slot's owner. `is_warm`: keep the data, else start empty. `replicas` are the streams to
-    /// the replicas with the same position as this node.
+    /// Makes this node the slot's owner in a new epoch. `is_warm`: keep the data, else start empty. `replicas` are the
+    /// streams to the replicas with the same position as this node.
     pub fn own(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
-        let (slot, state) = (self.slot, self.state());
-        let was_owner = matches!(state.role, Role::Owner | Role::Parked);
-        let is_same = was_owner && state.at.epoch == epoch;
-        if is_same && is_warm {
-            state.replicas.iter().for_each(|link| link.outgoing.unmark_caught_up(slot));
-            let wanted = |link: &ReplicaLink| replicas.iter().any(|outgoing| outgoing.to == link.to());
-            let (kept, unwanted) = std::mem::take(&mut state.replicas)
-                .into_iter()
-                .partition(|link| link.stage != Stage::Complete || wanted(link));
-            state.replicas = kept;
-            state.replicas.iter_mut().for_each(|link| link.is_listed = wanted(link));
-            self.set_role(Role::Owner);
-            self.let_go(unwanted, epoch, now_ms);
-            return;
-        }
+        let (slot, role, before) = (self.slot, self.role(), self.position());
+        let was_owner = matches!(role, Role::Owner | Role::Parked);
         if !is_warm {
+            // The change list stays: another node may not have these changes yet.
             self.drop_content();
-            self.drop_aside();
-        } else if self.role() == Role::Filling {
-            self.put_back();
+        }
+        if was_owner {
+            self.seal(false)
+        } else {
+            self.confirm_all()
         }
         let state = self.state();
-        let before = state.at;
-        state.at = SlotPosition { epoch, seq: if is_warm { before.seq } else { 0 } };
+        state.begin_epoch(epoch);
         state.epoch_min = epoch;
-        state.note_start();
+        if role == Role::Filling || !is_warm {
+            // The keys that are missing count as one effect, which no list shows.
+            state.at.seq += 1;
+            state.listed_from = state.at.seq;
+        }
         let mut unwanted = std::mem::take(&mut state.replicas);
-        let under_way = unwanted.iter().filter(|link| link.stage != Stage::Complete);
-        under_way.for_each(|link| link.outgoing.tell(StreamEvent::Lost { slot, epoch }));
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.to()));
         self.let_go(unwanted, before.epoch, now_ms);
         self.set_role(Role::Owner);
@@ -165,9 +157,9 @@ impl SlotControl<'_> {
         }
     }
 
-    /// Makes another node the owner. This node takes the role `wanted` if its data allows it: replica, spare or
-    /// nothing. Returns whether it is a replica now.
-    pub fn follow(&mut self, epoch: u64, wanted: Role, now_ms: u64) -> bool {
+    /// Follows another owner. `is_replica`: its row names this node as a replica. If this node owns the slot, that is a
+    /// handoff. Returns whether it is a replica in sync now.
+    pub fn follow(&mut self, epoch: u64, is_replica: bool, now_ms: u64) -> bool {
         self.shard.raise_watchers_of(ShardSlots::of(self.slot));
         let state = self.state();
         let own_epoch = state.at.epoch;
@@ -175,60 +167,88 @@ impl SlotControl<'_> {
         unlisted.retain(|link| !link.is_listed);
         self.let_go(unlisted, own_epoch, now_ms);
         let state = self.state();
-        state.epoch_min = state.epoch_min.max(epoch);
+        // A replica that no row has named yet stays until its owner sends a message that it has to stop.
         let is_coming = !state.is_listed && state.at.epoch >= epoch;
-        let role = match (state.role, wanted) {
-            (Role::Owner | Role::Parked | Role::Replica, Role::Replica) => Role::Replica,
-            (Role::Filling, Role::Replica) => Role::Filling,
-            // This replica was made in the present epoch, but is not in the slot table yet. Its owner will send a
-            // message when it has to stop.
-            (role @ (Role::Replica | Role::Filling), _) if is_coming => role,
-            (Role::Owner | Role::Parked | Role::Replica, Role::Spare) | (Role::Spare, Role::Replica | Role::Spare) => {
-                Role::Spare
+        state.epoch_min = epoch;
+        state.is_listed |= is_replica;
+        match state.role {
+            Role::Parked if is_replica => {
+                state.note_handoff();
+                self.set_role(Role::Replica);
             }
-            _ => Role::Nothing,
-        };
-        state.is_listed |= wanted == Role::Replica;
-        if state.role == Role::Filling && role == Role::Nothing && wanted == Role::Spare && self.put_back() {
-            return false;
+            Role::Owner | Role::Parked => self.set_role(Role::Behind),
+            Role::Replica | Role::Filling if !is_replica && !is_coming => _ = self.abandon(false),
+            _ => {}
         }
-        if role == Role::Nothing && self.role() != Role::Nothing {
+        if self.role() != Role::Behind {
+            self.seal(false);
+        }
+        is_replica && self.role() == Role::Replica
+    }
+
+    /// Drops the data of a slot that another node owns.
+    pub fn discard(&mut self) {
+        if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
             self.drop_content();
-            self.drop_aside();
+            self.forget_changes();
+            self.seal(false);
+            self.set_role(Role::Nothing);
         }
-        self.set_role(role);
-        role == Role::Replica
     }
 
     /// Starts to fill a new replica. `fill` sends the slot's content. Returns whether the replica is new (`false`: it
     /// is already being filled), or `None` if it cannot be made.
     pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now_ms: u64) -> Option<bool> {
-        let (slot, state) = (self.slot, self.state());
-        if !matches!(state.role, Role::Owner | Role::Parked) {
-            return None;
-        }
-        let at = state.at;
         let is_under_way =
             |link: &ReplicaLink| link.to() == outgoing.to && link.stage != Stage::Complete && !link.is_lost();
-        if state.replicas.iter().any(is_under_way) {
+        if self.state().replicas.iter().any(is_under_way) {
             return Some(false);
+        }
+        self.add_link(outgoing, None, now_ms).then_some(true)
+    }
+
+    /// Starts to send a node the keys in which it differs. `fill` sends them. `row` is passed on to that node. Returns
+    /// `false` if the lists do not show the keys, or the stream is full.
+    pub fn admit(&mut self, outgoing: &Arc<Outgoing>, theirs: &ChangeList, row: &[u8], now_ms: u64) -> bool {
+        // Ages do not matter here.
+        let mine = self.changes(usize::MAX, 0);
+        let Some(differences) = mine.differences(theirs) else { return false };
+        let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        // That node may refuse earlier records of the slot, and a refusal names only a frame.
+        outgoing.close_frame();
+        self.add_link(outgoing, Some(Rejoin { from: theirs.at, keys, row }), now_ms)
+    }
+
+    fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<Rejoin<'_>>, now_ms: u64) -> bool {
+        let (slot, state) = (self.slot, self.state());
+        if !matches!(state.role, Role::Owner | Role::Parked) {
+            return false;
         }
         state.replicas.retain(|link| link.to() != outgoing.to);
         let mut link = new_link(outgoing, Stage::Filling(FillCursor::default()));
-        if !link.append(now_ms, self.wakes, |buf| put_fill_begin(buf, slot, at)) {
-            return None;
+        link.rare = rejoin.as_ref().map(|rejoin| {
+            let lacking = rejoin.keys.iter().map(|&(db, position)| FillCursor { db: db.into(), position }).collect();
+            Box::new(Rare { lacking: Some(lacking), ..Rare::default() })
+        });
+        let fill = Fill { slot, at: state.at, history: state.history(), rejoin };
+        let is_sent = link.append(now_ms, self.wakes, |buf| put_fill_begin(buf, &fill));
+        if is_sent {
+            link.began = link.last;
+            self.state().replicas.push(link);
         }
-        link.began = link.last;
-        self.state().replicas.push(link);
-        Some(true)
+        is_sent
     }
 
     /// Sends the next part of the slot to a replica that is being filled.
     pub fn fill(&mut self, to: Identity, now_ms: u64) -> FillStep {
-        self.shard.fill_chunk(self.slot, to, now_ms, self.wakes)
+        let (slot, limits) = (self.slot, &self.store.changes);
+        let changes = |shard: &mut Shard| shard.changes_of(slot, limits, SENT_CHANGES_MAX, limits.now_ms());
+        self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes)
     }
 
-    /// Removes a replica. Its node keeps the data as a spare.
+    /// Removes a replica.
     pub fn stop_replica(&mut self, to: Identity, now_ms: u64) {
         let state = self.state();
         let epoch = state.at.epoch;
@@ -277,21 +297,34 @@ impl SlotControl<'_> {
         });
     }
 
-    /// Parks the slot: its commands wait. Each replica reports when it has applied all effects.
+    /// Parks the slot: its commands wait. Each replica gets the change list, and reports when it has applied all effects.
     pub fn park(&mut self, now_ms: u64) {
-        if self.role() != Role::Owner {
+        if !matches!(self.role(), Role::Owner | Role::Parked) {
             return;
         }
         self.set_role(Role::Parked);
         let slot = self.slot;
         let epoch = self.state().at.epoch;
+        let listed = self.changes(SENT_CHANGES_MAX, self.store.changes.now_ms().into());
+        let put = |buf: &mut Vec<u8>| {
+            put_changes(buf, slot, epoch, &listed.changes);
+            put_caught_up(buf, slot);
+        };
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == Stage::Complete) {
-            if link.append(now_ms, self.wakes, |buf| put_caught_up(buf, slot)) {
+            if link.append(now_ms, self.wakes, put) {
                 link.outgoing.mark(link.last, StreamEvent::CaughtUp { slot, epoch });
             }
         }
         self.state().replicas = replicas;
+    }
+
+    /// Parks the slot until a rival takes this node in, or yields. No further write counts as confirmed.
+    pub fn yield_to_rival(&mut self) {
+        if matches!(self.role(), Role::Owner | Role::Parked) {
+            self.set_role(Role::Parked);
+            self.seal(true);
+        }
     }
 
     /// Resumes a parked slot. Returns `false` if it was not parked.
@@ -302,31 +335,6 @@ impl SlotControl<'_> {
         }
         state.replicas.iter().for_each(|link| link.outgoing.unmark_caught_up(slot));
         self.set_role(Role::Owner);
-        true
-    }
-
-    /// Hands a parked slot over to the row's owner, after all effects. This node becomes a replica. Returns `false` if
-    /// the new owner is not a complete replica.
-    pub fn hand_off(&mut self, row: &Row, now_ms: u64) -> bool {
-        let state = self.state();
-        if state.role != Role::Parked {
-            return false;
-        }
-        let taker = state.replicas.iter().position(|link| link.to() == row.owner && link.stage == Stage::Complete);
-        let Some(taker) = taker else { return false };
-        let mut replicas = std::mem::take(&mut state.replicas);
-        if !replicas[taker].append(now_ms, self.wakes, |buf| put_handoff(buf, row)) {
-            self.state().replicas = replicas;
-            return false;
-        }
-        let state = self.state();
-        state.epoch_min = row.epoch;
-        state.is_listed = true;
-        state.note_handoff();
-        let epoch = state.at.epoch;
-        self.set_role(Role::Replica);
-        replicas.retain(|link| !link.is_listed && link.to() != row.owner);
-        self.let_go(replicas, epoch, now_ms);
         true
     }
 
@@ -394,6 +402,6 @@ fn new_link(outgoing: &Arc<Outgoing>, stage: Stage) -> ReplicaLink {
         began: 0,
         last: 0,
         is_listed: false,
-        waited: None,
+        rare: None,
     }
 }

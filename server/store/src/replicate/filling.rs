@@ -2,14 +2,18 @@
 //!
 //! The slot's keys are sent in small chunks, between the commands of clients: database by database, and within a
 //! database in hash order. For keys before the cursor the replica gets all effects. Keys after the cursor need no
-//! effects, because they will be sent with their latest value.
+//! effects, because they will be sent with their latest value. A node that comes back with data is sent only the keys
+//! that it lacks, and gets the effects on all others.
 
 use rondache_protocol::{
-    bus::replicate::{EffectWords, Entry, SlotPosition, put_entry, put_fill_end, put_wrote},
+    bus::{
+        changes::ChangeList,
+        replicate::{EffectWords, Entry, SlotPosition, put_changes, put_entry, put_fill_end, put_wrote},
+    },
     command::{self, keys_of},
 };
 
-use super::{Stage, append::Wakes, outgoing::StreamEvent};
+use super::{ReplicaLink, Stage, append::Wakes, outgoing::StreamEvent};
 use crate::{DATABASES, entry::EntryRef, rdb, shard::Shard, table::hash_key, util::number};
 
 /// The largest number of buckets that one chunk reads under the shard's lock.
@@ -25,11 +29,16 @@ pub(crate) struct FillCursor {
     pub(crate) position: u32,
 }
 
-impl FillCursor {
-    /// Whether the key with this hash was already sent.
-    const fn has_passed(self, db: usize, hash: u64) -> bool {
-        let at = self.db as usize;
-        db < at || db == at && ((hash >> 32) as u32) < self.position
+impl ReplicaLink {
+    fn lacking(&self) -> Option<&[FillCursor]> {
+        self.rare.as_ref()?.lacking.as_deref()
+    }
+
+    /// Whether the replica has the key with this hash.
+    fn has_key(&self, db: usize, hash: u64) -> bool {
+        let Stage::Filling(cursor) = self.stage else { return true };
+        let at = FillCursor { db: db as u32, position: (hash >> 32) as u32 };
+        at < cursor || self.lacking().is_some_and(|lacking| lacking.binary_search(&at).is_err())
     }
 }
 
@@ -57,13 +66,13 @@ pub enum FillStep {
 }
 
 impl Shard {
-    /// Returns the needs of a replica whose fill is at `cursor`, for the effects of one command or transaction.
+    /// Returns the needs of a replica that is being filled, for the effects of one command or transaction.
     ///
     /// This runs after the command. If one key must be sent with its present value, that value already includes all
     /// effects, and applying them again would be wrong. So then all keys are sent with their present values.
     pub(super) fn needs<'w>(
         &self,
-        cursor: FillCursor,
+        link: &ReplicaLink,
         effects: impl Iterator<Item = (usize, EffectWords<'w>)> + Clone,
     ) -> Vec<Needs> {
         let touched = |(db, words): (usize, EffectWords<'_>)| {
@@ -73,7 +82,7 @@ impl Shard {
                 Err(_) => Vec::new(),
             }
         };
-        let has_passed = |(db, key): &(usize, Vec<u8>)| cursor.has_passed(*db, hash_key(key, self.seed()));
+        let has_passed = |(db, key): &(usize, Vec<u8>)| link.has_key(*db, hash_key(key, self.seed()));
         let each: Vec<Vec<(usize, Vec<u8>)>> = effects.map(touched).collect();
         if each.iter().all(|keys| keys.len() <= 1) {
             let passes = |keys: &Vec<(usize, Vec<u8>)>| keys.first().is_none_or(has_passed);
@@ -92,11 +101,12 @@ impl Shard {
     }
 
     /// Sends the next keys of a slot to a replica. After the last key follow the writes that the owner remembers for
-    /// retries, and the end of the fill.
+    /// retries, its change list, and the end of the fill.
     pub(crate) fn fill_chunk(
         &mut self,
         slot: u16,
         to: rondache_protocol::bus::identity::Identity,
+        changes: impl FnOnce(&mut Self) -> ChangeList,
         now_ms: u64,
         wakes: &mut Wakes,
     ) -> FillStep {
@@ -105,6 +115,7 @@ impl Shard {
         let Some(index) = state.replicas.iter().position(|link| link.to() == to) else { return FillStep::Gone };
         let Stage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
         let mut link = state.replicas.swap_remove(index);
+        let lacking = link.rare.as_mut().and_then(|rare| rare.lacking.take());
         let mut bytes = 0;
         let mut is_kept = true;
         let mut buckets = 0;
@@ -112,16 +123,26 @@ impl Shard {
             buckets += 1;
             is_kept = link.append(now_ms, wakes, |buf| {
                 let from = buf.len();
-                cursor = self.fill_bucket(buf, slot, at, cursor);
+                cursor = match &lacking {
+                    None => self.fill_bucket(buf, slot, at, cursor),
+                    Some(lacking) => {
+                        self.fill_lacking(buf, slot, at, &lacking[lacking.partition_point(|key| *key < cursor)..])
+                    }
+                };
                 bytes += buf.len() - from;
             });
         }
         let is_done = cursor.db as usize >= DATABASES;
+        if let Some(rare) = link.rare.as_mut().filter(|_| !is_done) {
+            rare.lacking = lacking;
+        }
         link.stage = if is_done { Stage::Complete } else { Stage::Filling(cursor) };
+        let listed = is_done.then(|| changes(self));
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
-        if is_kept && is_done {
+        if let Some(listed) = listed.filter(|_| is_kept) {
             is_kept = link.append(now_ms, wakes, |buf| {
                 slots.recent.for_each_of(slot, |write| put_wrote(buf, slot, at.epoch, write));
+                put_changes(buf, slot, at.epoch, &listed.changes);
                 put_fill_end(buf, slot, at);
             });
             link.outgoing.mark(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
@@ -132,6 +153,16 @@ impl Shard {
         }
         slots.state_mut(slot).replicas.push(link);
         if is_done { FillStep::Done(bytes) } else { FillStep::More(bytes) }
+    }
+
+    /// Writes the first of the keys that a replica lacks, and returns the position of the next.
+    fn fill_lacking(&self, buf: &mut Vec<u8>, slot: u16, at: SlotPosition, lacking: &[FillCursor]) -> FillCursor {
+        if let Some(&FillCursor { db, position }) = lacking.first() {
+            self.visit_at(slot, (db as u8, position), |entry| {
+                put_table_entry(buf, (slot, at.epoch, db as usize), entry)
+            });
+        }
+        lacking.get(1).copied().unwrap_or(FillCursor { db: DATABASES as u32, position: 0 })
     }
 
     /// Writes the slot's entries in one bucket, and returns the next position.

@@ -1,8 +1,11 @@
 //! The replica's side: how the records of the owner's stream change a slot's state.
 
-use rondache_protocol::bus::replicate::{Refusal, SlotPosition, Write};
+use rondache_protocol::bus::{
+    changes::{ALL_DATABASES, Kind},
+    replicate::{Fill, Refusal, SlotPosition, Write},
+};
 
-use super::{Role, control::SlotControl, recent::Retention};
+use super::{Role, changes::Listed, control::SlotControl, recent::Retention};
 use crate::shard::Shard;
 
 impl Shard {
@@ -19,7 +22,7 @@ impl Shard {
         let slots = self.slots.as_deref_mut().ok_or(Refusal::NoCopy)?;
         let state = slots.state_mut(slot);
         if at.epoch != state.at.epoch || at.epoch < state.epoch_min {
-            let has_replica = !matches!(state.role, Role::Nothing | Role::Spare);
+            let has_replica = !matches!(state.role, Role::Nothing | Role::Behind);
             return Err(if has_replica { Refusal::Epoch } else { Refusal::NoCopy });
         }
         match state.role {
@@ -29,7 +32,7 @@ impl Shard {
             Role::Filling if at.seq >= state.at.seq => {}
             Role::Replica | Role::Filling => return Err(Refusal::Gap),
             Role::Owner | Role::Parked => return Err(Refusal::Epoch),
-            Role::Nothing | Role::Spare => return Err(Refusal::NoCopy),
+            Role::Nothing | Role::Behind => return Err(Refusal::NoCopy),
         }
         state.at.seq = at.seq;
         if let Some(write) = write {
@@ -50,22 +53,34 @@ impl Shard {
 }
 
 impl SlotControl<'_> {
-    /// Starts a new replica. Deletes the slot's present content.
-    pub fn fill_begins(&mut self, at: SlotPosition) -> Result<(), Refusal> {
-        let state = self.state();
-        if matches!(state.role, Role::Owner | Role::Parked) || at.epoch < state.epoch_min {
+    /// Starts a new replica. `is_owners`: the sender owns the slot, as far as this node knows. Only such a sender may
+    /// replace data. Data that is behind stays until the owner has its changes.
+    pub fn fill_begins(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
+        let (slot, state) = (self.slot, self.state());
+        let may_begin = match (&fill.rejoin, state.role) {
+            (Some(rejoin), Role::Parked | Role::Replica | Role::Behind) => rejoin.from == state.at,
+            (None, Role::Replica | Role::Filling) => is_owners && fill.at.epoch >= state.epoch_min,
+            (None, Role::Nothing) => fill.at.epoch >= state.epoch_min,
+            _ => false,
+        };
+        if !may_begin {
             return Err(Refusal::Epoch);
         }
-        match self.role() {
-            // Kept until the replica is complete.
-            Role::Replica | Role::Spare => self.set_aside(),
-            _ => self.drop_content(),
-        }
-        let state = self.state();
-        state.at = at;
-        state.epoch_min = at.epoch;
-        state.is_listed = false;
+        state.replicas.clear();
+        state.set_history(fill.at, &fill.history);
+        (state.epoch_min, state.is_listed) = (state.epoch_min.min(fill.at.epoch), false);
         self.set_role(Role::Filling);
+        self.forget_changes();
+        let Some(rejoin) = &fill.rejoin else {
+            self.drop_content();
+            return Ok(());
+        };
+        self.slots().recent.forget_slot(slot);
+        for of_db in rejoin.keys.chunk_by(|one, other| one.0 == other.0) {
+            let mut keys = Vec::new();
+            of_db.iter().for_each(|at| self.shard.visit_at(slot, *at, |entry| keys.push(entry.key().into())));
+            self.drop_keys(of_db[0].0.into(), &keys);
+        }
         Ok(())
     }
 
@@ -78,9 +93,7 @@ impl SlotControl<'_> {
         if at.seq < state.at.seq {
             return Err(Refusal::Gap);
         }
-        state.at = at;
-        state.note_start();
-        self.drop_aside();
+        (state.at, state.listed_from) = (at, at.seq);
         self.set_role(Role::Replica);
         Ok(())
     }
@@ -98,48 +111,36 @@ impl SlotControl<'_> {
         if state.at != before {
             return Err(Refusal::Gap);
         }
-        state.at.epoch = epoch;
-        state.epoch_min = epoch;
-        state.note_start();
+        state.begin_epoch(epoch);
         Ok(())
-    }
-
-    /// Checks that this replica may become the owner in `epoch`.
-    pub fn accept_handoff(&mut self, epoch: u64) -> Result<(), Refusal> {
-        let state = self.state();
-        match state.role {
-            Role::Replica if epoch > state.at.epoch && epoch >= state.epoch_min => Ok(()),
-            Role::Replica | Role::Owner | Role::Parked => Err(Refusal::Epoch),
-            _ => Err(Refusal::NoCopy),
-        }
     }
 
     /// Empties one database of the slot, or all, as the owner has done.
     pub fn flushed(&mut self, at: SlotPosition, db: Option<usize>) -> Result<(), Refusal> {
         self.shard.accept_effect(self.slot, at, Retention::default(), None)?;
         self.drop_databases(db);
-        self.drop_aside();
+        let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
+        self.shard
+            .list_change(Listed { hash: 0, seq: at.seq, at_ms, slot, db, kind: Kind::Flush }, &self.store.changes);
         Ok(())
     }
 
-    /// The latest epoch of the slot that this node knows. Records of earlier ones are refused.
-    pub fn epoch_min(&mut self) -> u64 {
+    /// Whether records of this epoch belong to the replica that this node has.
+    pub fn follows(&mut self, epoch: u64) -> bool {
         let state = self.state();
-        state.at.epoch.max(state.epoch_min)
+        epoch == state.at.epoch && epoch >= state.epoch_min
     }
 
-    /// Stops following the slot's owner. Does nothing if this node owns the slot. Keeps the data of a complete replica
-    /// as a spare, unless it `is_wrong`. Returns the replica's position, and whether there was one.
+    /// Stops following the slot's owner. Does nothing if this node owns the slot. Keeps the data of a complete replica,
+    /// unless it `is_wrong`. Returns the replica's position, and whether there was one.
     pub fn abandon(&mut self, is_wrong: bool) -> (SlotPosition, bool) {
         let (role, at) = (self.role(), self.position());
-        let is_replica = matches!(role, Role::Replica | Role::Filling);
-        if is_replica && role == Role::Replica && !is_wrong {
-            self.set_role(Role::Spare);
-        } else if is_replica && !(role == Role::Filling && self.put_back()) {
-            self.drop_content();
-            self.set_role(Role::Nothing);
+        match role {
+            Role::Replica if !is_wrong => self.set_role(Role::Behind),
+            Role::Replica | Role::Filling => self.discard(),
+            _ => return (at, false),
         }
-        (at, is_replica)
+        (at, true)
     }
 
     /// Abandons a replica of this epoch. Unless `listed` is set, only one that the slot table does not list. Returns

@@ -10,13 +10,13 @@
 //! | `following` | the replica's side: how records change a slot's state |
 //! | [`recent`] | recently executed remote writes, for retries |
 //! | `content` | deletes and compares all keys of a slot |
-//! | `aside` | the data that a node had of a slot before it became a replica again |
+//! | [`changes`] | the keys that were changed lately, for nodes that come back with data |
 //!
 //! Everything here happens under the lock of the slot's shard, and so in the order of execution. A node that was never
 //! in a cluster has no replication state, and no cost for it.
 
 pub(crate) mod append;
-mod aside;
+pub mod changes;
 pub mod content;
 pub mod control;
 pub mod filling;
@@ -36,7 +36,7 @@ use std::{
 };
 
 use rondache_protocol::{
-    bus::{identity::Identity, replicate::SlotPosition},
+    bus::{changes::History, identity::Identity, replicate::SlotPosition},
     slot::Database,
 };
 use smallvec::SmallVec;
@@ -48,23 +48,19 @@ use super::{SHARDS, SLOTS_PER_SHARD, Store, prefetch::prefetch_read, shard::Shar
 /// The only word of an effect that changes nothing.
 pub const EMPTY_EFFECT: &[u8] = b"PING";
 
-/// The number of earlier owners of a slot that are remembered for WAIT.
-const STARTS_LEN: usize = 4;
-
 /// This node's role in a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// It executes the slot's commands.
     #[default]
     Owner,
-    /// It owns the slot. The slot's commands wait for a handoff.
+    /// It owns the slot. The slot's commands wait for a handoff, or for a rival's word.
     Parked,
     /// It is a replica: it has the same data as the owner, except for effects that are on their way.
     Replica,
-    /// It has the data from its time as owner or replica, but follows no owner. Used if the slot loses its owner and
-    /// all replicas.
-    Spare,
-    /// It is becoming a replica, and does not have all data yet.
+    /// It has the data from its time as owner or replica, and gets no effects.
+    Behind,
+    /// It is becoming a replica. Its keys have the owner's values, but some are missing.
     Filling,
     /// It has no data of the slot.
     Nothing,
@@ -93,9 +89,16 @@ pub(crate) struct ReplicaLink {
     /// Whether the slot table lists the replica. Only then may it take the slot over, and only then do writes wait for
     /// it.
     pub(crate) is_listed: bool,
-    /// The replica's confirmed position, if a WAIT has asked for it. Boxed, because it is rare and not needed for
-    /// writes.
-    pub(crate) waited: Option<Box<Waited>>,
+    /// Boxed, because writes do not need it.
+    pub(crate) rare: Option<Box<Rare>>,
+}
+
+/// The state that only some replicas need.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rare {
+    waited: Waited,
+    /// While the replica is filled: the only keys that it lacks, in ascending order. `None`: it lacks all.
+    pub(crate) lacking: Option<Vec<FillCursor>>,
 }
 
 /// How far a replica has come, for WAIT. Acknowledgements contain stream positions and not counts of effects. And a
@@ -116,11 +119,11 @@ impl ReplicaLink {
             return true;
         }
         let Some(seq) = seq else { return false };
-        let waited = self.waited.get_or_insert_default();
+        let waited = &mut self.rare.get_or_insert_default().waited;
         if let Some((next_seq, position)) = waited.next
             && acked >= position
         {
-            **waited = Waited { confirmed_seq: next_seq, next: None };
+            *waited = Waited { confirmed_seq: next_seq, next: None };
         }
         if waited.confirmed_seq >= seq {
             return true;
@@ -150,23 +153,27 @@ pub(crate) struct SlotState {
     /// Whether this node's ownership is provisional. It may then have to return the slot to its former owner, which
     /// does not know the present replicas, so they count for nothing.
     pub(crate) is_in_doubt: bool,
+    /// Whether a change that outdates other values has ever been dropped from the change list.
+    has_dropped_changes: bool,
     /// The slot's position on this node.
     pub(crate) at: SlotPosition,
-    /// Records with a lower epoch are refused.
+    /// The epoch of the row that this node follows. Records with a lower one are refused.
     pub(crate) epoch_min: u64,
     /// The slot's replicas, if this node owns it. At most those in the slot table, plus those that are being filled.
     pub(crate) replicas: ReplicaLinks,
-    /// The owner's epoch, and the position at which it started.
-    start: SlotPosition,
-    /// `None`: the slot has had one owner.
+    /// The count of effects at which the present epoch began.
+    start_seq: u64,
+    /// The change list has the keys of all effects after this one.
+    listed_from: u64,
+    /// `None`: the data has had one epoch.
     earlier: Option<Box<Earlier>>,
 }
 
-/// Earlier owners of a slot.
-#[derive(Clone, Copy, Debug, Default)]
+/// The past of a slot's data.
+#[derive(Clone, Debug, Default)]
 struct Earlier {
-    /// Their epochs, and the position at which each started. The latest comes first.
-    starts: [SlotPosition; STARTS_LEN - 1],
+    /// The epochs before the present one.
+    history: History,
     /// The slot's position when this node last handed it over.
     handed_off: SlotPosition,
 }
@@ -179,14 +186,29 @@ const HOT_LINES: usize = 2;
 const _: () = assert!(size_of::<SlotState>() <= HOT_LINES * LINE_LEN, "an empty node has one for each slot");
 
 impl SlotState {
-    /// Records that a new owner starts at the slot's present position.
-    pub(crate) fn note_start(&mut self) {
-        let before = std::mem::replace(&mut self.start, self.at);
-        if before != SlotPosition::default() {
-            let starts = &mut self.earlier.get_or_insert_default().starts;
-            starts.rotate_right(1);
-            starts[0] = before;
+    /// The epochs of the slot's data.
+    pub(crate) fn history(&self) -> History {
+        let mut history = self.earlier.as_ref().map(|earlier| earlier.history.clone()).unwrap_or_default();
+        if self.at.epoch > 0 {
+            history.begin(SlotPosition { epoch: self.at.epoch, seq: self.start_seq });
         }
+        history
+    }
+
+    /// Sets the slot's position, and the epochs that have led to it.
+    pub(crate) fn set_history(&mut self, at: SlotPosition, History(starts): &History) {
+        (self.at, self.start_seq) = (at, starts.first().map_or(at.seq, |start| start.seq));
+        let earlier = starts.get(1..).unwrap_or_default();
+        if !earlier.is_empty() || self.earlier.is_some() {
+            self.earlier.get_or_insert_default().history = History(earlier.to_vec());
+        }
+    }
+
+    /// Records that an epoch begins with the present data.
+    pub(crate) fn begin_epoch(&mut self, epoch: u64) {
+        let (at, mut history) = (SlotPosition { epoch, ..self.at }, self.history());
+        history.begin(at);
+        self.set_history(at, &history);
     }
 
     /// Records that this node hands the slot over at its present position.
@@ -201,15 +223,9 @@ impl SlotState {
 
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn holds(&self, written: SlotPosition) -> bool {
-        if written.epoch == self.at.epoch {
-            return true;
-        }
-        let earlier = self.earlier.as_ref().map(|earlier| earlier.starts).unwrap_or_default();
-        let starts = || std::iter::once(self.start).chain(earlier);
-        let mut later = starts().filter(|start| start.epoch > written.epoch);
-        // If an owner in between is no longer remembered, the answer is unknown, so `false`.
-        let is_remembered = starts().any(|start| start.epoch <= written.epoch);
-        is_remembered && later.all(|start| start.seq >= written.seq)
+        let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
+        // The effects that no list shows may be a loss of keys.
+        written.epoch == self.at.epoch || written.seq > self.listed_from && self.history().ends(self.at.seq).any(is_in)
     }
 }
 
@@ -244,8 +260,8 @@ impl SlotsHint {
 pub(crate) struct Slots {
     states: [SlotState; SLOTS_PER_SHARD],
     pub(crate) recent: RecentWrites,
-    /// At most one per slot, while a replica of it is being filled.
-    aside: Vec<aside::SetAside>,
+    /// The changes of all its slots, oldest first. Bound: see [`changes`].
+    changes: Vec<changes::Listed>,
     /// One bit per slot: whether this node decides on expiry and eviction of its keys.
     owned: u16,
     /// One bit per slot: whether commands such as SCAN and DBSIZE include its keys on this node.
@@ -257,7 +273,7 @@ impl Default for Slots {
         Self {
             states: std::array::from_fn(|_| SlotState::default()),
             recent: RecentWrites::default(),
-            aside: Vec::new(),
+            changes: Vec::new(),
             owned: u16::MAX,
             served: u16::MAX,
         }

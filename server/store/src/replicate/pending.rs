@@ -43,6 +43,11 @@ impl PendingEffects {
         self.items.push(Pending { slot, db: db as u8, now_ms, from, to: self.words.len() });
     }
 
+    /// Their memory, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.words.len() + size_of_val(self.items.as_slice())
+    }
+
     pub(crate) fn items(&self) -> &[Pending] {
         &self.items
     }

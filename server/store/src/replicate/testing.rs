@@ -52,7 +52,7 @@ impl EffectTap {
     /// Registers the tap as a replica of every slot of `store`.
     pub fn new(store: &Store) -> Self {
         store.record_effects(true);
-        let outgoing = Outgoing::new(Identity { generation: 1, id: NodeId(1) }, 0);
+        let outgoing = Outgoing::new(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default());
         for shard in 0..SHARDS {
             let slots: &mut Slots = &mut Slots::default();
             for slot in (0..rondache_protocol::slot::SLOTS).filter(|slot| usize::from(*slot) % SHARDS == shard) {
@@ -63,7 +63,7 @@ impl EffectTap {
                     began: 0,
                     last: 0,
                     is_listed: true,
-                    waited: None,
+                    rare: None,
                 };
                 slots.states[index_of(slot)].replicas.push(link);
             }

@@ -7,7 +7,8 @@
 //! **In a cluster**, other nodes own most keys. A node with tracking clients follows all other nodes: each of them
 //! sends an invalidation for every key that changes there. A key of another node is recorded before the read is sent.
 //! Invalidations are written to the client only after the replies that it waits for. So an invalidation for a change
-//! after the read always follows the read's reply.
+//! after the read always follows the read's reply. Where that is not enough (scripts, NOLOOP), the owner also reports
+//! the read, in order with its invalidations.
 //!
 //! When a connection to another node ends, or a new one starts to send invalidations, changes may have been missed.
 //! Then the clients must drop all cached keys. This also covers the death of an owner, and the writes that were lost
@@ -80,6 +81,8 @@ pub struct Tracking {
     broadcast: Broadcast,
     /// Whether the table may still contain ids of clients that have left.
     has_leftovers: AtomicBool,
+    /// See [`Tracking::expect_reads`].
+    expects_reads: AtomicBool,
     /// Other nodes with tracking clients.
     followers: Followers,
     /// Clients of other nodes that want no invalidations for their own writes.
@@ -97,6 +100,7 @@ impl Tracking {
             table: Table::default(),
             broadcast: Broadcast::default(),
             has_leftovers: AtomicBool::new(false),
+            expects_reads: AtomicBool::new(false),
             followers: Followers::default(),
             writers: Writers::default(),
             begun: Notify::new(),
@@ -156,6 +160,27 @@ impl Tracking {
     pub fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
         keys.for_each(|key| self.table.insert(key, client_id));
         self.trim(TRIM_PER_READ);
+    }
+
+    /// Has a key recorded at the node of the client that has read it. The key's shard must be locked.
+    pub(crate) fn report_read(&self, reader: Writer, key: &[u8]) {
+        if !self.remember_if_own(reader, key) {
+            self.followers.send(Invalidation::ReadBy(reader, key));
+        }
+    }
+
+    /// Records a key that a client has read, if that is a client of this node. Returns whether it is.
+    pub(crate) fn remember_if_own(&self, reader: Writer, key: &[u8]) -> bool {
+        let id = self.writers.own_client(reader);
+        if self.trackers.contains_key(&id) {
+            self.remember(id, std::iter::once(key));
+        }
+        id != 0
+    }
+
+    /// Records that another node may report reads. If its link has a gap, clients may have keys that are not recorded.
+    pub(crate) fn expect_reads(&self) {
+        self.expects_reads.store(true, Ordering::Relaxed);
     }
 
     /// Sends invalidations for a change of `key` by `origin` (0: by no client), also to other nodes. The key's shard
@@ -226,7 +251,7 @@ impl Tracking {
 
     /// Tells clients with cached keys to drop them, because changes at other nodes may have been missed.
     pub(crate) fn invalidate_after_gap(&self) {
-        if self.table.keys() > 0 || self.broadcast.len() > 0 {
+        if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.keys() > 0 || self.broadcast.len() > 0 {
             self.invalidate_all_elsewhere();
         }
     }
@@ -288,7 +313,7 @@ impl Tracking {
             return;
         }
         for _ in 0..effort {
-            if self.table.keys() <= keys_max {
+            if !self.table.exceeds(keys_max) {
                 return;
             }
             let Some((key, ids)) = self.table.remove_any(fastrand::usize(..)) else { return };
@@ -370,6 +395,9 @@ impl Followers {
 /// A client: the origin that numbers its requests, and its id at its own node.
 pub(crate) type Writer = (u64, u64);
 
+/// Stands for any origin of this node. It is never sent to another.
+pub(crate) const OWN_ORIGIN: u64 = 0;
+
 /// The clients of other nodes that write here, and the origins of this node.
 ///
 /// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
@@ -409,6 +437,6 @@ impl Writers {
 
     /// The id of a client of this node. 0 if it belongs to another node.
     fn own_client(&self, (origin, client): Writer) -> u64 {
-        if self.origins.read().contains(&origin) { client } else { 0 }
+        if origin == OWN_ORIGIN || self.origins.read().contains(&origin) { client } else { 0 }
     }
 }

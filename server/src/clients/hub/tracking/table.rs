@@ -13,6 +13,10 @@ use rondache_store::types::hashing::{Keyed, KeyedMap};
 /// other, and large enough that a pass over one part is short.
 const PARTS: usize = 256;
 
+/// The names of the keys may have this many bytes on average, or [`BYTES_ALLOWED`] in all.
+const KEY_LEN_MEAN: usize = 128;
+const BYTES_ALLOWED: usize = 16 * 1024 * 1024;
+
 type Part = KeyedMap<Box<[u8]>, Vec<u64>>;
 
 /// Recorded keys, with the ids of the clients that have read them.
@@ -24,6 +28,8 @@ pub(super) struct Table {
     parts: Box<[CachePadded<Mutex<Part>>]>,
     keys: AtomicUsize,
     items: AtomicUsize,
+    /// The sum of the keys' lengths.
+    bytes: AtomicUsize,
 }
 
 impl Default for Table {
@@ -32,6 +38,7 @@ impl Default for Table {
             parts: (0..PARTS).map(|_| CachePadded::default()).collect(),
             keys: AtomicUsize::new(0),
             items: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
         }
     }
 }
@@ -51,6 +58,7 @@ impl Table {
             None => {
                 part.insert(key.into(), vec![client_id]);
                 self.keys.fetch_add(1, Ordering::Relaxed);
+                self.bytes.fetch_add(key.len(), Ordering::Relaxed);
             }
         }
         self.items.fetch_add(1, Ordering::Relaxed);
@@ -62,7 +70,7 @@ impl Table {
             return None;
         }
         let ids = self.part(key).lock().remove(key)?;
-        self.count_removed(1, ids.len());
+        self.count_removed(Some(key), ids.len());
         Some(ids)
     }
 
@@ -72,7 +80,7 @@ impl Table {
             let mut part = self.parts[(from + offset) % PARTS].lock();
             let Some(key) = part.keys().next().cloned() else { continue };
             let ids = part.remove(&key)?;
-            self.count_removed(1, ids.len());
+            self.count_removed(Some(&key), ids.len());
             return Some((key, ids));
         }
         None
@@ -82,10 +90,10 @@ impl Table {
     pub(super) fn retain_clients(&self, is_live: impl Fn(u64) -> bool) {
         for part in &self.parts {
             let mut part = part.lock();
-            part.retain(|_, ids| {
+            part.retain(|key, ids| {
                 let before = ids.len();
                 ids.retain(|&id| is_live(id));
-                self.count_removed(usize::from(ids.is_empty()), before - ids.len());
+                self.count_removed(ids.is_empty().then_some(key), before - ids.len());
                 !ids.is_empty()
             });
             part.shrink_to_fit();
@@ -96,18 +104,27 @@ impl Table {
     pub(super) fn clear(&self) {
         for part in &self.parts {
             let part = std::mem::take(&mut *part.lock());
-            self.count_removed(part.len(), part.values().map(Vec::len).sum());
+            part.iter().for_each(|(key, ids)| self.count_removed(Some(key), ids.len()));
         }
     }
 
-    fn count_removed(&self, keys: usize, items: usize) {
-        self.keys.fetch_sub(keys, Ordering::Relaxed);
+    fn count_removed(&self, key: Option<&[u8]>, items: usize) {
+        if let Some(key) = key {
+            self.keys.fetch_sub(1, Ordering::Relaxed);
+            self.bytes.fetch_sub(key.len(), Ordering::Relaxed);
+        }
         self.items.fetch_sub(items, Ordering::Relaxed);
     }
 
     /// The number of keys.
     pub(super) fn keys(&self) -> usize {
         self.keys.load(Ordering::Relaxed)
+    }
+
+    /// Whether there are more than `keys_max` keys, or their names are longer than that many ordinary ones.
+    pub(super) fn exceeds(&self, keys_max: usize) -> bool {
+        let bytes_max = keys_max.saturating_mul(KEY_LEN_MEAN).max(BYTES_ALLOWED);
+        self.keys() > keys_max || self.bytes.load(Ordering::Relaxed) > bytes_max
     }
 
     /// The number of pairs of a key and a client.

@@ -67,7 +67,9 @@ impl Tracker {
     /// Sends an invalidation to the client, or to the one that it has named.
     pub(super) fn send(&self, stale: Stale<'_>, limit: &OutputLimit) {
         let target = match &self.redirect {
-            Some(redirect) if redirect.mailbox.is_shut() => return self.report_broken_redirect(redirect.id, limit),
+            Some(redirect) if redirect.mailbox.is_shut() || redirect.mailbox.is_closing() => {
+                return self.report_broken_redirect(redirect.id, limit);
+            }
             Some(redirect) => redirect,
             None => &self.client,
         };

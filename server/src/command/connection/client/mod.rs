@@ -3,9 +3,10 @@
 mod filter;
 mod tracking;
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use rondache_store::util::number;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::filter::Filter;
 use crate::{
@@ -14,11 +15,15 @@ use crate::{
         mailbox::CloseReason,
         session::ReplyMode,
     },
-    command::{ctx::Ctx, help, subcommand},
+    command::{
+        ctx::{BlockSpec, Ctx},
+        help, subcommand,
+    },
     request::{
         args::Args,
         error::{CommandError, CommandResult},
         table::LastCommand,
+        timeout::TimeoutReply,
     },
 };
 
@@ -181,10 +186,47 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let id = u64::try_from(args.integer(2)?).unwrap_or(0);
-    let unblocked = ctx.node.blocked.unblock(&ctx.node.stats, id, with_error)
-        || ctx.node.clients.get(id).is_some_and(|client| client.unblock_elsewhere(with_error));
-    ctx.reply.integer(i64::from(unblocked));
+    let ending = EndingWaits::new();
+    let is_unblocked = ctx.node.blocked.unblock(&ctx.node.stats, id, with_error)
+        || ctx
+            .node
+            .clients
+            .get(id)
+            .filter(|client| client.unblock_elsewhere(with_error))
+            .inspect(|client| ending.add(client))
+            .is_some();
+    ending.reply(ctx, TimeoutReply::Count(is_unblocked.into()));
     Ok(())
+}
+
+/// Clients whose waits at other nodes are being ended. None of them may take an element that is pushed after the reply
+/// to CLIENT KILL or CLIENT UNBLOCK, so that reply waits for them.
+struct EndingWaits {
+    ended: CancellationToken,
+    guard: Arc<DropGuard>,
+}
+
+impl EndingWaits {
+    /// The longest wait. The other node may not reply.
+    const TIMEOUT_MS: u64 = 1000;
+
+    fn new() -> Self {
+        let ended = CancellationToken::new();
+        Self { guard: Arc::new(ended.clone().drop_guard()), ended }
+    }
+
+    fn add(&self, client: &Client) {
+        client.hold_while_waiting_elsewhere(&self.guard);
+    }
+
+    fn reply(self, ctx: &mut Ctx<'_, '_>, on_timeout: TimeoutReply) {
+        drop(self.guard);
+        if self.ended.is_cancelled() || ctx.session.closes {
+            return on_timeout.write(&mut ctx.reply);
+        }
+        let (keys, timeout_ms, until) = (Vec::new(), Some(Self::TIMEOUT_MS), Some(self.ended));
+        ctx.block_as(BlockSpec { keys, timeout_ms, on_timeout, needs_keys: false, resolved: None, load: None, until });
+    }
 }
 
 /// `CLIENT REPLY ON|OFF|SKIP`
@@ -266,34 +308,26 @@ fn append(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client
 
 /// `CLIENT KILL addr | filter value [filter value …]`
 fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    if args.len() == 3 {
-        let filter = Filter::of_addr(args.get(2));
-        if kill_matching(ctx, &filter) == 0 {
-            return Err(CommandError::err("No such client"));
-        }
-        ctx.reply.ok();
-        return Ok(());
-    }
-    let filter = Filter::parse(ctx, args, true)?;
-    let killed = kill_matching(ctx, &filter);
-    ctx.reply.count(killed);
-    Ok(())
-}
-
-fn kill_matching(ctx: &mut Ctx<'_, '_>, filter: &Filter<'_>) -> usize {
-    let own_id = ctx.session.client.id;
+    let filter = if args.len() == 3 { Filter::of_addr(args.get(2)) } else { Filter::parse(ctx, args, true)? };
+    let ending = EndingWaits::new();
     let mut killed = 0;
     for client in ctx.node.clients.all() {
         if client.mailbox.is_closing() || !filter.selects(ctx, &client) {
             continue;
         }
         killed += 1;
-        if client.id == own_id {
+        if client.id == ctx.session.client.id {
             // The connection closes after the reply.
             ctx.session.closes = true;
         } else {
             client.mailbox.close(CloseReason::Killed);
+            ending.add(&client);
         }
     }
-    killed
+    match args.len() {
+        3 if killed == 0 => return Err(CommandError::err("No such client")),
+        3 => ending.reply(ctx, TimeoutReply::Ok),
+        _ => ending.reply(ctx, TimeoutReply::Count(killed)),
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@
 //! an idle stream sends at once, and a busy one sends few large frames, as with Nagle's algorithm (RFC 896). One
 //! million SETs over 50 connections with 16 commands in flight take about 4,000 writes to the socket.
 //!
-//! Bound: [`UNACKED_BYTES_MAX`]. Beyond it all waiting records are discarded. Every replica that the stream feeds is
+//! Bound: [`UNACKED_BYTES_MAX`], and the [`Backlog`] of all streams. Beyond it all waiting records are discarded. Every replica that the stream feeds is
 //! lost then, and is made again.
 
 #[cfg(test)]
@@ -18,7 +18,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -41,6 +41,49 @@ const SPARE_MAX: usize = 8;
 
 /// A larger buffer is only kept if its frame has needed a good part of it. So the buffers of a past burst are freed.
 const SPARE_LEN_MIN: usize = 8 * 1024;
+
+/// The memory of the unacknowledged frames of all streams of a node, and its limit.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    bytes: AtomicUsize,
+    /// 0: no limit.
+    bytes_max: AtomicUsize,
+    /// The streams that have a part of it.
+    streams: AtomicUsize,
+}
+
+impl Backlog {
+    /// The memory in bytes.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the limit. 0: none.
+    pub fn set_limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// Whether data that can wait should wait.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        (1..self.bytes() * 2).contains(&self.bytes_max.load(Ordering::Relaxed))
+    }
+
+    /// Whether the limit is exceeded, and a stream with `own` bytes is among the longest. `excused` bytes do not count.
+    fn is_exceeded_by(&self, own: usize, excused: usize) -> bool {
+        let bytes = self.bytes();
+        (1..bytes.saturating_sub(excused)).contains(&self.bytes_max.load(Ordering::Relaxed))
+            && own * self.streams.load(Ordering::Relaxed) >= bytes
+    }
+
+    /// Records that a stream's part has changed.
+    fn count(&self, before: usize, now: usize) {
+        self.bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        self.streams.fetch_add(usize::from(now > 0).wrapping_sub(usize::from(before > 0)), Ordering::Relaxed);
+    }
+}
 
 /// A closed frame.
 #[derive(Debug)]
@@ -107,6 +150,12 @@ struct Buffer {
     sent: u64,
     unacked_bytes: usize,
     unacked_bytes_max: usize,
+    backlog: Arc<Backlog>,
+    /// The capacity of `frames`, and how much of it the backlog knows.
+    held_bytes: usize,
+    counted_bytes: usize,
+    /// The longest record since the stream was last empty. It may exceed the backlog's limit.
+    record_len_max: usize,
     /// The number of overflows.
     generation: u64,
     records: u64,
@@ -128,13 +177,12 @@ struct Buffer {
 impl Outgoing {
     /// An empty stream.
     #[must_use]
-    pub fn new(to: Identity, stream: u16) -> Arc<Self> {
-        Self::with_limit(to, stream, UNACKED_BYTES_MAX)
+    pub fn new(to: Identity, stream: u16, backlog: Arc<Backlog>) -> Arc<Self> {
+        Self::with_limit(to, stream, backlog, UNACKED_BYTES_MAX)
     }
 
     /// An empty stream with another limit of unacknowledged bytes.
-    #[must_use]
-    pub fn with_limit(to: Identity, stream: u16, unacked_bytes_max: usize) -> Arc<Self> {
+    fn with_limit(to: Identity, stream: u16, backlog: Arc<Backlog>, unacked_bytes_max: usize) -> Arc<Self> {
         let buffer = Buffer {
             open: Vec::new(),
             open_began_ms: 0,
@@ -143,6 +191,10 @@ impl Outgoing {
             sent: 0,
             unacked_bytes: 0,
             unacked_bytes_max,
+            backlog,
+            held_bytes: 0,
+            counted_bytes: 0,
+            record_len_max: 0,
             generation: 0,
             records: 0,
             records_acked: 0,
@@ -182,12 +234,17 @@ impl Outgoing {
         if buffer.generation != generation {
             return Err(Overflowed);
         }
-        if buffer.unacked_bytes + buffer.open.len() > buffer.unacked_bytes_max {
+        if buffer.is_too_long() {
             buffer.overflow();
             return Err(Overflowed);
         }
         let position = buffer.append(now_ms, write);
         Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_due() })
+    }
+
+    /// Lets the next record begin a frame.
+    pub(crate) fn close_frame(&self) {
+        self.buffer.lock().close();
     }
 
     /// Reports an event when everything up to `position` was applied, or at once if it was already.
@@ -410,7 +467,31 @@ impl Outgoing {
     }
 }
 
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        self.backlog.count(self.counted_bytes, 0);
+    }
+}
+
 impl Buffer {
+    fn is_too_long(&self) -> bool {
+        // The capacity of a frame may be twice its length.
+        self.unacked_bytes + self.open.len() > self.unacked_bytes_max
+            || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
+    }
+
+    /// Updates the backlog. A stream that keeps up has less than a full frame, and does not touch the shared counters.
+    fn set_held(&mut self, bytes: usize) {
+        self.held_bytes = bytes;
+        let counted = if bytes < FRAME_LEN_MAX { 0 } else { bytes };
+        if counted != self.counted_bytes {
+            self.backlog.count(std::mem::replace(&mut self.counted_bytes, counted), counted);
+        }
+        if bytes == 0 {
+            self.record_len_max = 0;
+        }
+    }
+
     fn append(&mut self, now_ms: u64, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
         if self.open.len() >= FRAME_LEN_MAX {
             self.close();
@@ -421,6 +502,8 @@ impl Buffer {
         self.records += u64::from(self.open.len() > from);
         if self.open.len() - from > PART_LEN_MAX {
             let large = self.open.split_off(from);
+            self.open.shrink_to(2 * FRAME_LEN_MAX);
+            self.record_len_max = self.record_len_max.max(large.len());
             self.append_parts(now_ms, &large);
         }
         self.next
@@ -455,6 +538,7 @@ impl Buffer {
         let fresh = self.spare.pop_front().unwrap_or_default();
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
+        self.set_held(self.held_bytes + bytes.capacity());
         let (position, began_ms, records) = (self.next, self.open_began_ms, self.records);
         self.frames.push_back(Arc::new(Frame { position, bytes, began_ms, records }));
         self.next += 1;
@@ -471,6 +555,7 @@ impl Buffer {
     fn drop_front(&mut self) {
         let Some(frame) = self.frames.pop_front() else { return };
         self.unacked_bytes -= frame.bytes.len();
+        self.set_held(self.held_bytes - frame.bytes.capacity());
         self.records_acked = frame.records;
         // The sender may still use the buffer.
         if let Some(frame) = Arc::into_inner(frame)
@@ -489,6 +574,7 @@ impl Buffer {
         self.open = Vec::new();
         self.frames.clear();
         self.unacked_bytes = 0;
+        self.set_held(0);
         self.marks.clear();
         self.records_acked = self.records;
         // Skip the open frame's position, so that the replica notices a gap.

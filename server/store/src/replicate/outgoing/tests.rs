@@ -6,7 +6,7 @@ use rondache_protocol::bus::{
 use super::*;
 
 fn stream(limit: usize) -> Arc<Outgoing> {
-    Outgoing::with_limit(Identity { generation: 1, id: NodeId(1) }, 0, limit)
+    Outgoing::with_limit(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default(), limit)
 }
 
 fn beat(stream: &Outgoing, now_ms: u64) -> Result<Appended, Overflowed> {
@@ -180,4 +180,20 @@ fn acknowledgement_wakes_waiting_tasks() {
     assert!(stream.poll_acked(position, &cx).is_pending());
     stream.acknowledge(position);
     assert!(stream.poll_acked(position, &cx).is_ready());
+}
+
+#[test]
+fn longest_stream_overflows_when_all_together_exceed_their_limit() {
+    let backlog = Arc::new(Backlog::default());
+    backlog.set_limit(4 << 20);
+    let [slow, short] = [0, 1].map(|at| Outgoing::new(Identity { generation: 1, id: NodeId(1) }, at, backlog.clone()));
+    let append = |stream: &Outgoing, len: usize| stream.append(0, 0, |buf| buf.resize(buf.len() + len, 0)).is_ok();
+    assert!((0..10).all(|_| append(&short, 50_000)));
+    while backlog.bytes() <= 4 << 20 {
+        assert!(append(&slow, 50_000));
+    }
+    assert!(append(&short, 10) && !append(&slow, 10));
+    assert!(append(&short, 8 << 20) && append(&short, 10), "one value may have any size");
+    drop((slow, short));
+    assert_eq!(backlog.bytes(), 0);
 }

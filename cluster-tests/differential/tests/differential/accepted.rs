@@ -1,0 +1,55 @@
+//! The differences from Valkey that are intended.
+
+use rondache_protocol::resp::value::Value;
+
+/// A part of the Lua call, a part of Valkey's result, and a part of Rondache's result.
+const LUA: &[(&str, &str, &str)] = &[
+    // Valkey's `pcall` returns a third value after an error that is a table, and calls `true` if it has no argument.
+    ("pcall(", "}, nil", "returns false, {"),
+    ("pcall()", "attempt to call a boolean value", "value expected"),
+    // Both refuse malformed input, but may name another fault of it, or another position.
+    ("cjson.decode(", "raises", "raises"),
+    ("struct.", "raises", "raises"),
+    // Valkey's `struct.size` skips letters that `pack` refuses. With an empty format its `unpack` checks no offset.
+    ("struct.size(", "returns", "invalid format option"),
+    ("struct.unpack(''", "returns", "raises"),
+    // Valkey rounds a fraction that gives the length for `c0`.
+    ("c0", "returns", "data string too short"),
+    // Rondache also reads MessagePack's type for binary strings.
+    ("\\196", "raises", ""),
+    // Valkey cuts a text at a zero byte, rounds the digits of −2⁶³, and shows the sign of a NaN.
+    ("\\0b", "", "\\x00b"),
+    ("\\0b", "", "a\\0b"),
+    ("\\0b", "invalid option", "invalid option"),
+    ("-2^63", "-9223372036854776000", "-9223372036854775808"),
+    ("0/0", "-nan", "nan"),
+    // Rondache's error messages quote bytes that are not UTF-8 as U+FFFD.
+    ("\\255", "raises", "\\xef\\xbf\\xbd"),
+    // Rondache marks an error that it has counted, and `error` with a high level finds the caller of the script.
+    ("redis.pcall(", "{\"err\"=", "ignore_error_stats_update"),
+    ("error(", "", "prelude:"),
+];
+
+pub(crate) fn is_accepted_in_lua(call: &str, expected: &str, found: &str) -> bool {
+    LUA.iter().any(|parts| call.contains(parts.0) && expected.contains(parts.1) && found.contains(parts.2))
+}
+
+/// Rondache names the script or the function that failed, as Redis does. Valkey 9.1.0 leaves the name out.
+pub(crate) fn without_script_name(error: &str) -> String {
+    let parts = error.rsplit_once(" script: ").and_then(|(text, place)| Some((text, place.split_once(", on ")?.1)));
+    parts.map_or_else(|| error.to_owned(), |(text, place)| format!("{text} script: on {place}"))
+}
+
+/// A transaction's `PUBLISH` runs with its keys at their owner, and counts the subscribers there. This removes the
+/// counts from the reply to `EXEC`.
+pub(crate) fn forget_subscribers(commands: &[String], replies: &mut [Value]) {
+    if let ([multi, queued @ ..], Some(Value::Array(executed))) = (commands, replies.last_mut())
+        && multi == "MULTI"
+    {
+        for (_, reply) in queued.iter().zip(executed).filter(|(command, _)| command.starts_with("PUBLISH")) {
+            if let Value::Integer(count) = reply {
+                *count = 0;
+            }
+        }
+    }
+}

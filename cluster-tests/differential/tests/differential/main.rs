@@ -1,0 +1,39 @@
+//! Sends the same generated input to Valkey and to Rondache, and compares what comes back.
+//!
+//! | module | generates |
+//! |---|---|
+//! | [`sessions`] | commands of several connections |
+//! | [`lua`] | calls of Lua's libraries |
+//!
+//! Each test runs for `TEST_SECONDS` (default 5), and begins with `TEST_SEED` (default 1). The tests are
+//! skipped if `valkey-server` is not on the search path.
+
+mod accepted;
+mod lua;
+mod sessions;
+mod valkey;
+
+use std::{
+    env,
+    io::{self, Write},
+    time::{Duration, Instant},
+};
+
+fn number_from_env(name: &str) -> Option<u64> {
+    env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+/// One seed for each case, until the time is over. So a run that begins with a case's seed repeats that case first.
+fn seeds(test: &str) -> impl Iterator<Item = u64> {
+    let first = number_from_env("TEST_SEED").unwrap_or(1);
+    let end = Instant::now() + Duration::from_secs(number_from_env("TEST_SECONDS").unwrap_or(5));
+    // The test harness would hide `eprintln!` unless the test fails.
+    let _ = writeln!(io::stderr(), "{test}: TEST_SEED={first}");
+    (first..).take_while(move |seed| *seed == first || Instant::now() < end)
+}
+
+/// One of the choices, which are separated by commas with a blank on each side, or by line ends.
+fn pick<'a>(rng: &mut fastrand::Rng, choices: &'a str) -> &'a str {
+    let choices: Vec<&str> = choices.trim().lines().flat_map(|line| line.trim().split(" , ")).collect();
+    choices[rng.usize(..choices.len())]
+}

@@ -1,0 +1,162 @@
+//! Requests whose output is far larger than their input get an error, in bounded memory.
+
+use std::fs;
+
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess, wait_agreed},
+    wire::{Wire, request, text_of},
+};
+
+use super::{assert_contains, eval, key_of, three_nodes};
+
+/// Each request of these tests asks for more than twice as much.
+const PEAK_MIB_MAX: u64 = 900;
+
+const TOO_LARGE: &str = "the reply exceeds the maximum allowed size";
+
+#[track_caller]
+fn assert_peak_below(mib: u64, node: &NodeProcess, after: &str) {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the node runs");
+    let peak = line.trim_end_matches("kB").trim().parse::<u64>().unwrap() / 1024;
+    assert!(peak < mib, "{peak} MiB after {after}");
+}
+
+/// A string, a hash, a set and a sorted set with one element of 1 MiB each, and a list of 2,000 ones.
+fn fill(wire: &mut Wire, tag: &str) {
+    let large = "x".repeat(1 << 20);
+    let ones = " 1".repeat(2000);
+    for line in ["SET s1 $", "HSET h f $", "SADD set $", "ZADD z 1 $", &format!("RPUSH l{ones}")] {
+        let line = line.replacen(' ', &format!(" {tag}"), 1).replace('$', &large);
+        assert!(!wire.ask(&line).starts_with('-'));
+    }
+}
+
+#[test]
+fn commands_that_repeat_a_value_fail_through_any_node() {
+    let nodes = three_nodes(&[]);
+    let tag = format!("{{{}}}", key_of(&nodes[0], "k"));
+    fill(&mut nodes[0].wire(), &tag);
+    for entry in &nodes[..2] {
+        let mut wire = entry.wire();
+        for line in [
+            format!("HMGET {tag}h{}", " f".repeat(2000)),
+            format!("MGET{}", format!(" {tag}s1").repeat(2000)),
+            format!("HRANDFIELD {tag}h -2000 WITHVALUES"),
+            format!("SRANDMEMBER {tag}set -2000"),
+            format!("ZRANDMEMBER {tag}z -2000"),
+        ] {
+            assert_contains(&wire.ask(&line), TOO_LARGE);
+            assert_peak_below(PEAK_MIB_MAX, &nodes[0], &line[..10]);
+        }
+        wire.call("MULTI", "+OK|");
+        for _ in 0..2000 {
+            wire.call(&format!("HGET {tag}h f"), "+QUEUED|");
+        }
+        assert_contains(&wire.text("EXEC"), TOO_LARGE);
+        wire.call(&format!("STRLEN {tag}s1"), ":1048576|");
+    }
+    nodes.iter().for_each(|node| assert_peak_below(PEAK_MIB_MAX, node, "all"));
+}
+
+#[test]
+fn value_that_is_named_many_times_is_not_copied_each_time() {
+    let node = NodeProcess::alone(&[]);
+    let mut wire = node.wire();
+    fill(&mut wire, "");
+    for line in ["SORT l BY nosort GET s*", "SORT l BY nosort GET s* STORE copy", "SORT l BY s* ALPHA GET s*"] {
+        assert!(wire.ask(line).starts_with('-'), "{line}");
+        assert_peak_below(PEAK_MIB_MAX, &node, line);
+    }
+    wire.call(&format!("BITOP OR all{}", " s1".repeat(1000)), ":1048576|");
+    for command in ["PFCOUNT", "PFMERGE union"] {
+        assert_contains(&wire.ask(&format!("{command}{}", " s1".repeat(2000))), "WRONGTYPE");
+    }
+    assert_peak_below(PEAK_MIB_MAX, &node, "BITOP, PFCOUNT and PFMERGE");
+}
+
+#[test]
+fn long_pipeline_passes_through_an_entry_node_in_pieces() {
+    let nodes = three_nodes(&[]);
+    let tag = format!("{{{}}}", key_of(&nodes[0], "k"));
+    let mut wire = nodes[1].wire();
+    fill(&mut wire, &tag);
+    wire.send_bytes(&request(&["GET", &format!("{tag}s1")]).repeat(600));
+    for _ in 0..600 {
+        assert_eq!(text_of(&wire.reply().expect("a reply")).len(), 1 << 20);
+    }
+    nodes.iter().for_each(|node| assert_peak_below(400, node, "the pipeline"));
+}
+
+#[test]
+fn library_functions_keep_to_the_limit_of_a_script() {
+    let node = NodeProcess::alone(&["--threads", "1"]);
+    let mut wire = node.wire();
+    fill(&mut wire, "");
+    for call in [
+        "cmsgpack.pack(t)",
+        "cjson.encode(t)",
+        "struct.pack(('c0'):rep(2000), unpack(t))",
+        "table.concat(t)",
+        "s:rep(2000)",
+        "(('y'):rep(2000):gsub('y', s))",
+        "string.format(('%s'):rep(2000), unpack(t))",
+        "redis.call('EXISTS', unpack(t))",
+        "redis.call('HMGET', 'h', unpack(f))",
+        "t",
+    ] {
+        let script = format!(
+            "local s, t, f = ('x'):rep(2^20), {{}}, {{}} for i = 1, 2000 do t[i], f[i] = s, 'f' end return {call}"
+        );
+        assert_contains(&eval(&mut wire, &script, "h"), "ERR");
+        assert_peak_below(PEAK_MIB_MAX, &node, call);
+    }
+}
+
+#[test]
+fn descriptions_of_commands_keep_to_the_limit_of_a_reply() {
+    let node = NodeProcess::alone(&[]);
+    assert_contains(&node.wire().ask(&format!("COMMAND INFO{}", " client".repeat(500_000))), TOO_LARGE);
+    assert_peak_below(PEAK_MIB_MAX, &node, "COMMAND INFO");
+}
+
+#[test]
+fn long_names_of_tracked_keys_count_against_the_limit_of_their_table() {
+    let node = NodeProcess::alone(&["--tracking-table-max-keys", "1000"]);
+    let mut wire = node.wire();
+    wire.call("CLIENT TRACKING ON", "+OK|");
+    eval(&mut wire, "local s = ('x'):rep(2^20) for i = 1, 300 do redis.call('GET', s .. i) end", "k");
+    assert_peak_below(200, &node, "the reads");
+}
+
+#[test]
+fn script_that_writes_without_end_is_stopped_by_the_memory_limit() {
+    let node = NodeProcess::alone(&["--maxmemory", "64mb"]);
+    let script = "local s = ('x'):rep(2^20) for i = 1, 2000 do redis.call('RPUSH', KEYS[1], s) end";
+    assert_contains(&eval(&mut node.wire(), script, "k"), "OOM");
+    assert_peak_below(PEAK_MIB_MAX, &node, script);
+}
+
+#[test]
+fn request_that_has_seen_two_owners_die_is_not_sent_to_a_third() {
+    let mut cluster = ClusterProcess::start(3, &["--request-deadline", "60s", "--replicas", "2", "--threads", "2"]);
+    // The entry node owns nothing, so that it survives.
+    cluster.add_with(&["--weight", "0"]);
+    cluster.wait_settled(4);
+    let mut nodes = cluster.nodes;
+    wait_agreed(&mut nodes);
+    nodes.rotate_right(1);
+    let mut wire = nodes[0].wire();
+    wire.send_bytes(&request(&["EVAL_RO", "redis.log(redis.LOG_WARNING, 'fatal') while true do end", "1", "k"]));
+    for _ in 0..2 {
+        let mut owner = None;
+        let (entry, others) = nodes.split_first_mut().unwrap();
+        entry.wait_until("the script runs", |_| {
+            owner = others.iter().position(|node| node.log().contains("fatal"));
+            owner.is_some()
+        });
+        nodes.remove(1 + owner.unwrap()).kill();
+    }
+    assert_contains(&wire.line(), "two");
+    assert!(nodes.iter().all(|node| !node.log().contains("fatal")));
+}

@@ -1,0 +1,36 @@
+//! One request must not cost other clients anything, and a connection is the same through any node.
+
+mod connections;
+mod large_output;
+mod runaway_scripts;
+mod sandbox;
+
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess, wait_agreed},
+    wire::{Wire, text_of},
+};
+
+/// Three nodes whose slots have stopped moving.
+fn three_nodes(arguments: &[&str]) -> Vec<NodeProcess> {
+    let mut nodes = ClusterProcess::start(3, arguments).nodes;
+    wait_agreed(&mut nodes);
+    nodes
+}
+
+/// A key that begins with `prefix`, and that this node owns.
+fn key_of(node: &NodeProcess, prefix: &str) -> String {
+    let mut wire = Wire::connect(node.redirect_addr());
+    let mut keys = (0..1000).map(|number| format!("{prefix}{number}"));
+    keys.find(|key| !wire.text(&format!("EXISTS {key}")).starts_with("MOVED")).expect("the node owns slots")
+}
+
+/// Runs a script on one key.
+#[track_caller]
+fn eval(wire: &mut Wire, script: &str, key: &str) -> String {
+    text_of(&wire.query(&["EVAL", script, "1", key]).unwrap_or_else(|| panic!("{script} closed the connection")))
+}
+
+#[track_caller]
+fn assert_contains(reply: &str, part: &str) {
+    assert!(reply.contains(part), "expected {part:?} in {:?}", &reply[..reply.floor_char_boundary(300)]);
+}

@@ -1,0 +1,86 @@
+//! A planned stop, as a balancer and an operator see it.
+
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess, binary, wait_agreed},
+    wire::Wire,
+};
+
+fn code(node: &NodeProcess, path: &str) -> Option<u16> {
+    node.admin(path).ok().map(|(code, _)| code)
+}
+
+fn whole_database(node: &NodeProcess) -> Wire {
+    let mut wire = node.wire();
+    assert_eq!(wire.text("SELECT 8"), "OK");
+    wire
+}
+
+/// Writes so many keys of 100 KB.
+fn fill(wire: &mut Wire, keys: usize) {
+    let value = "v".repeat(100_000);
+    (0..keys).for_each(|key| assert_eq!(wire.query(&["SET", &format!("key:{key}"), &value]).unwrap().as_error(), None));
+}
+
+#[test]
+fn others_stay_ready_while_a_node_leaves_and_say_when_the_next_may() {
+    let mut cluster = ClusterProcess::start(3, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let [first, second, leaving] = &mut cluster.nodes[..] else { unreachable!() };
+    first.wait_until("is healthy", |node| code(node, "/healthz") == Some(200));
+    leaving.terminate();
+    leaving.wait_until("is not ready", |node| code(node, "/readyz") == Some(503));
+    let mut was_unhealthy = false;
+    first.wait_until("is healthy again", |first| {
+        assert_eq!([code(first, "/readyz"), code(second, "/readyz")], [Some(200); 2]);
+        was_unhealthy |= code(first, "/healthz") == Some(503);
+        was_unhealthy && code(first, "/healthz") == Some(200)
+    });
+    assert!(leaving.wait().success());
+    let status = Command::new(binary()).args(["status", "--wait", "--node", &second.addr().to_string()]).output();
+    assert!(status.expect("the binary starts").status.success());
+}
+
+#[test]
+fn node_that_leaves_serves_while_new_clients_arrive() {
+    let mut cluster = ClusterProcess::start(2, &["--replicas", "0"]);
+    cluster.nodes[1].wait_ready();
+    assert_eq!(cluster.nodes[1].wire().text("RONDACHE WEIGHT 0"), "OK");
+    wait_agreed(&mut cluster.nodes);
+    let (leaving, began) = (&mut cluster.nodes[1], Instant::now());
+    leaving.terminate();
+    leaving.wait_until("has served for a while", |node| {
+        assert_eq!(node.wire().text("SET key value"), "OK");
+        began.elapsed() > Duration::from_secs(4)
+    });
+    assert!(leaving.wait().success());
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn leave_waits_for_a_whole_database_that_moves_slowly() {
+    let mut cluster = ClusterProcess::start(1, &["--rebalance-bandwidth", "1mb", "--replicas", "0"]);
+    fill(&mut whole_database(&cluster.nodes[0]), 450);
+    cluster.add().wait_until("has joined", |node| node.log().contains("this node is in a cluster"));
+    cluster.nodes[0].wait_until("knows the other", |node| node.log().contains("a member has joined"));
+    cluster.nodes[0].terminate();
+    assert!(cluster.nodes[0].wait().success());
+    assert_eq!(whole_database(&cluster.nodes[1]).text("DBSIZE"), "450");
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn leave_that_gives_up_says_what_is_lost_and_fails() {
+    let mut cluster = ClusterProcess::start(1, &["--maxmemory-policy", "noeviction", "--replicas", "0"]);
+    fill(&mut whole_database(&cluster.nodes[0]), 600);
+    cluster.add_with(&["--maxmemory", "30mb"]);
+    let leaving = &mut cluster.nodes[0];
+    leaving.wait_until("knows the other", |node| node.log().contains("a member has joined"));
+    leaving.terminate();
+    assert_eq!(leaving.wait().code(), Some(1), "{}", leaving.log_tail());
+    assert!(leaving.log().contains("slots are lost"), "{}", leaving.log_tail());
+}

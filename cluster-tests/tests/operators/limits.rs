@@ -1,0 +1,126 @@
+//! Machines with few files or little memory.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::Command,
+};
+
+use rondache_test_kit::{
+    ports::{self, ADMIN_OFFSET, BUS_OFFSET},
+    process::{ClusterProcess, NodeProcess, binary, wait_agreed},
+    programs::say_skipped,
+    wire::socket,
+};
+
+use super::{alone, count, fill, wait_for_log, words};
+
+/// Starts a node after a line of the shell.
+fn start_after(line: &str) -> NodeProcess {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{line} && exec \"$0\" \"$@\"")]).arg(binary());
+    let mut node = NodeProcess::start_with(shell, SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free())), &[]);
+    node.wait_ready();
+    node
+}
+
+fn evicted(node: &NodeProcess) -> u64 {
+    let info = node.wire().text("INFO stats");
+    info.lines().find_map(|line| line.strip_prefix("evicted_keys:")?.parse().ok()).expect("a counter")
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn clients_leave_files_for_other_nodes_and_the_admin_port() {
+    let _alone = alone();
+    let first = start_after("ulimit -S -n 64 && ulimit -H -n 256");
+    assert_eq!(first.wire().text("CONFIG SET maxclients 10000"), "OK");
+    let mut clients: Vec<_> = (0..300).map(|_| first.wire()).collect();
+    let served =
+        clients.iter_mut().filter_map(|wire| wire.try_ask("PING").ok()).filter(|reply| reply.starts_with("+PONG"));
+    assert!((100..192).contains(&served.count()));
+    let at = |offset| SocketAddr::new(first.addr().ip(), first.port() + offset);
+    let _idle: Vec<_> = (0..200).flat_map(|_| [ADMIN_OFFSET, BUS_OFFSET].map(|offset| socket(at(offset)))).collect();
+    assert!(matches!(first.admin("/livez"), Ok((200, _))));
+    wait_agreed(&mut [NodeProcess::start(&words(&format!("--join {}", first.addr()))), first]);
+}
+
+/// A cgroup below that of this process, which is removed when the value is dropped.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn with_memory(bytes: u64) -> std::io::Result<Self> {
+        let own = fs::read_to_string("/proc/self/cgroup")?;
+        let (parent, file) = match own.lines().find_map(|line| line.split_once(":memory:")) {
+            Some((_, path)) => (format!("/memory{path}"), "memory.limit_in_bytes"),
+            None => (own.trim().trim_start_matches("0::").to_owned(), "memory.max"),
+        };
+        let cgroup = Self(format!("/sys/fs/cgroup{parent}/rondache-test-{}", std::process::id()).into());
+        fs::create_dir(&cgroup.0)?;
+        fs::write(cgroup.0.join(file), bytes.to_string())?;
+        Ok(cgroup)
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        // It may not have been created.
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn node_evicts_below_the_memory_limit_of_its_container() {
+    let _alone = alone();
+    let cgroup = match Cgroup::with_memory(200 << 20) {
+        Ok(cgroup) => cgroup,
+        Err(error) => return say_skipped(format_args!("needs a cgroup with a memory limit: {error}")),
+    };
+    let node = start_after(&format!("echo $$ > {}/cgroup.procs", cgroup.0.display()));
+    assert!(node.log().contains("memory limit is 200.00M: maxmemory is 114.00M"), "{}", node.log());
+    fill(&mut node.wire(), 0..50_000, 10_000);
+    assert!(evicted(&node) > 30_000);
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn small_node_that_joins_large_ones_costs_no_key() {
+    let _alone = alone();
+    let mut cluster = ClusterProcess::start(2, &["--maxmemory", "300mb"]);
+    fill(&mut cluster.nodes[0].wire(), 0..100_000, 1000);
+    let small = NodeProcess::start(&words(&format!("--maxmemory 25mb --join {}", cluster.nodes[0].addr())));
+    cluster.nodes.push(small);
+    wait_agreed(&mut cluster.nodes);
+    assert_eq!(cluster.nodes[2].wire().text("DBSIZE"), "100000");
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn owner_with_room_says_that_it_evicts_for_a_full_replica_and_no_write_fails() {
+    let _alone = alone();
+    let mut cluster = ClusterProcess::start(1, &[]);
+    cluster.add_with(&["--maxmemory", "30mb"]);
+    wait_agreed(&mut cluster.nodes);
+    fill(&mut cluster.nodes[0].wire(), 0..2000, 100_000);
+    wait_for_log(&mut cluster.nodes[0], "a member that replicates them is full");
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn slots_move_away_from_a_whole_database_that_fills_its_owner() {
+    let _alone = alone();
+    let mut cluster = ClusterProcess::start(2, &["--maxmemory", "100mb", "--replicas", "0"]);
+    wait_agreed(&mut cluster.nodes);
+    let mut whole = cluster.nodes[0].wire();
+    assert_eq!(whole.text("SELECT 8"), "OK");
+    fill(&mut whole, 0..70_000, 1000);
+    cluster.nodes[0].wait_until("has moved slots", |node| {
+        let status = node.status();
+        (0..2).any(|at| status["members"][at]["slots_owned"].as_u64().is_some_and(|slots| slots < 4600))
+    });
+    wait_agreed(&mut cluster.nodes);
+    fill(&mut cluster.nodes[0].wire(), 0..55_000, 1000);
+    assert_eq!((count(&cluster.nodes[0], 0..1000), cluster.nodes.iter().map(evicted).sum()), (Some(1000), 0_u64));
+}

@@ -1,0 +1,219 @@
+//! Change lists: what two nodes exchange after they have held a slot apart from each other.
+//!
+//! ```text
+//!                  ┌── SET a ── DEL b ──►  one node
+//!  ── common ── fork
+//!                  └── SET b ── INCR c ─►  the other
+//! ```
+//!
+//! Each node lists the hashes of the keys that it has changed lately. The two histories show where the nodes parted.
+//! The changes after that point say which keys the winner must delete, and which the loser must fetch.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::replicate::SlotPosition;
+
+/// The number of epochs that a [`History`] keeps.
+pub const HISTORY_LEN_MAX: usize = 6;
+
+/// The largest number of a slot's changes that are sent to another node. A [`Kind::Flush`] stands for the rest.
+pub const SENT_CHANGES_MAX: usize = 16 * 1024;
+
+/// Stands for all databases in a [`Kind::Flush`].
+pub const ALL_DATABASES: u8 = u8::MAX;
+
+/// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
+///
+/// No two owners use the same epoch. So data with an epoch in common was the same up to the end of that epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct History(pub Vec<SlotPosition>);
+
+impl History {
+    /// Records that an epoch begins.
+    pub fn begin(&mut self, start: SlotPosition) {
+        self.0.insert(0, start);
+        self.0.truncate(HISTORY_LEN_MAX);
+    }
+
+    /// Each epoch with the count of effects at its end. `seq` is the present count.
+    pub fn ends(&self, seq: u64) -> impl Iterator<Item = SlotPosition> {
+        let ends = std::iter::once(seq).chain(self.0.iter().map(|start| start.seq));
+        self.0.iter().zip(ends).map(|(start, seq)| SlotPosition { epoch: start.epoch, seq })
+    }
+}
+
+/// The kind of a change to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Kind {
+    /// It expired or was evicted.
+    Lapse,
+    /// A client changed it in a way that makes no other value wrong: an increment, a push, a TTL.
+    Touch,
+    /// A client deleted it, or a field, and nothing was there. The data has not changed.
+    Absent,
+    /// A client replaced or deleted a part of it, such as a field.
+    Edit,
+    /// A client replaced or deleted all of it.
+    Replace,
+    /// Any key of the database may have been replaced or deleted: by FLUSHDB, or by changes that did not fit the list.
+    Flush,
+}
+
+impl Kind {
+    /// Whether an earlier value of the key is wrong after such a change.
+    #[must_use]
+    pub fn outdates(self) -> bool {
+        self >= Self::Absent
+    }
+}
+
+/// One entry of a change list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Change {
+    /// The key's hash, which is the same on all nodes of a cluster.
+    pub hash: u64,
+    /// The number of the change's first effect.
+    pub seq: u64,
+    /// How long ago it was made. Ages need no synchronised clocks. The time on the way makes the sender's changes seem
+    /// later, which at worst deletes a key that could have stayed.
+    pub age_ms: u32,
+    /// The key's database.
+    pub db: u8,
+    /// The kind of the change.
+    pub kind: Kind,
+}
+
+/// A node's recent changes of a slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ChangeList {
+    /// The epochs of the data.
+    pub history: History,
+    /// The data's position.
+    pub at: SlotPosition,
+    /// The list has the keys of all effects after this one.
+    pub complete_from: u64,
+    /// The changes, oldest first.
+    pub changes: Vec<Change>,
+}
+
+impl ChangeList {
+    /// The count of effects up to which both nodes had the same data. `None`: they share no history.
+    #[must_use]
+    pub fn fork(&self, other: &Self) -> Option<u64> {
+        self.history.ends(self.at.seq).find_map(|mine| {
+            let theirs = other.history.ends(other.at.seq).find(|theirs| theirs.epoch == mine.epoch)?;
+            Some(mine.seq.min(theirs.seq))
+        })
+    }
+
+    /// The changes that `other` does not have.
+    pub fn beyond<'a>(&'a self, other: &Self) -> impl Iterator<Item = &'a Change> + use<'a> {
+        let fork = self.fork(other);
+        self.changes.iter().filter(move |change| fork.is_none_or(|fork| change.seq > fork))
+    }
+
+    /// The databases and hashes of all keys in which the two nodes may differ. `None`: the lists do not show that.
+    #[must_use]
+    pub fn differences<'a>(&'a self, other: &'a Self) -> Option<impl Iterator<Item = (u8, u64)>> {
+        let fork = self.fork(other)?;
+        let changes = || self.beyond(other).chain(other.beyond(self));
+        let is_complete = self.complete_from.max(other.complete_from) <= fork;
+        (is_complete && changes().all(|change| change.kind != Kind::Flush))
+            .then(|| changes().filter(|change| change.kind != Kind::Absent).map(|change| (change.db, change.hash)))
+    }
+
+    /// The keys of this node that are wrong because of the changes of `loser`.
+    #[must_use]
+    pub fn outdated_by(&self, loser: &Self) -> Outdated {
+        let mut outdated = Outdated::default();
+        let note = |ages: &mut HashMap<(u8, Option<u64>), u32>, change: &Change| {
+            let hash = (change.kind != Kind::Flush).then_some(change.hash);
+            let age_ms = ages.entry((change.db, hash)).or_insert(change.age_ms);
+            *age_ms = change.age_ms.min(*age_ms);
+        };
+        loser
+            .beyond(self)
+            .filter(|change| change.kind.outdates())
+            .for_each(|change| note(&mut outdated.theirs, change));
+        self.beyond(loser)
+            .filter(|change| change.kind == Kind::Replace)
+            .for_each(|change| note(&mut outdated.mine, change));
+        outdated
+    }
+}
+
+/// See [`ChangeList::outdated_by`].
+#[derive(Debug, Default)]
+pub struct Outdated {
+    /// The age of the loser's latest change, by database and hash. No hash: a flush.
+    theirs: HashMap<(u8, Option<u64>), u32>,
+    /// The age of the winner's latest replacement.
+    mine: HashMap<(u8, Option<u64>), u32>,
+}
+
+impl Outdated {
+    /// Whether the loser has replaced or deleted the key, and the winner has not replaced it later.
+    #[must_use]
+    pub fn contains(&self, db: u8, hash: u64) -> bool {
+        let causes = [(db, Some(hash)), (db, None), (ALL_DATABASES, None)];
+        let theirs = causes.iter().filter_map(|cause| self.theirs.get(cause)).min();
+        theirs.is_some_and(|theirs| self.mine.get(&(db, Some(hash))).is_none_or(|mine| mine >= theirs))
+    }
+
+    /// Whether any key of the database may be outdated.
+    #[must_use]
+    pub fn touches(&self, db: u8) -> bool {
+        self.theirs.keys().any(|(of, _)| [db, ALL_DATABASES].contains(of))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list whose epochs begin at these counts. The changes are of (hash, effect, age, kind).
+    fn list(starts: &[(u64, u64)], seq: u64, changes: &[(u64, u64, u32, Kind)]) -> ChangeList {
+        let mut history = History::default();
+        starts.iter().for_each(|&(epoch, seq)| history.begin(SlotPosition { epoch, seq }));
+        let at = SlotPosition { epoch: history.0[0].epoch, seq };
+        let changes = changes.iter().map(|&(hash, seq, age_ms, kind)| Change { hash, seq, age_ms, db: 0, kind });
+        ChangeList { history, at, complete_from: 0, changes: changes.collect() }
+    }
+
+    #[test]
+    fn nodes_part_where_the_first_of_them_leaves_their_last_common_epoch() {
+        let (owner, claimant) = (list(&[(1, 0), (2, 5)], 9, &[]), list(&[(1, 0), (2, 5), (3, 7), (4, 20)], 30, &[]));
+        assert_eq!((owner.fork(&claimant), claimant.fork(&owner)), (Some(7), Some(7)));
+        assert_eq!(owner.fork(&list(&[(8, 0)], 9, &[])), None);
+    }
+
+    #[test]
+    fn only_a_later_replacement_protects_a_key_of_the_winner() {
+        use Kind::{Absent, Edit, Replace, Touch};
+        let theirs = [(1, 4, 90, Replace), (2, 6, 50, Replace), (3, 7, 50, Absent), (4, 7, 50, Edit), (5, 8, 9, Touch)];
+        let loser = list(&[(1, 0)], 8, &theirs);
+        let winner = list(&[(1, 0), (2, 5)], 8, &[(3, 6, 60, Replace), (2, 7, 40, Replace), (4, 8, 40, Edit)]);
+        let outdated = winner.outdated_by(&loser);
+        assert_eq!(Vec::from_iter((1..=5).filter(|hash| outdated.contains(0, *hash))), [3, 4]);
+        assert!(!outdated.contains(1, 3) && !outdated.touches(1));
+    }
+
+    #[test]
+    fn flush_outdates_every_key_that_was_not_replaced_after_it() {
+        let loser = list(&[(1, 0)], 6, &[(0, 6, 50, Kind::Flush)]);
+        let winner = list(&[(1, 0), (2, 5)], 6, &[(2, 6, 40, Kind::Replace)]);
+        let outdated = winner.outdated_by(&loser);
+        assert!(outdated.contains(0, 1) && !outdated.contains(0, 2));
+        assert!(winner.differences(&loser).is_none());
+    }
+
+    #[test]
+    fn differences_are_known_only_if_both_lists_reach_back_to_the_fork() {
+        let behind = list(&[(1, 0)], 5, &[(1, 5, 0, Kind::Replace)]);
+        let owner = list(&[(1, 0)], 7, &[(2, 6, 0, Kind::Lapse), (3, 7, 0, Kind::Touch)]);
+        assert_eq!(owner.differences(&behind).map(Vec::from_iter), Some(vec![(0, 2), (0, 3)]));
+        assert!(ChangeList { complete_from: 6, ..owner }.differences(&behind).is_none());
+    }
+}

@@ -1,0 +1,127 @@
+//! The exchange of slot tables.
+//!
+//! Owners broadcast their rows. Broadcasts may get lost, so each node also compares its table with that of a random
+//! member from time to time.
+
+use std::collections::BTreeSet;
+
+use rondache_protocol::bus::identity::Identity;
+
+use super::{
+    Coordinator, Io,
+    message::{CoordinatorMessage, Ranges, TableDigest},
+    placement::Placement,
+};
+use crate::{
+    member::View,
+    ownership::Input,
+    table::{Row, exchange::RANGES, supersedes},
+};
+
+/// How often this node asks for tables as long as it does not know all slots.
+const DIGEST_HURRY_MS: u64 = 200;
+/// With how many new members a node exchanges tables at once. All nodes do that, so a few are enough.
+const NEW_MEMBERS_MAX: usize = 3;
+/// The number of ranges of rows in one message.
+const RANGES_PER_MESSAGE: usize = 8;
+
+/// When tables are exchanged next.
+#[derive(Debug, Default)]
+pub(super) struct TableExchange {
+    due_ms: u64,
+    /// Counts the calls of [`Coordinator::fence`].
+    round: u64,
+    /// Members that have not answered the latest one.
+    unfenced: BTreeSet<Identity>,
+}
+
+impl Coordinator {
+    /// Handles a row that another node has sent.
+    pub(super) fn learn(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
+        if self.table.row(row.slot).is_none_or(|known| supersedes(&row, &known)) {
+            self.input(io, row.slot, Input::Row(from, row));
+        }
+    }
+
+    /// Exchanges tables with a random member from time to time.
+    pub(super) fn tick_exchange(&mut self, io: &mut Io<'_>) {
+        if io.now_ms < self.exchange.due_ms {
+            return;
+        }
+        let wait_ms = if self.table.is_complete() { self.settings.digest_ms } else { DIGEST_HURRY_MS };
+        self.exchange.due_ms = io.now_ms + wait_ms;
+        if let Some(peer) = self.random.choice(&self.members.others).copied() {
+            self.send_digest(io, peer);
+        }
+    }
+
+    /// Exchanges tables with members that are new or back.
+    pub(super) fn exchange_with_new(&mut self, io: &mut Io<'_>, before: &View) {
+        let new = self.members.others.iter().copied().filter(|member| !before.is_alive(member));
+        for peer in self.random.choose_multiple(new, NEW_MEMBERS_MAX) {
+            self.send_digest(io, peer);
+        }
+    }
+
+    pub(super) fn on_digest(&mut self, io: &mut Io<'_>, from: Identity, theirs: &TableDigest) {
+        if let Some(placement) =
+            self.placement.as_ref().filter(|placement| theirs.placement.is_none_or(|rank| placement.rank() > rank))
+        {
+            io.send(from, CoordinatorMessage::Placement(placement.clone()));
+        }
+        if theirs.ranges.len() != RANGES {
+            return;
+        }
+        let mine = self.table.digests();
+        let differing: Vec<u8> = (0..RANGES).filter(|at| mine[*at] != theirs.ranges[*at]).map(|at| at as u8).collect();
+        for ranges in differing.chunks(RANGES_PER_MESSAGE) {
+            let slots = ranges.iter().flat_map(|range| self.table.range(usize::from(*range)));
+            let rows = self.table.batches(slots);
+            io.send(from, CoordinatorMessage::Ranges(Ranges { ranges: ranges.to_vec(), rows }));
+        }
+    }
+
+    pub(super) fn on_ranges(&mut self, io: &mut Io<'_>, from: Identity, theirs: &Ranges) {
+        let mut received = vec![None; usize::from(self.settings.slots)];
+        for row in theirs.rows.iter().take(RANGES).flat_map(|rows| rows.rows()) {
+            if let Some(place) = received.get_mut(usize::from(row.slot)) {
+                *place = Some(row.clone());
+                self.learn(io, from, row);
+            }
+        }
+        let is_same = |slot: &u16| received[usize::from(*slot)].as_ref() == self.table.row(*slot).as_ref();
+        let ranges = theirs.ranges.iter().take(RANGES).map(|range| self.table.range(usize::from(*range)));
+        let newer: Vec<u16> = ranges.flatten().filter(|slot| !is_same(slot)).collect();
+        for rows in self.table.batches(newer) {
+            io.send(from, CoordinatorMessage::Rows(rows));
+        }
+    }
+
+    /// Compares tables with every living member. This is needed after a freeze, because others may have taken over this
+    /// node's slots. Once [`Coordinator::unfenced`] returns 0, this node knows all rows that they know.
+    pub fn fence(&mut self, io: &mut Io<'_>) {
+        self.exchange.round += 1;
+        self.exchange.unfenced = self.members.others.iter().copied().collect();
+        for peer in self.exchange.unfenced.clone() {
+            self.send_digest(io, peer);
+            io.send(peer, CoordinatorMessage::Fence { round: self.exchange.round });
+        }
+    }
+
+    /// How many living members have not answered the latest [`Coordinator::fence`].
+    #[must_use]
+    pub fn unfenced(&self) -> usize {
+        self.exchange.unfenced.iter().filter(|peer| self.view.is_alive(peer)).count()
+    }
+
+    pub(super) fn on_fenced(&mut self, from: Identity, round: u64) {
+        if round == self.exchange.round {
+            self.exchange.unfenced.remove(&from);
+        }
+    }
+
+    fn send_digest(&self, io: &mut Io<'_>, to: Identity) {
+        let (ranges, placement) = (self.table.digests().to_vec(), self.placement.as_ref().map(Placement::rank));
+        io.send(to, CoordinatorMessage::Digest(TableDigest { ranges, placement }));
+    }
+}

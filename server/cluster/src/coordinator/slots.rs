@@ -1,0 +1,311 @@
+//! Runs [`step`] for the slots, and carries out its outputs. Messages are gathered, and sent in batches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rondache_protocol::bus::identity::Identity;
+
+use super::{
+    Coordinator, Io,
+    message::{CHANGES_PER_BATCH_MAX, CoordinatorMessage},
+};
+use crate::{
+    member::Standing,
+    ownership::{Context, Input, Message, Output, Slot, step},
+    plane::{Data, Event, Order},
+    table::{Row, exchange::BATCH_ROWS_MAX},
+};
+
+/// How many slots are looked at in each tick without a cause. So each is looked at every few seconds.
+const CHECKED_PER_TICK: u16 = 64;
+/// After this time a node that was frozen has the rows of the live members, and suspects the others.
+const THAWED_MS: u64 = 2_000;
+
+/// The states of all slots, and what they want sent.
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    states: Box<[Slot]>,
+    /// The slots' timers by the time when they are due, each with its duration.
+    timers: BTreeMap<(u64, u16), u32>,
+    /// When the timer of a slot is due.
+    due_ms: BTreeMap<u16, u64>,
+    checked: u16,
+    /// Slots whose rows have to be broadcast.
+    changed: BTreeSet<u16>,
+    /// Bound: the messages of one input or tick.
+    unsent: BTreeMap<Identity, Vec<Message>>,
+    /// Whether requests may be waiting for what has not been sent.
+    pub(super) is_urgent: bool,
+    /// See [`Context::has_thawed`], and when these slots count as compared if all is well by then.
+    pub(super) thawed: SlotSet,
+    thawed_until_ms: u64,
+    /// See [`Context::known_before`].
+    known_before: Vec<Identity>,
+    pub(super) owned: usize,
+    pub(super) handoffs: usize,
+}
+
+impl Slots {
+    pub(super) fn new(slots: u16) -> Self {
+        Self { states: vec![Slot::default(); slots.into()].into(), ..Self::default() }
+    }
+
+    pub(super) fn get(&self, slot: u16) -> &Slot {
+        &self.states[usize::from(slot)]
+    }
+
+    /// The slots that wait for other nodes.
+    pub(super) fn open(&self) -> impl Iterator<Item = u16> {
+        self.due_ms.keys().copied().filter(|slot| self.get(*slot).is_open())
+    }
+}
+
+impl Coordinator {
+    /// Becomes the first owner of a slot.
+    pub(super) fn found_slot(&mut self, io: &mut Io<'_>, row: &Row) {
+        self.table.merge(row);
+        io.plane.order(row.slot, self.slots.states[usize::from(row.slot)].found(row));
+        self.slots.owned += 1;
+    }
+
+    /// Call this first when the node continues after a freeze that other members may have taken for its death.
+    pub fn thaw(&mut self, io: &mut Io<'_>) {
+        self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
+        self.slots.known_before.clone_from(&self.members.others);
+        for slot in (0..self.settings.slots).filter(|slot| !self.settings.whole_slots.contains(slot)) {
+            if io.plane.held(slot).is_none_or(|held| held.data != Data::Nothing) {
+                self.slots.thawed.insert(slot);
+            }
+        }
+    }
+
+    /// Passes an input to a slot. Until its first row has come, a slot takes no other input.
+    pub(super) fn input(&mut self, io: &mut Io<'_>, slot: u16, input: Input) {
+        let told = match &input {
+            Input::Row(_, row) => Some(row),
+            Input::Message(_, message, _) => Some(message.row()),
+            _ => None,
+        };
+        if slot >= self.settings.slots || told.is_some_and(|row| !row.is_sound()) {
+            return;
+        }
+        let vacant = |told: &Row| Row { epoch: 0, ..Row::first(slot, told.owner, Default::default()) };
+        let Some(before) = self.table.row(slot).or_else(|| told.map(vacant)) else { return };
+        let members = &self.members;
+        let context = Context {
+            me: self.me,
+            standing: &|node| members.standing(node),
+            others: &members.others,
+            quorum: members.quorum,
+            misses_members: members.misses_members,
+            policy: self.settings.policy,
+            has_departed: self.has_departed,
+            has_thawed: self.slots.thawed.contains(slot),
+            known_before: &self.slots.known_before,
+            is_heir: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
+            is_whole_database: self.settings.whole_slots.contains(&slot),
+            held: io.plane.held(slot),
+        };
+        let (mut row, state) = (before.clone(), &mut self.slots.states[usize::from(slot)]);
+        let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
+        if matches!(input, Input::Event(Event::Admitted(_))) {
+            self.slots.thawed.remove(slot);
+        }
+        let was_filling = state.filling().to_vec();
+        let outputs = step(state, &mut row, input, &context);
+        self.reconcile.count_fills(&was_filling, state.filling());
+        if state.is_serving() && (!was_serving || row != before || state.filling().len() < was_filling.len()) {
+            self.reconcile.consider(slot);
+        }
+        self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);
+        self.slots.handoffs = self.slots.handoffs + usize::from(state.is_handing_off()) - usize::from(was_handing_off);
+        self.failovers.lost += u64::from(was_owner && !state.is_owner() && row.version > 0);
+        if !was_owner && state.is_owner() {
+            self.pause_former_owner(io.now_ms, &row);
+        }
+        self.slots.is_urgent |= row.owner != before.owner;
+        if row != before {
+            self.table.merge(&row);
+        }
+        outputs.into_iter().for_each(|output| self.carry_out(io, &row, output));
+    }
+
+    fn carry_out(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
+        let slot = row.slot;
+        let is_alive = |node: &Identity| self.members.standing(node) == Standing::Alive;
+        let report = |to| self.slots.get(slot).report(row, to, io.plane, is_alive).map(|report| (to, report));
+        let message = match output {
+            Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
+            Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),
+            Output::Send(to, message) => Some((to, message)),
+            Output::Order(order) => {
+                if let Order::Own { start, .. } = order {
+                    self.failovers.count(self.members.has_quorum(), start);
+                }
+                if matches!(order, Order::Own { .. } | Order::Discard) {
+                    self.slots.thawed.remove(slot);
+                }
+                return io.plane.order(slot, order);
+            }
+            Output::Broadcast => {
+                self.slots.changed.insert(slot);
+                return;
+            }
+            Output::Avoid(node) => return self.reconcile.pause(node, io.now_ms + self.settings.avoid_ms),
+            Output::Wake(ms) => {
+                let due_ms = io.now_ms + u64::from(ms);
+                if let Some(earlier_ms) = self.slots.due_ms.insert(slot, due_ms) {
+                    self.slots.timers.remove(&(earlier_ms, slot));
+                }
+                self.slots.timers.insert((due_ms, slot), ms);
+                return;
+            }
+        };
+        if let Some((to, message)) = message {
+            self.slots.unsent.entry(to).or_default().push(message);
+            self.slots.is_urgent = true;
+        }
+    }
+
+    pub(super) fn on_slot_message(&mut self, io: &mut Io<'_>, from: Identity, message: Message) {
+        let slot = message.row().slot;
+        let is_taken_in = message.changes().is_some() && slot < self.settings.slots && self.owns(slot);
+        let mine = is_taken_in.then(|| io.plane.changes(slot, usize::MAX)).flatten();
+        self.input(io, slot, Input::Message(from, message, mine));
+    }
+
+    /// Lets the slots know of new members that they concern. `is_changed` tells the nodes whose standing has changed.
+    pub(super) fn pass_members(&mut self, io: &mut Io<'_>, is_changed: impl Fn(&Identity) -> bool) {
+        for slot in 0..self.settings.slots {
+            let state = self.slots.get(slot);
+            let is_concerned = if state.is_owner() {
+                let is_unsettled = |node: &Identity| self.members.standing(node) != Standing::Alive;
+                self.table.is_provisional(slot)
+                    || self
+                        .table
+                        .holders(slot)
+                        .chain(state.filling().iter().copied())
+                        .any(|node| is_unsettled(&node) || is_changed(&node))
+            } else {
+                self.table.owner(slot).is_some_and(|owner| is_changed(&owner))
+            };
+            if is_concerned || state.is_open() {
+                self.input(io, slot, Input::Members);
+            }
+        }
+    }
+
+    /// Runs the timers that are due. Also looks at the next slots, whose data may have fallen behind without a new row.
+    pub(super) fn tick_slots(&mut self, io: &mut Io<'_>) {
+        while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now_ms) {
+            let ((_, slot), ms) = timer.remove_entry();
+            self.slots.due_ms.remove(&slot);
+            if self.slots.get(slot).is_open() {
+                self.input(io, slot, Input::Timer(ms));
+            }
+        }
+        if !self.slots.thawed.is_empty() && io.now_ms >= self.slots.thawed_until_ms && self.is_quiet() {
+            self.slots.thawed = SlotSet::default();
+        }
+        for _ in 0..CHECKED_PER_TICK.min(self.settings.slots) {
+            self.slots.checked = (self.slots.checked + 1) % self.settings.slots;
+            if !self.owns(self.slots.checked) {
+                self.input(io, self.slots.checked, Input::Timer(0));
+            }
+        }
+    }
+
+    /// Sends the slots' messages, and then the rows that have changed.
+    pub fn flush(&mut self, io: &mut Io<'_>) {
+        self.slots.is_urgent = false;
+        for (to, messages) in std::mem::take(&mut self.slots.unsent) {
+            let (mut batch, mut changes) = (Vec::new(), 0);
+            for message in messages {
+                changes += message.changes().map_or(0, |list| list.changes.len());
+                batch.push(message);
+                if batch.len() >= BATCH_ROWS_MAX || changes >= CHANGES_PER_BATCH_MAX {
+                    io.send(to, CoordinatorMessage::Slots(std::mem::take(&mut batch)));
+                    changes = 0;
+                }
+            }
+            if !batch.is_empty() {
+                io.send(to, CoordinatorMessage::Slots(batch));
+            }
+        }
+        for rows in self.table.batches(std::mem::take(&mut self.slots.changed)) {
+            io.broadcast(CoordinatorMessage::Rows(rows));
+        }
+    }
+}
+
+/// A set of slots, with one bit per slot.
+#[derive(Debug, Default)]
+pub(super) struct SlotSet {
+    words: Vec<u64>,
+    len: usize,
+}
+
+impl SlotSet {
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn insert(&mut self, slot: u16) {
+        let word = usize::from(slot / 64);
+        if word >= self.words.len() {
+            self.words.resize(word + 1, 0);
+        }
+        self.len += usize::from(!self.contains(slot));
+        self.words[word] |= 1 << (slot % 64);
+    }
+
+    pub(super) fn remove(&mut self, slot: u16) {
+        self.len -= usize::from(self.contains(slot));
+        if let Some(word) = self.words.get_mut(usize::from(slot / 64)) {
+            *word &= !(1 << (slot % 64));
+        }
+    }
+
+    pub(super) fn contains(&self, slot: u16) -> bool {
+        self.words.get(usize::from(slot / 64)).is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    /// Returns up to `max` slots of the set: in ascending order from `begin` on, then from 0 on.
+    pub(super) fn some_from(&self, begin: u16, max: usize) -> Vec<u16> {
+        let at = usize::from(begin / 64).min(self.words.len());
+        let from_begin = !0 << (begin % 64);
+        let first = self.words.get(at).map(|word| slots_of(at, word & from_begin));
+        let behind = self.words.iter().enumerate().skip(at + 1).map(|(at, word)| slots_of(at, *word));
+        let before = self.words.iter().enumerate().take(at).map(|(at, word)| slots_of(at, *word));
+        let last = self.words.get(at).map(|word| slots_of(at, word & !from_begin));
+        first.into_iter().chain(behind).chain(before).chain(last).flatten().take(max).collect()
+    }
+}
+
+/// The slots in the word with this index.
+fn slots_of(at: usize, mut word: u64) -> impl Iterator<Item = u16> {
+    std::iter::from_fn(move || {
+        let bit = word.trailing_zeros();
+        (bit < 64).then(|| {
+            word &= word - 1;
+            (at * 64) as u16 + bit as u16
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn walk_goes_on_where_the_last_one_ended_and_wraps_around() {
+        let mut set = SlotSet::default();
+        [3, 64, 70, 16383].into_iter().for_each(|slot| set.insert(slot));
+        set.remove(70);
+        assert_eq!(set.some_from(0, 2), [3, 64]);
+        assert_eq!(set.some_from(65, 2), [16383, 3]);
+        assert_eq!(set.some_from(16383, 9), [16383, 3, 64]);
+        assert_eq!(set.some_from(4, 9), [64, 16383, 3]);
+        assert_eq!(set.some_from(3, 1), [3]);
+        assert_eq!(set.len, 3);
+    }
+}

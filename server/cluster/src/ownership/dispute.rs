@@ -1,0 +1,174 @@
+//! Nodes that come back with data: a second owner of the slot, or a replica that is behind.
+//!
+//! ```text
+//!  loser                                     winner
+//!  lets its requests wait
+//!        ── Ask, with its changes ─────────► deletes the keys that they outdate
+//!                                            waits until its replicas have the deletions
+//!        ◄── the keys that differ (Admit) ── names it as a learner, and then as a replica
+//!        ◄── or: Dismiss ─────────────────── if the lists do not show which keys differ
+//! ```
+//!
+//! Of two owners the one with the lesser row asks first. The other decides: it takes the first in, or yields and asks
+//! to be taken in itself. Until the winner's word the loser keeps its keys, and goes on with them if the winner dies.
+//! Only a node that was frozen knows that it is the one that is behind. It begins empty then.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use rondache_protocol::bus::{
+    changes::{ChangeList, Kind},
+    identity::Identity,
+    replicate::SlotPosition,
+};
+
+use super::{ANSWER_MS, Message, Output, PartitionPolicy, Report, Role, Step, owner::Wait};
+use crate::{
+    member::Standing,
+    plane::{Data, Order, Start},
+    table::{Claim, Row, supersedes},
+};
+
+impl Step<'_> {
+    fn rival(&self) -> Option<&Row> {
+        self.slot.owner()?.rival()
+    }
+
+    pub(super) fn learn_as_owner(&mut self, row: Row) {
+        // A better row that names this node is the late handoff of an owner from which it has taken the slot.
+        let is_late_handoff = row.owner == self.context.me && supersedes(&row, self.row);
+        let row = if is_late_handoff { row.resigned() } else { row };
+        if row.owner != self.context.me && supersedes(&row, self.rival().unwrap_or(self.row)) {
+            self.dispute(row);
+        }
+    }
+
+    fn dispute(&mut self, rival: Row) {
+        if self.rival().is_none_or(|known| known.owner != rival.owner) {
+            self.restart_wait();
+        }
+        if self.rival().is_none() {
+            self.order(Order::Yield);
+        }
+        self.owner().wait = Some(Wait::Dispute(rival));
+    }
+
+    /// Ends a dispute with a rival that is dead. After a partition it may only seem so for a moment longer.
+    pub(super) fn advance_dispute(&mut self, rival: Row) {
+        let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
+        if !is_dead || self.slot.waited_ms < ANSWER_MS {
+            return;
+        }
+        // A quorum has gone on without this node, so its data is known to be behind.
+        if rival.claim.firm > self.row.claim.firm { self.give_up(rival) } else { self.resume(&rival) }
+    }
+
+    /// Ends a dispute with a rival to which this node has yielded, if that follows this node by now.
+    pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report) {
+        let rival = self.rival().filter(|rival| rival.owner == from && supersedes(self.row, rival));
+        if let Some(rival) = rival.filter(|_| report.row.owner == self.context.me).cloned() {
+            self.resume(&rival);
+        }
+    }
+
+    /// Whether another node may have served the slot while this one was frozen, and no quorum is there to tell.
+    pub(super) fn may_have_been_replaced(&self) -> bool {
+        self.context.has_thawed && !self.context.has_witnesses() && self.context.policy == PartitionPolicy::Available
+    }
+
+    /// Serves the slot again. The epoch is new, so that nothing applies that the rival has decided meanwhile.
+    pub(super) fn resume(&mut self, rival: &Row) {
+        let provisional = self.row.claim.max(rival.claim).raised().provisional;
+        let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
+        let row = Row { epoch, version: 1, claim, ..self.row.clone() };
+        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+        if self.may_have_been_replaced() && (rival.owner == row.owner || !self.context.is_alive(&rival.owner)) {
+            let claim = Claim { is_empty: true, ..claim };
+            self.own(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, Start::Empty);
+        } else {
+            self.own(row, Start::Continued);
+        }
+    }
+
+    /// Follows the rival. Other nodes accept its row only from this one: see [`Step::is_contested`].
+    fn give_up(&mut self, rival: Row) {
+        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+        *self.row = rival;
+        self.set_role(Role::Follower);
+        self.order_following(false);
+        self.data = self.data.map(|data| if data == Data::Own { Data::Behind } else { data });
+        self.out.push(Output::Broadcast);
+    }
+
+    pub(super) fn on_admitted(&mut self, row: Row) {
+        match self.rival().is_some() && supersedes(&row, self.row) {
+            true => self.give_up(row),
+            false => self.learn(row.owner, row),
+        }
+    }
+
+    pub(super) fn on_dismissed(&mut self, from: Identity, row: Row, at: Option<SlotPosition>) {
+        let is_as_reported = self.context.held.is_some_and(|held| Some(held.at) == at);
+        if is_as_reported && self.rival().is_some() && row.owner == from && supersedes(&row, self.row) {
+            self.give_up(row.clone());
+        } else {
+            self.learn(from, row.clone());
+        }
+        let is_meant = if at.is_some() { is_as_reported && self.data == Some(Data::Behind) } else { row == *self.row };
+        if is_meant && !self.slot.is_owner() && self.row.owner == from {
+            self.order(Order::Discard);
+            self.data = Some(Data::Nothing);
+        }
+    }
+
+    /// Handles a node that wants to be taken in. `row` is its own if it is a rival.
+    pub(super) fn take_in(&mut self, from: Identity, row: &Row, theirs: Arc<ChangeList>, mine: &ChangeList) {
+        let is_rival = row.owner == from;
+        let has_yielded = is_rival && supersedes(row, self.row);
+        if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
+            self.resume(&rival.clone());
+        }
+        if !self.slot.is_serving() || !self.context.is_alive(&from) {
+            return;
+        }
+        let is_fed = self.row.replicas.contains(&from) || self.slot.filling().contains(&from);
+        if self.owner().merged.contains(&(from, theirs.at)) {
+            // The question was repeated before the answer arrived.
+            if is_fed && self.row.names(&from) {
+                return;
+            }
+        } else if is_rival && !has_yielded && strength(row, &theirs, mine) > strength(self.row, mine, &theirs) {
+            return self.dispute(row.clone());
+        } else if theirs.beyond(mine).any(|change| change.kind.outdates()) {
+            self.lose(from);
+            self.order(Order::Merge(theirs.clone()));
+            if !self.row.replicas.is_empty() {
+                return self.park(from, Some(theirs));
+            }
+        }
+        self.lose(from);
+        self.note_merged(from, theirs.at);
+        if mine.differences(&theirs).is_some() && (self.row.names(&from) || self.make_room()) {
+            self.unname(from);
+            self.change_row(|row| row.learners.push(from));
+            self.owner().filling.push(from);
+            self.order(Order::Admit { to: from, theirs, row: self.row.clone() });
+        } else {
+            self.unname(from);
+            self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
+        }
+    }
+
+    /// The replicas have the deletions that a node's changes have caused.
+    pub(super) fn note_merged(&mut self, node: Identity, at: SlotPosition) {
+        let merged = &mut self.owner().merged;
+        merged.retain(|(known, _)| *known != node);
+        merged.push((node, at));
+    }
+}
+
+/// Of two owners the stronger one keeps the slot: the one that a quorum has confirmed last; else the one that did not
+/// begin empty; else the one whose clients have written more, or later; else the one that has had the slot longer.
+fn strength(row: &Row, changes: &ChangeList, other: &ChangeList) -> impl Ord + use<> {
+    let ages_ms = || changes.beyond(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
+    (row.claim.firm, !row.claim.is_empty, ages_ms().count(), Reverse((ages_ms().min(), row.claim.provisional)))
+}

@@ -1,0 +1,196 @@
+//! A slot that another node owns: its rows, a handoff to this node, and the failover when the owner is dead.
+
+use std::cmp::Reverse;
+
+use rondache_protocol::bus::identity::Identity;
+
+use super::{ANSWER_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_MS};
+use crate::{
+    member::Standing,
+    plane::{Data, Held, Order, Start},
+    table::{Claim, Row, epoch_count},
+};
+
+impl Step<'_> {
+    /// Whether the row is a provisional claim against an owner that is alive. The claimant may have been cut off. So
+    /// the two settle that, and other nodes stay with the owner until it sends the row itself.
+    pub(super) fn is_contested(&self, row: &Row) -> bool {
+        let known = &*self.row;
+        let may_be_handoff = row.claim == known.claim && epoch_count(row.epoch) > epoch_count(known.epoch);
+        let is_claim = row.claim.firm == known.claim.firm && !may_be_handoff;
+        is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
+    }
+
+    /// Whether the row begins empty although this node could take the slot over with data, and no quorum has confirmed it.
+    pub(super) fn has_more_than(&self, row: &Row) -> bool {
+        let (known, me) = (self.row.claim, self.context.me);
+        let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
+        let has_data = self.data.is_some_and(|data| self.is_candidate(&me, data)) && !self.context.has_thawed;
+        begins_empty && has_data && self.may_fail_over()
+    }
+
+    /// Follows a better row.
+    pub(super) fn follow(&mut self, row: Row) {
+        let me = self.context.me;
+        let before = std::mem::replace(self.row, row);
+        let has_new_epoch = before.epoch != self.row.epoch;
+        if has_new_epoch {
+            self.set_role(Role::Follower);
+        } else if let Role::Orphan(agreeing) = &mut self.slot.role {
+            agreeing.clear();
+        }
+        if has_new_epoch || before.names(&me) || self.row.names(&me) {
+            self.slot.has_timer = false;
+            self.order_follow();
+        }
+        if self.data == Some(Data::Whole) && before.replicas.contains(&me) && !self.is_replica() {
+            self.data = Some(Data::Behind);
+        }
+    }
+
+    /// Whether this node's data has to stay in sync: as that of a replica, or for a handoff.
+    fn is_replica(&self) -> bool {
+        self.row.replicas.contains(&self.context.me) || self.row.owner == self.context.me
+    }
+
+    pub(super) fn order_follow(&mut self) {
+        self.order_following(self.is_replica());
+    }
+
+    pub(super) fn order_following(&mut self, is_replica: bool) {
+        let is_dead = !matches!(self.standing(&self.row.owner), Standing::Alive | Standing::Unknown);
+        let owner = (!is_dead).then_some(self.row.owner);
+        // A replica that agrees to a failover confirms no further writes of the owner, which the successor would lack.
+        let epoch = self.row.epoch.saturating_add((is_dead && is_replica).into());
+        self.order(Order::Follow { epoch, owner, is_replica });
+    }
+
+    pub(super) fn advance_follower(&mut self) {
+        if self.row.owner == self.context.me {
+            self.accept_handoff();
+        }
+        match (&self.slot.role, self.context.is_alive(&self.row.owner)) {
+            (Role::Follower, false) => self.set_role(Role::Orphan(Vec::new())),
+            (Role::Orphan(_), true) => self.set_role(Role::Follower),
+            _ => {}
+        }
+        if let Some(held) = self.context.held.filter(|_| self.slot.is_orphan() && self.may_fail_over()) {
+            self.try_failover(Held { data: self.data.unwrap_or(held.data), ..held });
+        }
+    }
+
+    /// The former owner has sent the row only after this node had applied all effects. If the data is gone since, this
+    /// node resigns, and the replicas take the slot over as from a dead owner.
+    fn accept_handoff(&mut self) {
+        let Some(held) = self.context.held else { return };
+        let is_next = epoch_count(held.at.epoch) + 1 == epoch_count(self.row.epoch);
+        if self.data == Some(Data::Whole) && is_next && self.row.version == 0 && !self.context.has_departed {
+            self.own(Row { version: 1, ..self.row.clone() }, Start::Continued);
+        } else {
+            self.follow(self.row.resigned());
+            self.out.push(Output::Broadcast);
+        }
+    }
+
+    fn may_fail_over(&self) -> bool {
+        let may_write = self.context.policy == PartitionPolicy::Available || self.context.has_quorum();
+        may_write && !self.context.has_departed && self.standing(&self.row.owner) != Standing::Unknown
+    }
+
+    /// Whether a node may take the slot over with this data. Data that the row does not name may lack any number of
+    /// acknowledged writes, and is never served.
+    fn is_candidate(&self, node: &Identity, data: Data) -> bool {
+        data != Data::Nothing && self.row.names(node)
+    }
+
+    /// The nodes that an orphan has to hear from: the other holders if it has data, and all members before it begins
+    /// the slot empty.
+    fn consulted(&self) -> Vec<Identity> {
+        let is_candidate = self.data.is_some_and(|data| self.is_candidate(&self.context.me, data));
+        let is_asked = |node: &&Identity| if is_candidate { self.row.names(node) } else { self.context.is_heir };
+        self.context.others.iter().filter(is_asked).copied().collect()
+    }
+
+    fn agreeing(&self) -> &[(Identity, Held)] {
+        match &self.slot.role {
+            Role::Orphan(agreeing) => agreeing,
+            Role::Follower | Role::Owner(_) => &[],
+        }
+    }
+
+    fn try_failover(&mut self, mine: Held) {
+        let me = self.context.me;
+        let have_all_agreed = self.consulted().iter().all(|node| self.agreeing().iter().any(|(from, _)| from == node));
+        let is_in_sync = |node: &Identity, held: &Held| held.data == Data::Whole && self.row.replicas.contains(node);
+        let live = self.agreeing().iter().copied().filter(|(node, _)| self.context.is_alive(node));
+        let candidates = live.chain([(me, mine)]).filter(|(node, held)| self.is_candidate(node, held.data));
+        let place = |node: &Identity| self.row.holders().position(|holder| holder == node);
+        let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
+        let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_MS;
+        let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.awaits_holders(false));
+        let is_outdated = self.context.has_thawed && !(is_in_sync(&me, &mine) && self.context.has_witnesses());
+        match best {
+            // The owner has gone on while this node was frozen, and cannot say any more which keys it has changed.
+            Some((best, _)) if best == me && may_go_on && is_outdated => self.fail_over(Vec::new(), Start::Empty),
+            Some((best, _)) if best == me && may_go_on => {
+                let is_same = |node: &Identity| is_in_sync(&me, &mine) && self.agreeing().contains(&(*node, mine));
+                self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), Start::Failover);
+            }
+            None if self.context.is_heir && have_all_agreed && !self.awaits_holders(true) => {
+                self.fail_over(Vec::new(), Start::Empty);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the slot waits for a holder that may come back, instead of going on with less than it has.
+    fn awaits_holders(&self, is_empty: bool) -> bool {
+        let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_MS;
+        let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
+        in_sync.map(|holder| self.standing(holder)).any(|standing| match standing {
+            Standing::Unknown => true,
+            Standing::Missing | Standing::Ended if self.context.policy == PartitionPolicy::Majority => true,
+            Standing::Missing => is_patient,
+            Standing::Alive | Standing::Ended | Standing::Gone => false,
+        })
+    }
+
+    /// The claim is provisional, even with a quorum: a node that is being cut off loses the members one by one.
+    pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: Start) {
+        let (me, before) = (self.context.me, &*self.row);
+        let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start != Start::Empty;
+        let learners = before.holders().skip(1).copied().filter(is_learner).collect();
+        let is_empty = before.claim.is_empty || start == Start::Empty;
+        let claim = Claim { is_empty, ..before.claim.raised() };
+        let epoch = before.next_epoch(self.context.held.unwrap_or_default().at.epoch, me);
+        self.own(Row { slot: before.slot, epoch, version: 1, claim, owner: me, replicas, learners }, start);
+    }
+
+    /// An owner that stops filling this node says so only once, and this node may be frozen then.
+    pub(super) fn report_unnamed_data(&mut self) {
+        let is_fed = matches!(self.data, Some(Data::Part | Data::Whole));
+        if is_fed && !self.row.names(&self.context.me) && self.context.is_alive(&self.row.owner) {
+            self.out.push(Output::Ask(self.row.owner));
+        }
+    }
+
+    /// The nodes whose answers this node needs. `None`: it waits for nothing.
+    pub(super) fn awaited_by_follower(&self) -> Option<Vec<Identity>> {
+        let (me, row) = (self.context.me, &*self.row);
+        if self.slot.is_orphan() {
+            return Some(if self.may_fail_over() { self.consulted() } else { Vec::new() });
+        }
+        if row.owner == me {
+            return Some(Vec::new());
+        }
+        let has_handed_off = row.version == 0 && row.replicas.first() == Some(&me);
+        let is_led_away = || self.context.held.is_some_and(|held| held.at.epoch > row.epoch);
+        let is_amiss = match self.data {
+            Some(Data::Behind) => true,
+            Some(Data::Nothing) => row.names(&me),
+            Some(Data::Part | Data::Whole) => row.replicas.contains(&me) && is_led_away(),
+            Some(Data::Own) | None => false,
+        };
+        (has_handed_off || is_amiss).then(|| vec![row.owner])
+    }
+}

@@ -1,0 +1,241 @@
+//! Checks [`step`](super::step) against the properties in `docs/ownership.md`, with the model checker `stateright`.
+//!
+//! One slot lives on two to four nodes. Without a fault, messages and events are handled in one fixed order, and timers
+//! fire in any order once nothing else is left. From every state the checker also tries every fault, every write of a
+//! client, and every *deviation*: another order, a timer that fires early, a lost message. It does so up to a bound for
+//! each of the three (delay-bounded scheduling: Emmi, Qadeer and Rakamarić, POPL 2011).
+//!
+//! Properties about the end are checked by letting a copy of each quiet state heal and run out.
+//!
+//! `cargo test --release -p rondache-cluster --lib model -- --ignored --nocapture` checks larger bounds.
+
+mod plane;
+mod world;
+
+use stateright::{Checker, Model, Property};
+
+use self::world::{Link, Move, Nodes, World, has};
+use super::{
+    Input,
+    PartitionPolicy::{self, Available, Majority},
+};
+
+const ONE_WRITER: &str = "one writer";
+const NO_LIE: &str = "no lie";
+const NO_NEEDLESS_LOSS: &str = "no needless loss";
+const PROGRESS: &str = "progress";
+
+/// An error that the checker has to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Planted {
+    /// The winner ignores the loser's changes.
+    NoMerge,
+    /// A node drops its data as soon as a row does not name it as a replica.
+    LoserDropsAll,
+    /// No question is repeated.
+    NoTimers,
+    /// An owner ignores its rival.
+    OwnersAreDeaf,
+}
+
+impl Planted {
+    fn breaks(self) -> &'static str {
+        match self {
+            Self::NoMerge => NO_LIE,
+            Self::LoserDropsAll => NO_NEEDLESS_LOSS,
+            Self::NoTimers => PROGRESS,
+            Self::OwnersAreDeaf => ONE_WRITER,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Config {
+    nodes: usize,
+    replicas: usize,
+    policy: PartitionPolicy,
+    write_acks: usize,
+    bounds: Bounds,
+    planted: Option<Planted>,
+}
+
+/// How many faults, writes and deviations a run may still have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Bounds(u8, u8, u8);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct State {
+    world: World,
+    left: Bounds,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    Usual(Move),
+    Deviate(Move),
+    Lose(Link),
+    Set(usize),
+    Delete(usize),
+    Crash(usize),
+    Freeze(usize),
+    Cut(Nodes),
+    Heal,
+}
+
+impl Model for Config {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State { world: World::new(self), left: self.bounds }]
+    }
+
+    fn actions(&self, State { world, left: Bounds(faults, writes, deviations) }: &State, actions: &mut Vec<Action>) {
+        let (mut prompt, timed) = (world.prompt_moves(self), world.timed_moves(self));
+        if *deviations > 0 {
+            let lost = prompt.iter().filter_map(|next| if let Move::Deliver(link) = next { Some(*link) } else { None });
+            actions.extend(lost.filter(|(is_control, ..)| *is_control).map(Action::Lose));
+        }
+        if prompt.is_empty() {
+            actions.extend(timed.into_iter().map(Action::Usual));
+        } else {
+            actions.push(Action::Usual(prompt.remove(0)));
+            actions.extend(prompt.into_iter().chain(timed).filter(|_| *deviations > 0).map(Action::Deviate));
+        }
+        for at in world.running().filter(|at| *writes > 0 && world.may_write(self, *at)) {
+            actions.extend([Action::Set(at), Action::Delete(at)]);
+        }
+        let is_whole = world.cut | world.frozen == 0;
+        actions.extend((!is_whole).then_some(Action::Heal));
+        if *faults > 0 && world.running().count() > 1 {
+            actions.extend(world.running().map(Action::Crash));
+            actions.extend(world.running().filter(|_| is_whole).map(Action::Freeze));
+            let is_side = |side: &Nodes| side & world.crashed == 0 && side.count_ones() as usize * 2 <= self.nodes;
+            actions.extend((1..1 << self.nodes).filter(|side| is_whole && is_side(side)).map(Action::Cut));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let State { mut world, left: Bounds(mut faults, mut writes, mut deviations) } = state.clone();
+        match &action {
+            Action::Usual(next) | Action::Deviate(next) => world.make(self, next),
+            Action::Lose(link) => world.lose(*link),
+            Action::Set(at) | Action::Delete(at) => world.write(self, *at, matches!(action, Action::Set(_))),
+            Action::Crash(node) => world.crash(*node),
+            Action::Freeze(node) => world.frozen = 1 << node,
+            Action::Cut(side) => world.cut = *side,
+            Action::Heal => world.heal(),
+        }
+        world.faulty |= world.cut | world.frozen;
+        deviations -= u8::from(matches!(action, Action::Deviate(_) | Action::Lose(_)));
+        writes -= u8::from(matches!(action, Action::Set(_) | Action::Delete(_)));
+        faults -= u8::from(matches!(action, Action::Crash(_) | Action::Freeze(_) | Action::Cut(_)));
+        Some(State { world, left: Bounds(faults, writes, deviations) })
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let holds = |config: &Self, state: &State| {
+            let is_sought = |property| config.planted.is_none_or(|planted| planted.breaks() == property);
+            !config.violation(&state.world).is_some_and(is_sought)
+        };
+        vec![Property::always("all four properties", holds)]
+    }
+}
+
+impl Config {
+    /// The property that does not hold in this state, or after it. Later states stand for one that is not quiet.
+    fn violation(&self, world: &World) -> Option<&'static str> {
+        if !world.prompt_moves(self).is_empty() {
+            return None;
+        }
+        let mut world = world.clone();
+        world.run_out(self);
+        if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].plane.is_serving()).count() > 1 {
+            return Some(ONE_WRITER);
+        }
+        world.heal();
+        world.run_out(self);
+        if world.crashed != 0 {
+            world.forgotten = world.crashed;
+            world.running().for_each(|at| world.input(self, at, Input::Members));
+            world.run_out(self);
+        }
+        if !world.is_settled(self) {
+            return Some(PROGRESS);
+        }
+        let data = &world.nodes[world.running().next()?].plane;
+        // Whether an acknowledged write began after the one with this number had ended. 0 is the first value.
+        let is_outdated = |number: u8| {
+            let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };
+            let later = ended.map_or(&[][..], |ended| &world.writes[ended.into()..]);
+            later.iter().any(|write| write.acknowledged.is_some() && !write.is_excused)
+        };
+        if data.value.is_some_and(is_outdated) {
+            return Some(NO_LIE);
+        }
+        let faulty = (0..self.nodes).filter(|node| has(world.faulty, *node)).count();
+        let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
+        // A node that is taken in drops the keys that differ, and a second fault may keep it from getting them again.
+        let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
+        let lacks_write = faulty <= self.write_acks && data.value.is_none() && !is_deleted && !may_differ;
+        (faulty <= self.replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS)
+    }
+
+    /// Returns the violated property with the way to it.
+    fn check(self) -> Option<(&'static str, Vec<Action>, World)> {
+        let checker = self.checker().threads(2).spawn_bfs().join();
+        eprintln!("{self:?}: {} states, {} steps deep", checker.unique_state_count(), checker.max_depth());
+        let path = checker.discoveries().into_values().next()?;
+        let world = path.last_state().world.clone();
+        Some((self.violation(&world)?, path.into_actions(), world))
+    }
+}
+
+fn check_all(nodes: usize, replicas: usize, bounds: Bounds) {
+    for (policy, write_acks) in [(Available, 0), (Available, 1), (Majority, 0), (Majority, 1)] {
+        if let Some(found) = (Config { nodes, replicas, policy, write_acks, bounds, planted: None }).check() {
+            let (property, actions, world) = found;
+            panic!("{property} does not hold after {actions:?}: {world:?}");
+        }
+    }
+}
+
+#[test]
+fn properties_hold_for_two_nodes() {
+    check_all(2, 1, Bounds(2, 1, 0));
+    check_all(2, 1, Bounds(1, 2, 1));
+}
+
+#[test]
+fn properties_hold_for_three_nodes() {
+    check_all(3, 1, Bounds(1, 1, 1));
+    check_all(3, 2, Bounds(1, 1, 1));
+}
+
+#[test]
+fn properties_hold_for_four_nodes() {
+    check_all(4, 1, Bounds(1, 1, 0));
+}
+
+#[test]
+#[ignore = "takes some minutes with --release"]
+fn properties_hold_within_larger_bounds() {
+    check_all(3, 2, Bounds(2, 1, 0));
+    check_all(3, 1, Bounds(2, 1, 0));
+    check_all(4, 1, Bounds(1, 2, 0));
+    check_all(3, 1, Bounds(1, 2, 1));
+    check_all(2, 1, Bounds(2, 1, 1));
+}
+
+#[test]
+fn planted_errors_are_found() {
+    for (planted, nodes, write_acks, bounds) in [
+        (Planted::NoMerge, 3, 0, Bounds(1, 1, 0)),
+        (Planted::LoserDropsAll, 2, 0, Bounds(2, 0, 0)),
+        (Planted::NoTimers, 2, 0, Bounds(1, 0, 1)),
+        (Planted::OwnersAreDeaf, 3, 0, Bounds(1, 0, 0)),
+    ] {
+        let config = Config { nodes, replicas: 1, policy: Available, write_acks, bounds, planted: Some(planted) };
+        assert_eq!(config.check().map(|found| found.0), Some(planted.breaks()), "{planted:?}");
+    }
+}

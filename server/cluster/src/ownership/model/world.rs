@@ -1,0 +1,442 @@
+//! The nodes of the model, the network between them, and what clients were told.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use rondache_protocol::bus::{
+    identity::{Identity, NodeId},
+    replicate::SlotPosition,
+};
+
+use super::{
+    Config, Planted,
+    plane::{At, Plane, Record, Sent, Value},
+};
+use crate::{
+    member::Standing,
+    ownership::{Context, Input, Message, Output, PartitionPolicy, Slot, step},
+    plane::{Data, DataPlane, Event, Order},
+    table::{Claim, Row, supersedes},
+};
+
+/// A set of nodes, one bit each.
+pub(super) type Nodes = u8;
+
+/// When a timer fires, every wait is over.
+const FOR_EVER_MS: u32 = u32::MAX;
+
+fn identity(node: usize) -> Identity {
+    Identity { generation: node as u64 + 1, id: NodeId(2 * node as u128) }
+}
+
+fn index(identity: Identity) -> usize {
+    (identity.id.0 / 2) as usize
+}
+
+pub(super) const fn has(nodes: Nodes, node: usize) -> bool {
+    nodes >> node & 1 == 1
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Node {
+    pub(super) slot: Slot,
+    pub(super) row: Row,
+    pub(super) plane: Plane,
+    /// The nodes that it takes for alive.
+    sees: Nodes,
+    has_thawed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Packet {
+    Row(Row),
+    Message(Message),
+    Record(Record),
+}
+
+/// A connection: sender, receiver, and whether it is for control messages, which may be lost.
+pub(super) type Link = (bool, usize, usize);
+
+/// A client's SET or DEL.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Write {
+    pub(super) value: Value,
+    executor: usize,
+    at: SlotPosition,
+    /// The claim under which it was executed.
+    firm: u64,
+    /// The nodes that may go on without it if all that have it crash: the other holders, and nodes that no quorum has
+    /// declared to be behind.
+    heirs: Nodes,
+    /// The executor, and the replica that has confirmed it.
+    witnesses: Nodes,
+    /// How many writes had been executed when its client got the reply.
+    pub(super) acknowledged: Option<u8>,
+    /// Whether the exceptions of *no lie* apply to it.
+    pub(super) is_excused: bool,
+}
+
+/// Something that happens without a fault.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    Event(usize),
+    Deliver(Link),
+    /// The first node notices that the second is dead, or alive.
+    Notice(usize, usize),
+    Reconcile(usize),
+    Timer(usize),
+    /// The first node sends its row to the second, as in an exchange of tables.
+    Gossip(usize, usize),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct World {
+    pub(super) nodes: Vec<Node>,
+    links: BTreeMap<Link, VecDeque<Packet>>,
+    pub(super) crashed: Nodes,
+    /// The crashed nodes that an operator has forgotten.
+    pub(super) forgotten: Nodes,
+    pub(super) frozen: Nodes,
+    /// One side of a partition.
+    pub(super) cut: Nodes,
+    /// The nodes that have had a fault, or were too slow for a timer.
+    pub(super) faulty: Nodes,
+    pub(super) writes: Vec<Write>,
+}
+
+impl World {
+    /// A settled cluster.
+    pub(super) fn new(config: &Config) -> Self {
+        let row = Row::first(0, identity(0), Claim::firm(1));
+        let plane = Plane::new(config.write_acks);
+        let node =
+            Node { slot: Slot::default(), row: row.clone(), plane, sees: (1 << config.nodes) - 1, has_thawed: false };
+        let (nodes, links) = (vec![node; config.nodes], BTreeMap::new());
+        let mut world =
+            Self { nodes, links, crashed: 0, forgotten: 0, frozen: 0, cut: 0, faulty: 0, writes: Vec::new() };
+        let first = &mut world.nodes[0];
+        first.plane.order(first.slot.found(&row), 0, &mut Vec::new());
+        (first.plane.value, first.plane.has_old) = (Some(0), true);
+        world.run_out(&Config { planted: None, ..*config });
+        world
+    }
+
+    fn now(&self) -> u32 {
+        self.writes.len() as u32
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = usize> + use<> {
+        let stopped = self.crashed | self.frozen;
+        (0..self.nodes.len()).filter(move |node| !has(stopped, *node))
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        !has(self.crashed | self.frozen, to) && has(self.cut, from) == has(self.cut, to)
+    }
+
+    fn quorum(&self) -> usize {
+        (self.nodes.len() - self.forgotten.count_ones() as usize) / 2 + 1
+    }
+
+    pub(super) fn has_quorum(&self, node: usize) -> bool {
+        self.nodes[node].sees.count_ones() as usize >= self.quorum()
+    }
+
+    /// The placement: the first nodes that are alive.
+    fn planned(&self, config: &Config, node: usize) -> Vec<Identity> {
+        let sees = self.nodes[node].sees;
+        (0..self.nodes.len()).filter(|other| has(sees, *other)).take(config.replicas + 1).map(identity).collect()
+    }
+
+    fn send(&mut self, from: usize, to: Identity, packet: Packet) {
+        let (to, is_control) = (index(to), !matches!(packet, Packet::Record(_)));
+        let is_lost = is_control && has(self.cut, from) != has(self.cut, to);
+        if has(self.nodes[from].sees, to) && !has(self.crashed, to) && !is_lost {
+            let queue = self.links.entry((is_control, from, to)).or_default();
+            if !is_control || queue.back() != Some(&packet) {
+                queue.push_back(packet);
+            }
+        }
+    }
+
+    fn send_records(&mut self, from: usize, sent: Sent) {
+        sent.into_iter().for_each(|(to, record)| self.send(from, to, Packet::Record(record)));
+    }
+
+    /// Runs the real [`step`] on a node, and carries out its outputs.
+    pub(super) fn input(&mut self, config: &Config, at: usize, input: Input) {
+        let (now, sees, forgotten, me) = (self.now(), self.nodes[at].sees, self.forgotten, identity(at));
+        let all = 0..self.nodes.len();
+        let others: Vec<Identity> = all.clone().filter(|node| *node != at && has(sees, *node)).map(identity).collect();
+        let context = Context {
+            me,
+            standing: &|node| match index(*node) {
+                known if node.generation == 0 || has(forgotten, known) => Standing::Gone,
+                known if has(sees, known) => Standing::Alive,
+                _ => Standing::Missing,
+            },
+            others: &others,
+            quorum: self.quorum(),
+            misses_members: all.clone().any(|node| !has(sees | forgotten, node)),
+            policy: config.policy,
+            has_departed: false,
+            has_thawed: self.nodes[at].has_thawed,
+            known_before: &others,
+            is_heir: self.planned(config, at)[0] == me,
+            is_whole_database: false,
+            held: At(&self.nodes[at].plane, now).held(0),
+        };
+        let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
+        let before = node.row.clone();
+        node.has_thawed &= !matches!(input, Input::Event(Event::Admitted(_)));
+        let outputs = step(&mut node.slot, &mut node.row, input, &context);
+        assert!(node.row.is_sound() && (node.row == before || supersedes(&node.row, &before)), "{before:?} {node:?}");
+        if is_timer && before.owner != node.row.owner {
+            // It has gone on without the holders that did not answer in time.
+            self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
+        }
+        for output in outputs {
+            let Node { slot, row, plane, has_thawed, .. } = &mut self.nodes[at];
+            let report = |to| slot.report(row, to, &At(plane, now), |node| has(sees, index(*node))).expect("no lock");
+            let (to, message) = match output {
+                Output::Ask(to) => (to, Message::Ask(report(to))),
+                Output::Answer(to) => (to, Message::Answer(report(to))),
+                Output::Send(to, message) => (to, message),
+                Output::Order(order) => {
+                    *has_thawed &= !matches!(order, Order::Own { .. } | Order::Discard);
+                    let mut sent = Vec::new();
+                    config
+                        .planted
+                        .map_or(vec![order.clone()], |planted| planted.spoil(order))
+                        .into_iter()
+                        .for_each(|order| plane.order(order, now, &mut sent));
+                    self.send_records(at, sent);
+                    continue;
+                }
+                Output::Broadcast => {
+                    let row = row.clone();
+                    others.iter().for_each(|to| self.send(at, *to, Packet::Row(row.clone())));
+                    continue;
+                }
+                Output::Avoid(slow) => {
+                    self.faulty |= Nodes::from(is_timer) << index(slow);
+                    continue;
+                }
+                Output::Wake(_) => continue,
+            };
+            self.send(at, to, Packet::Message(message));
+        }
+    }
+
+    /// The next input by which an owner works towards the placement, as `coordinator::reconcile` does.
+    fn reconciling(&self, config: &Config, at: usize) -> Option<Input> {
+        let (Node { slot, row, .. }, planned) = (&self.nodes[at], self.planned(config, at));
+        let may_move = self.has_quorum(at) && slot.is_settled(row);
+        let is_survivor = !self.has_quorum(at) && config.policy == PartitionPolicy::Available;
+        let is_here = planned[0] == row.owner;
+        let wanted = if is_here || is_survivor { &planned[..] } else { &planned[..1] };
+        let missing = wanted.iter().find(|node| **node != row.owner && !row.replicas.contains(node));
+        match missing {
+            _ if !slot.is_serving() || !may_move && !is_survivor => None,
+            Some(to) => (!row.names(to) && !slot.filling().contains(to)).then_some(Input::Replicate(*to)),
+            None if is_survivor => None,
+            None if is_here => {
+                (row.replicas != planned[1..] || !slot.filling().is_empty()).then(|| Input::Keep(planned[1..].to_vec()))
+            }
+            None => row.learners.is_empty().then_some(Input::HandOff(planned[0])),
+        }
+    }
+
+    /// The moves that take no time, the most usual first.
+    pub(super) fn prompt_moves(&self, config: &Config) -> Vec<Move> {
+        let mut moves: Vec<Move> =
+            self.running().filter(|at| !self.nodes[*at].plane.events.is_empty()).map(Move::Event).collect();
+        moves.extend(self.links.keys().filter(|(_, from, to)| self.reaches(*from, *to)).copied().map(Move::Deliver));
+        for (at, other) in self.running().flat_map(|at| (0..self.nodes.len()).map(move |other| (at, other))) {
+            moves.extend(
+                (has(self.nodes[at].sees, other) != self.reaches(at, other)).then_some(Move::Notice(at, other)),
+            );
+        }
+        moves.extend(self.running().filter(|at| self.reconciling(config, *at).is_some()).map(Move::Reconcile));
+        moves
+    }
+
+    /// The moves that wait for a clock.
+    pub(super) fn timed_moves(&self, config: &Config) -> Vec<Move> {
+        let has_timer = |at: &usize| {
+            let Node { slot, row, plane, .. } = &self.nodes[*at];
+            let is_stray = plane.data != Data::Nothing && !row.names(&identity(*at));
+            config.planted != Some(Planted::NoTimers) && (slot.is_open() || is_stray || plane.data == Data::Behind)
+        };
+        let mut moves: Vec<Move> = self.running().filter(has_timer).map(Move::Timer).collect();
+        for (from, to) in self.running().flat_map(|from| self.running().map(move |to| (from, to))) {
+            let is_news = supersedes(&self.nodes[from].row, &self.nodes[to].row);
+            moves.extend((is_news && self.reaches(from, to)).then_some(Move::Gossip(from, to)));
+        }
+        moves
+    }
+
+    pub(super) fn make(&mut self, config: &Config, next: &Move) {
+        match *next {
+            Move::Event(at) => {
+                let event = self.nodes[at].plane.events.remove(0);
+                self.input(config, at, Input::Event(event));
+            }
+            Move::Deliver(link) => self.deliver(config, link),
+            Move::Notice(at, other) => {
+                self.nodes[at].sees ^= 1 << other;
+                // Its own stream ends. Replies to the other's stream are repeated when that connects again.
+                if let Some(queue) =
+                    self.links.get_mut(&(false, at, other)).filter(|_| !has(self.nodes[at].sees, other))
+                {
+                    queue
+                        .retain(|sent| matches!(sent, Packet::Record(Record::Applied { .. } | Record::Refused { .. })));
+                }
+                self.links.retain(|_, queue| !queue.is_empty());
+                self.input(config, at, Input::Members);
+            }
+            Move::Reconcile(at) => self.input(config, at, self.reconciling(config, at).expect("it was possible")),
+            Move::Timer(at) if self.nodes[at].slot.is_open() => self.input(config, at, Input::Timer(FOR_EVER_MS)),
+            Move::Timer(at) => self.input(config, at, Input::Timer(0)),
+            Move::Gossip(from, to) => self.send(from, identity(to), Packet::Row(self.nodes[from].row.clone())),
+        }
+    }
+
+    /// Removes the next packet of a link.
+    pub(super) fn lose(&mut self, link: Link) {
+        self.take(link);
+    }
+
+    fn take(&mut self, link: Link) -> Packet {
+        let queue = self.links.get_mut(&link).expect("it has a packet");
+        let packet = queue.pop_front().expect("empty queues are removed");
+        self.links.retain(|_, queue| !queue.is_empty());
+        packet
+    }
+
+    fn deliver(&mut self, config: &Config, link: Link) {
+        let ((_, from, to), now) = (link, self.now());
+        let (sender, packet) = (identity(from), self.take(link));
+        let Node { slot, row, plane, sees, .. } = &mut self.nodes[to];
+        let is_fed = |epoch| plane.at().epoch == epoch && plane.links.iter().any(|link| link.0 == sender);
+        match packet {
+            Packet::Row(_) | Packet::Message(_)
+                if config.planted == Some(Planted::OwnersAreDeaf) && slot.is_owner() && self.faulty != 0 => {}
+            Packet::Row(row) => self.input(config, to, Input::Row(sender, row)),
+            Packet::Message(message) => {
+                let mine = message.changes().and_then(|_| At(plane, now).changes(0, usize::MAX));
+                self.input(config, to, Input::Message(sender, message, mine));
+            }
+            Packet::Record(Record::Applied { at, event }) if is_fed(at.epoch) => {
+                let counts = plane.links.contains(&(sender, true)) && !plane.is_in_doubt && !plane.is_sealed;
+                plane.events.extend(event);
+                if let Some(confirmed) = plane.confirmed.as_mut().filter(|_| counts) {
+                    *confirmed = at.seq.max(*confirmed);
+                    for write in self.writes.iter_mut().filter(|write| write.executor == to && write.at == at) {
+                        (write.acknowledged, write.witnesses) = (Some(now as u8), write.witnesses | 1 << from);
+                    }
+                }
+            }
+            Packet::Record(Record::Refused { epoch }) if is_fed(epoch) => {
+                plane.links.retain(|link| link.0 != sender);
+                plane.events.push(Event::Lost { epoch, to: sender });
+                self.send(to, sender, Packet::Record(Record::Drop { epoch }));
+            }
+            Packet::Record(Record::Applied { .. } | Record::Refused { .. }) => {}
+            Packet::Record(record) => {
+                let is_owners = row.owner == sender && has(*sees, from);
+                if let Some(reply) = plane.apply(record, identity(to), is_owners, now) {
+                    self.links.entry((false, to, from)).or_default().push_back(Packet::Record(reply));
+                }
+            }
+        }
+    }
+
+    pub(super) fn may_write(&self, config: &Config, at: usize) -> bool {
+        let plane = &self.nodes[at].plane;
+        let has_replica = !plane.is_in_doubt && plane.links.iter().any(|link| link.1);
+        let is_allowed = config.policy == PartitionPolicy::Available || self.has_quorum(at);
+        plane.is_serving() && is_allowed && (config.write_acks == 0 || has_replica)
+    }
+
+    pub(super) fn write(&mut self, config: &Config, executor: usize, is_set: bool) {
+        let (number, mut sent) = (self.now() as u8 + 1, Vec::new());
+        let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
+        self.nodes[executor].plane.write(value, number.into(), &mut sent);
+        let is_heir = |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
+        self.writes.push(Write {
+            value,
+            executor,
+            at: self.nodes[executor].plane.at(),
+            firm: row.claim.firm,
+            heirs: (0..self.nodes.len()).filter(is_heir).fold(0, |nodes, node| nodes | 1 << node),
+            witnesses: 1 << executor,
+            acknowledged: (config.write_acks == 0).then_some(number),
+            is_excused: false,
+        });
+        self.send_records(executor, sent);
+    }
+
+    /// Ends a node. What it has sent may still arrive.
+    pub(super) fn crash(&mut self, node: usize) {
+        (self.crashed, self.faulty) = (self.crashed | 1 << node, self.faulty | 1 << node);
+        self.links.retain(|(_, _, to), _| *to != node);
+        let left = || (0..self.nodes.len()).filter(|node| !has(self.crashed, *node));
+        for write in self.writes.iter_mut().filter(|write| write.witnesses & !self.crashed == 0) {
+            let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
+            let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].plane.data != Data::Nothing;
+            write.is_excused |= !is_known || left().any(may_go_on);
+        }
+    }
+
+    /// Ends a cut or a freeze.
+    pub(super) fn heal(&mut self) {
+        for at in (0..self.nodes.len()).filter(|at| has(self.frozen, *at)) {
+            let was_missed = self.nodes.iter().any(|node| !has(node.sees, at));
+            self.nodes[at].has_thawed |= was_missed && self.nodes[at].plane.data != Data::Nothing;
+        }
+        (self.cut, self.frozen) = (0, 0);
+    }
+
+    /// Runs without further faults until nothing changes any more.
+    pub(super) fn run_out(&mut self, config: &Config) {
+        for _ in 0..20 {
+            let before = self.clone();
+            for timed in [None].into_iter().chain(self.timed_moves(config).into_iter().map(Some)) {
+                timed.iter().for_each(|timed| self.make(config, timed));
+                for _ in 0..200 {
+                    let Some(next) = self.prompt_moves(config).into_iter().next() else { break };
+                    self.make(config, &next);
+                }
+            }
+            if *self == before {
+                return;
+            }
+        }
+    }
+
+    /// Whether the slot has one owner and its replicas, all with the same row and data.
+    pub(super) fn is_settled(&self, config: &Config) -> bool {
+        let Some(first) = self.running().next() else { return true };
+        let (owner, planned) = (&self.nodes[first], self.planned(config, first));
+        let is_right = |at: usize| {
+            let Node { slot, row, plane, .. } = &self.nodes[at];
+            let has_same = (plane.value, plane.has_old) == (owner.plane.value, owner.plane.has_old);
+            let holds_right = match planned.contains(&identity(at)) {
+                true => has_same && plane.data == if at == first { Data::Own } else { Data::Whole },
+                false => plane.data == Data::Nothing,
+            };
+            *row == owner.row && !slot.is_open() && holds_right
+        };
+        owner.plane.is_serving() && owner.row.holders().eq(&planned) && self.running().all(is_right)
+    }
+}
+
+impl Planted {
+    fn spoil(self, order: Order) -> Vec<Order> {
+        match (self, &order) {
+            (Self::NoMerge, Order::Merge(_)) => Vec::new(),
+            (Self::LoserDropsAll, Order::Follow { is_replica: false, .. }) => vec![order, Order::Discard],
+            _ => vec![order],
+        }
+    }
+}

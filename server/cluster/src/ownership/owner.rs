@@ -1,0 +1,323 @@
+//! An own slot: its replicas, the confirmation of its claim, and its handoff.
+
+use std::sync::Arc;
+
+use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition};
+
+use super::{ANSWER_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
+use crate::{
+    member::Standing,
+    plane::{Data, Order, Start},
+    table::{Claim, HOLDERS_MAX, Row},
+};
+
+/// The state of an own slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Owner {
+    /// Why the slot's commands wait.
+    pub(super) wait: Option<Wait>,
+    /// The nodes that get the slot's keys, and are not replicas yet. Some are the row's learners.
+    pub(super) filling: Vec<Identity>,
+    /// The members that have answered since the claim or its holders changed, and whether each agrees.
+    answers: Vec<(Identity, bool)>,
+    /// Whether the members have agreed to a claim that stays provisional.
+    pub(super) is_confirmed: bool,
+    /// Whether this node has taken the slot over, and the members have not agreed yet.
+    is_claimant: bool,
+    /// The last [`Order::Doubt`] of this epoch.
+    doubt: Option<bool>,
+    /// For each node that came back with data, the position up to which its changes were merged.
+    pub(super) merged: Vec<(Identity, SlotPosition)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Wait {
+    /// The replicas in `behind` have to apply all effects. Then `to` becomes the owner or, if it has sent `theirs`, is
+    /// told that its changes are safe.
+    Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
+    /// The owner of this row has to take this node in, or yield to it.
+    Dispute(Row),
+}
+
+impl Owner {
+    pub(super) fn rival(&self) -> Option<&Row> {
+        match &self.wait {
+            Some(Wait::Dispute(rival)) => Some(rival),
+            _ => None,
+        }
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn owner(&mut self) -> &mut Owner {
+        let Role::Owner(owner) = &mut self.slot.role else { panic!("slot {} is not owned", self.row.slot) };
+        owner
+    }
+
+    /// Begins an epoch.
+    pub(super) fn own(&mut self, row: Row, start: Start) {
+        let before = self.slot.owner().cloned().unwrap_or_default();
+        let is_claimant = before.is_claimant || start != Start::Continued;
+        self.set_role(Role::Owner(Box::new(Owner { is_claimant, merged: before.merged, ..Owner::default() })));
+        (*self.row, self.data) = (row, Some(Data::Own));
+        self.order_doubt();
+        self.order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
+        self.out.push(Output::Broadcast);
+    }
+
+    /// Confirmations of replicas count for nothing while a node without them may win the slot: the former owner, or a
+    /// replica that was lost. Without a quorum that does not end. If the policy allows writes nevertheless, they do count.
+    fn order_doubt(&mut self) {
+        let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
+        let is_in_doubt = can_be_confirmed && (self.owner().is_claimant || !self.idle_learners().is_empty());
+        if self.owner().doubt.replace(is_in_doubt) != Some(is_in_doubt) {
+            self.order(Order::Doubt(is_in_doubt));
+        }
+    }
+
+    pub(super) fn change_row(&mut self, change: impl FnOnce(&mut Row)) {
+        change(self.row);
+        self.row.version = self.row.version.saturating_add(1);
+        self.out.push(Output::Broadcast);
+    }
+
+    /// Removes a node from the row.
+    pub(super) fn unname(&mut self, node: Identity) {
+        if self.row.names(&node) {
+            self.change_row(|row| {
+                row.replicas.retain(|replica| *replica != node);
+                row.learners.retain(|learner| *learner != node);
+            });
+        }
+    }
+
+    /// Sends the node no further effects.
+    pub(super) fn stop(&mut self, node: Identity) {
+        let owner = self.owner();
+        owner.filling.retain(|to| *to != node);
+        if let Some(Wait::Transfer { behind, .. }) = &mut owner.wait {
+            behind.retain(|replica| *replica != node);
+        }
+        self.order(Order::Stop(node));
+    }
+
+    /// A node is out of sync. A replica stays in the row as a learner until a quorum has agreed, because it may be this
+    /// node that is cut off, and then the replica has the only other data.
+    pub(super) fn lose(&mut self, node: Identity) {
+        let is_replica = self.row.replicas.contains(&node);
+        if !is_replica && !self.slot.filling().contains(&node) {
+            return;
+        }
+        self.stop(node);
+        self.out.push(Output::Avoid(node));
+        if is_replica {
+            self.unname(node);
+            self.row.learners.push(node);
+        }
+        if self.row.names(&node) {
+            self.forget_answers();
+            self.slot.has_timer = false;
+        }
+    }
+
+    /// Makes room in the row for one more node, at the cost of a learner that gets no effects.
+    pub(super) fn make_room(&mut self) -> bool {
+        let unnamed = self.slot.filling().iter().filter(|node| !self.row.names(node)).count();
+        if self.row.holders().count() + unnamed < HOLDERS_MAX {
+            return true;
+        }
+        self.idle_learners().first().map(|learner| self.unname(*learner)).is_some()
+    }
+
+    fn idle_learners(&self) -> Vec<Identity> {
+        self.row.learners.iter().copied().filter(|learner| !self.slot.filling().contains(learner)).collect()
+    }
+
+    pub(super) fn replicate(&mut self, to: Identity) {
+        assert!(self.slot.is_serving() && !self.row.names(&to) && !self.slot.filling().contains(&to));
+        if self.make_room() {
+            self.owner().filling.push(to);
+            self.order(Order::Fill(to));
+        }
+    }
+
+    pub(super) fn on_synced(&mut self, to: Identity) {
+        if self.slot.filling().contains(&to) {
+            self.unname(to);
+            self.change_row(|row| row.replicas.push(to));
+            self.order(Order::List(to));
+            let owner = self.owner();
+            owner.filling.retain(|node| *node != to);
+            // It was still being filled when the slot was parked, so it will not report that it has caught up.
+            if let Some(Wait::Transfer { behind, .. }) = &mut owner.wait {
+                behind.push(to);
+                self.order(Order::Park);
+            }
+        }
+    }
+
+    pub(super) fn keep(&mut self, replicas: Vec<Identity>) {
+        assert!(self.slot.is_serving() && replicas.iter().all(|replica| self.row.replicas.contains(replica)));
+        let fed = self.row.replicas.iter().chain(self.slot.filling());
+        let dropped: Vec<Identity> = fed.copied().filter(|node| !replicas.contains(node)).collect();
+        for node in &dropped {
+            self.stop(*node);
+            self.unname(*node);
+        }
+        if self.row.replicas != replicas {
+            self.change_row(|row| row.replicas = replicas);
+        }
+        self.out.extend(dropped.into_iter().map(|node| Output::Send(node, Message::Dismiss(self.row.clone(), None))));
+    }
+
+    /// Parks the slot until the replicas have all effects.
+    pub(super) fn park(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
+        assert!(self.slot.is_serving() && (theirs.is_some() || self.row.replicas.contains(&to)));
+        let behind = self.row.replicas.clone();
+        self.owner().wait = Some(Wait::Transfer { to, theirs, behind });
+        self.restart_wait();
+        self.order(Order::Park);
+    }
+
+    pub(super) fn on_caught_up(&mut self, replica: Identity) {
+        if let Some(Wait::Transfer { behind, .. }) = &mut self.owner().wait {
+            behind.retain(|node| *node != replica);
+        }
+    }
+
+    pub(super) fn advance_owner(&mut self) {
+        let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.filling()).copied().collect();
+        let is_dead = |node: &Identity| !matches!(self.standing(node), Standing::Alive | Standing::Unknown);
+        let dead: Vec<Identity> = fed.into_iter().filter(is_dead).collect();
+        dead.iter().for_each(|node| self.lose(*node));
+        if !dead.is_empty() && self.slot.is_serving() && self.may_have_been_replaced() {
+            self.resume(&self.row.clone());
+        }
+        match self.owner().wait.clone() {
+            Some(Wait::Transfer { to, theirs, behind }) if behind.is_empty() || self.slot.waited_ms >= CATCH_UP_MS => {
+                self.end_transfer(to, theirs, &behind);
+            }
+            Some(Wait::Dispute(rival)) => self.advance_dispute(rival),
+            Some(Wait::Transfer { .. }) | None => {}
+        }
+        if self.slot.is_serving() && self.needs_confirmation() && self.is_agreed() {
+            self.confirm();
+        }
+        if self.slot.is_owner() {
+            self.order_doubt();
+        }
+    }
+
+    fn end_transfer(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>, behind: &[Identity]) {
+        let may_hand_off = theirs.is_none() && self.row.replicas.contains(&to) && !behind.contains(&to);
+        if may_hand_off || theirs.is_some() {
+            behind.iter().for_each(|replica| self.lose(*replica));
+        }
+        if may_hand_off {
+            return self.hand_off(to);
+        }
+        self.owner().wait = None;
+        self.restart_wait();
+        self.order(Order::Unpark);
+        match theirs {
+            Some(theirs) => {
+                self.note_merged(to, theirs.at);
+                // Its answer has the changes again, and then it is taken in.
+                self.out.push(Output::Ask(to));
+            }
+            None => self.out.push(Output::Avoid(to)),
+        }
+    }
+
+    /// The row has version 0 until the new owner has accepted it. This node repeats it until then.
+    fn hand_off(&mut self, to: Identity) {
+        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+        let (me, before) = (self.context.me, self.row.clone());
+        let replicas = [me].into_iter().chain(before.replicas.iter().copied().filter(|node| *node != to)).collect();
+        *self.row = Row { epoch: before.next_epoch(0, me), version: 0, owner: to, replicas, ..before };
+        self.set_role(Role::Follower);
+        self.data = Some(Data::Whole);
+        self.order_follow();
+    }
+
+    pub(super) fn forget_answers(&mut self) {
+        self.owner().answers.clear();
+    }
+
+    pub(super) fn note_answer(&mut self, from: Identity, report: &Report) {
+        let is_current = report.row == *self.row;
+        let is_in_sync = report.held.data == Data::Whole && report.held.at.epoch <= self.row.epoch;
+        if is_current && !is_in_sync && self.row.replicas.contains(&from) {
+            self.lose(from);
+        }
+        if is_current && report.held.data == Data::Nothing && self.idle_learners().contains(&from) {
+            self.unname(from);
+        }
+        if self.needs_confirmation() {
+            let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
+            // After a cut this node meets the members one by one. A learner that lives must not be dropped as dead.
+            let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
+            let answers = &mut self.owner().answers;
+            answers.retain(|(node, _)| *node != from);
+            answers.push((from, agrees));
+        }
+    }
+
+    /// Dismisses a node that still waits for effects, although this node has stopped sending them.
+    pub(super) fn dismiss_unwanted(&mut self, from: Identity, report: &Report) {
+        let is_wanted = self.row.names(&from) || self.slot.filling().contains(&from);
+        if report.row == *self.row && matches!(report.held.data, Data::Part | Data::Whole) && !is_wanted {
+            self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), None)));
+        }
+    }
+
+    /// Whether the claim stays provisional, so that it loses to data that comes back. That is so for a whole database
+    /// that began empty, and for a cluster that was started again, while a member is missing.
+    fn yields_to_data(&self) -> bool {
+        let claim = self.row.claim;
+        claim.is_empty && self.context.misses_members && (self.context.is_whole_database || claim.firm == 0)
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        let is_final = self.row.claim.provisional == 0 || self.yields_to_data();
+        self.context.has_quorum() && !(is_final && self.slot.is_settled(self.row))
+    }
+
+    fn answer_of(&self, node: &Identity) -> Option<bool> {
+        self.slot.owner()?.answers.iter().find(|(from, _)| from == node).map(|(_, agrees)| *agrees)
+    }
+
+    /// All live members have to agree. Those that stay silent are left out, as long as the others are a quorum.
+    fn is_agreed(&self) -> bool {
+        let count = |answer| self.context.others.iter().filter(|node| self.answer_of(node) == answer).count();
+        let is_complete = count(None) == 0 || self.slot.waited_ms >= ANSWER_MS;
+        is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
+    }
+
+    /// A quorum has agreed. The claim now wins over every claim that was made from an earlier row, so the learners that
+    /// get no effects can no longer take the slot over.
+    fn confirm(&mut self) {
+        self.idle_learners().into_iter().for_each(|learner| self.unname(learner));
+        let yields = self.yields_to_data();
+        if !yields {
+            self.change_row(|row| row.claim = Claim::firm(row.claim.firm.saturating_add(1)));
+        }
+        let owner = self.owner();
+        (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
+    }
+
+    /// The nodes whose answers this node needs. `None`: it waits for nothing.
+    pub(super) fn awaited_by_owner(&self) -> Option<Vec<Identity>> {
+        let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
+        match self.slot.owner().and_then(|owner| owner.wait.as_ref()) {
+            Some(Wait::Transfer { .. }) => Some(Vec::new()),
+            Some(Wait::Dispute(rival)) => {
+                Some([rival.owner].into_iter().filter(|to| self.context.is_alive(to)).collect())
+            }
+            None if self.needs_confirmation() => {
+                Some(self.context.others.iter().copied().filter(|node| self.answer_of(node) != Some(true)).collect())
+            }
+            None => self.row.replicas.iter().chain(self.slot.filling()).any(is_unknown).then(Vec::new),
+        }
+    }
+}

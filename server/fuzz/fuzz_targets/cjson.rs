@@ -1,0 +1,13 @@
+//! Any text is refused, or gives a value that can be encoded to a text that is decoded again.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use rondache_fuzz::check_in_lua;
+
+fuzz_target!(|input: &[u8]| {
+    let script = "local is_decoded, value = pcall(cjson.decode, ARGV[1])
+        if not is_decoded then return type(value) == 'string' end
+        local is_encoded, text = pcall(cjson.encode, value)
+        return not is_encoded or type(cjson.decode(text)) == type(value)";
+    check_in_lua(script, &[input]);
+});

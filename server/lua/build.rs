@@ -1,0 +1,68 @@
+//! Builds Lua 5.1 with the changes in `c/lua.patch`.
+
+use std::{
+    env,
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// The argument with which this program builds the unchanged Lua.
+const UNCHANGED: &str = "unchanged";
+
+fn main() -> Result<()> {
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    if env::args().any(|argument| argument == UNCHANGED) {
+        lua_src::Build::new().out_dir(out.join(UNCHANGED)).opt_level("0").debug(false).try_build(lua_src::Lua51)?;
+        return Ok(());
+    }
+    let sources = out.join("sources");
+    fs::create_dir_all(&sources)?;
+    for file in files_in(&find_sources(&out)?)?.into_iter().chain(files_in(Path::new("c"))?) {
+        fs::write(sources.join(file.file_name().ok_or("a file has a name")?), fs::read(&file)?)?;
+    }
+    apply(&fs::read_to_string("c/lua.patch")?, &sources)?;
+    let c_files = files_in(&sources)?.into_iter().filter(|file| file.extension().is_some_and(|end| end == "c"));
+    cc::Build::new().files(c_files).define("LUA_USE_POSIX", None).warnings(false).try_compile("lua")?;
+    println!("cargo::rerun-if-changed=c");
+    Ok(())
+}
+
+fn files_in(folder: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    files.sort();
+    Ok(files)
+}
+
+/// The folder with Lua's sources. `lua-src` can only compile them, so the compiler is asked which files it has read.
+fn find_sources(out: &Path) -> Result<PathBuf> {
+    let flags = format!("{} -MD", env::var("CFLAGS").unwrap_or_default());
+    if !Command::new(env::current_exe()?).arg(UNCHANGED).env("CFLAGS", flags).status()?.success() {
+        return Err("Lua does not compile".into());
+    }
+    let objects = files_in(&out.join(UNCHANGED).join("lib"))?;
+    let rule = objects.iter().find(|file| file.to_string_lossy().ends_with("lapi.d"));
+    // A rule of make: `object: source header …`, in which a backslash escapes blanks and line ends.
+    let rule = fs::read_to_string(rule.ok_or("the C compiler does not support -MD")?)?;
+    let source = rule.split_once(": ").and_then(|(_, files)| files.split_once("lapi.c"));
+    let (folder, _) = source.ok_or("the C compiler has not listed its source")?;
+    Ok(folder.replace("\\\n", "").replace("\\ ", " ").trim_start().into())
+}
+
+/// Applies the changes. The head of the file describes its format.
+fn apply(patch: &str, sources: &Path) -> Result<()> {
+    for change in patch.split("\n@ ").skip(1) {
+        let mut lines = change.lines();
+        let file = sources.join(lines.next().ok_or("a change names its file")?);
+        let side = |sign| lines.clone().filter_map(|line| line.strip_prefix(sign)).collect::<Vec<_>>().join("\n");
+        let (text, old) = (fs::read_to_string(&file)?, side("- "));
+        if old.is_empty() || !text.contains(&old) {
+            return Err(format!("{} does not contain `{old}`", file.display()).into());
+        }
+        fs::write(&file, text.replace(&old, &side("+ ").replace("$0", &old)))?;
+    }
+    Ok(())
+}

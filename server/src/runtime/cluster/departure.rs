@@ -1,0 +1,106 @@
+//! A node that leaves its cluster.
+//!
+//! 1. It says that it is not ready, and hands its slots over.
+//! 2. It stays while slots need it as their owner or replica, as long as data moves.
+//! 3. It forwards requests until no new clients arrive: its balancer has noticed then.
+
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::member::{Member, Standing};
+
+use super::coordination::Coordination;
+use crate::config::sizes::human_size;
+
+/// A leave gives up if no slot and no byte has moved for this long.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// A balancer that has sent no client for this long has noticed the leave …
+const QUIET: Duration = Duration::from_secs(2);
+/// … if it does not check `/readyz`, or has been refused so often, as HAProxy and Kubernetes need by default …
+const CHECKS_TO_NOTICE: u64 = 3;
+/// … and in any case after this time.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// A count, and when it last changed.
+#[derive(Debug)]
+struct Watched<T>(T, Instant);
+
+impl<T: PartialEq> Watched<T> {
+    fn unchanged_for(&mut self, count: T) -> Duration {
+        if self.0 != count {
+            *self = Self(count, Instant::now());
+        }
+        self.1.elapsed()
+    }
+}
+
+/// The state of a leave.
+#[derive(Debug)]
+pub(super) struct Departure {
+    began: Instant,
+    /// The slots that need this node, and the bytes that members have sent to new replicas.
+    progress: Watched<(usize, u64)>,
+    /// The clients that have connected, and the first checks that were told "leaving".
+    visits: Watched<(u64, u64)>,
+}
+
+impl Coordination {
+    /// Begins to leave: notifies the others and hands slots over to replicas in sync.
+    pub(super) async fn begin_departure(&mut self) {
+        if self.departure.is_some() {
+            return;
+        }
+        let (held, began) = (self.coordinator.slots_held(), Instant::now());
+        tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
+        // With fewer nodes than that, the others hold every key already.
+        let needs_room = self.net.view().live().count() > self.node.settings.load().cluster.replicas + 1;
+        if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room) {
+            tracing::warn!(
+                "the other nodes lack about {} for this node's keys, so keys will be evicted or lost",
+                human_size(bytes)
+            );
+        }
+        self.departure = Some(Departure { began, progress: Watched((held, 0), began), visits: Watched((0, 0), began) });
+        self.net.change(|me| me.is_leaving = true).await;
+        self.drive(|coordinator, io| coordinator.leave(io));
+    }
+
+    /// Ends the node once it has left, or if no other node can take its slots.
+    pub(super) async fn tick_departure(&mut self) {
+        // Counted only while leaving, because it looks at every slot.
+        let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
+        let (me, held) = (self.node.cluster.identity, self.coordinator.slots_held());
+        // A member that is frozen or cut off may come back, and needs this node's changes then.
+        let may_take = |(member, standing): (&Member, Standing)| match standing {
+            Standing::Alive => member.info.identity != me && !member.info.is_leaving,
+            _ => standing == Standing::Missing,
+        };
+        let has_takers = self.net.view().standings().any(may_take);
+        let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > PATIENCE;
+        let checks = self.node.cluster.control.checks_refused.load(Relaxed).min(CHECKS_TO_NOTICE);
+        let visits = (self.node.stats.connections.load(Relaxed), checks);
+        let is_quiet = departure.visits.unchanged_for(visits) >= QUIET && [0, CHECKS_TO_NOTICE].contains(&checks);
+        let is_done = if held > 0 { is_stuck } else { is_quiet || departure.began.elapsed() >= DRAIN_MAX };
+        if has_takers && !is_done {
+            return;
+        }
+        if has_takers && held > 0 {
+            let table = self.coordinator.table();
+            let is_lost = |slot: &u16| table.owner(*slot) == Some(me) && table.replicas(*slot).next().is_none();
+            let lost = (0..table.slots()).filter(is_lost).count();
+            let loss = format!(
+                "the leave gave up, because nothing moved for {PATIENCE:?}: the keys of {lost} slots are lost, and {} more \
+                 slots lose a replica. The other nodes may be full or unreachable",
+                held - lost
+            );
+            tracing::error!("{loss}");
+            self.node.cluster.control.loss.get_or_init(|| loss);
+        }
+        self.coordinator.depart();
+        self.net.depart().await;
+        tracing::info!("left the cluster");
+        self.node.shutdown.cancel();
+    }
+}

@@ -1,0 +1,157 @@
+//! Merges two clusters that should have been one: a first start on a slow network can make several.
+//!
+//! The cluster with the lower [rank](Introduction::rank) yields. Each of its nodes
+//!
+//! 1. stops serving,
+//! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
+//! 3. saves the other cluster as its own, and starts again, empty.
+
+use std::{
+    fs, io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use rondache_protocol::{bus::changes::Change, slot::SLOTS};
+use rondache_store::{observer::Observer, replicate::Role};
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    cluster::{
+        bus::{
+            control::{Answer, Control, Introduction, Outdated, Question},
+            credentials::{Admits, Credentials},
+            dial::ask,
+        },
+        problems,
+        saved::{self, SavedCluster, SavedMember},
+        thread::net::{ClusterNet, Merge},
+    },
+    node::Node,
+    system::clock,
+};
+
+/// Time for a message to the other members, and between two rounds of sending changes.
+const PAUSE: Duration = Duration::from_millis(200);
+/// A node gives up if the other cluster takes none of its changes for this long.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The most slots of one message, and about the most changes.
+const SLOTS_AT_ONCE: usize = 256;
+const CHANGES_AT_ONCE: usize = 50_000;
+
+/// Carries out the steps that the cluster thread asks for.
+pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<Merge>) {
+    while let Some(merge) = merges.recv().await {
+        match merge {
+            Merge::Outdate(outdated, answer) => {
+                let node = node.clone();
+                // It waits for shards, and gossip runs on this thread.
+                if let Ok(slots) = spawn_blocking(move || delete(&node, &outdated)).await {
+                    let _ = answer.send(Answer::Outdated(slots));
+                }
+            }
+            Merge::Yield(winner) if !node.settings.load().cluster.is_saved => node.cluster.problems.raise(
+                problems::RECENT,
+                format!("this node's cluster has to merge into {}", winner.facts.id),
+                "restart the service that embeds this node",
+            ),
+            Merge::Yield(winner) => {
+                tracing::warn!(
+                    into = %winner.facts.id,
+                    "this node's cluster merges into a larger or older one: the node drops its keys, and starts again"
+                );
+                let (me, view) = (node.cluster.identity, net.view());
+                let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
+                net.links.send_all(others, &Control::Yield(Box::new(winner.clone())));
+                sleep(PAUSE).await;
+                node.cluster.control.winner.get_or_init(|| winner);
+                return node.shutdown.cancel();
+            }
+        }
+    }
+}
+
+/// Deletes the outdated keys in the slots that this node owns, and returns those slots.
+fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
+    let (mut slots, mut keys) = (Vec::new(), 0);
+    for (slot, changes) in outdated.slots.iter().filter(|(slot, _)| *slot < SLOTS) {
+        node.store.control(*slot, |control| {
+            if control.role() == Role::Owner {
+                keys += control.merge_other_cluster(outdated.hash_seed, changes, clock::unix_ms(), clock::boot_ms());
+                slots.push(*slot);
+            }
+        });
+    }
+    node.cluster.replication_stats.outdated_keys.fetch_add(keys as u64, Relaxed);
+    if keys > 0 && node.hub.interest().tracking() {
+        node.hub.invalidated_all(0, None);
+    }
+    slots
+}
+
+/// Steps 2 and 3, for a node that has stopped. The caller starts it again.
+///
+/// # Errors
+/// The file in which the node saves its cluster cannot be replaced.
+pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::Result<()> {
+    let settings = node.settings.load();
+    let credentials = Credentials::new(node.cluster.identity, &settings.cluster.name, &settings.cluster.secret, admits);
+    let changes_of =
+        |slot| (slot, node.store.control(slot, |control| control.changes_for_other_cluster(clock::boot_ms())));
+    let mut left: Vec<_> = (0..SLOTS).map(changes_of).filter(|(_, changes)| !changes.is_empty()).collect();
+    node.memory.runtime()?.block_on(send(&mut left, node.store.seed(), winner, &credentials));
+    if !left.is_empty() {
+        tracing::error!(
+            slots = left.len(),
+            "the other cluster has not taken this node's changes, and may serve values that clients have replaced or \
+             deleted here; FLUSHDB removes them"
+        );
+    }
+    let path = saved::file_name(settings.bus_addrs().first().map_or(0, |addr| addr.port()));
+    let members = winner.members.iter().map(|info| SavedMember { info: info.clone(), seen_ms: clock::unix_ms() });
+    let saved = SavedCluster {
+        name: settings.cluster.name.clone(),
+        facts: winner.facts,
+        dir_id: None,
+        members: members.collect(),
+    };
+    // Without a file of its own the node has no catalog file either, and finds the other cluster by its seeds.
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::remove_file(saved::catalog_path(&path))
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    saved.write(&path)
+}
+
+/// Offers the changes to one member after the other, and removes those of the slots that it owns.
+async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Introduction, credentials: &Credentials) {
+    let mut deadline = Instant::now() + PATIENCE;
+    while !left.is_empty() && Instant::now() < deadline {
+        for member in &winner.members {
+            let mut at = 0;
+            while at < left.len() {
+                let mut count = 0;
+                let has_room = |(_, changes): &&(u16, Vec<Change>)| {
+                    count += changes.len();
+                    count - changes.len() < CHANGES_AT_ONCE
+                };
+                let slots: Vec<_> = left[at..].iter().take(SLOTS_AT_ONCE).take_while(has_room).cloned().collect();
+                let (end, len) = (at + slots.len(), left.len());
+                let question = Question::Outdate(Outdated { hash_seed, slots });
+                let answer = ask(member.addrs.bus, credentials, Some(member.identity), &question).await;
+                let Ok((_, Answer::Outdated(done))) = answer else { break };
+                left.retain(|(slot, _)| !done.contains(slot));
+                at = end.saturating_sub(len - left.len());
+                if left.len() < len {
+                    deadline = Instant::now() + PATIENCE;
+                }
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}

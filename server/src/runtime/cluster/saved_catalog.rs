@@ -1,0 +1,124 @@
+//! The file in which a node saves its cluster's catalog, without the scripts, so that it outlasts a restart of all nodes.
+//!
+//! The entries are saved with their versions. So the latest change of each item wins, whichever node starts first.
+//!
+//! The file also lists what the node's configuration said. An item that differs there at the next start was edited by an
+//! operator. Such an edit wins if this node starts the cluster again.
+
+use std::{fs, io, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    acl::file,
+    cluster::{
+        catalog::{Change, Configured, Kind, Remembered, configured_in, put_user},
+        saved::{SavedAt, catalog_path},
+    },
+    config::settings::Settings,
+    node::Node,
+};
+
+/// The file's content, as JSON.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Content {
+    /// The configuration, when it was last applied.
+    configured: Configured,
+    changes: Vec<Change>,
+}
+
+/// The file, and what it contains.
+pub(crate) struct CatalogFile {
+    path: String,
+    written: Option<Content>,
+    remembered: Option<Remembered>,
+}
+
+fn read(path: &str) -> io::Result<Option<Content>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+impl CatalogFile {
+    /// Reads the file beside that of the cluster.
+    ///
+    /// # Errors
+    /// The file cannot be read. The node must not start then, because the file may contain its only password.
+    pub(crate) fn open(saved: &SavedAt, settings: &Settings) -> Result<Self, String> {
+        let path = catalog_path(&saved.path).to_string_lossy().into_owned();
+        let Some(cluster) = &saved.before else {
+            // Usually there is none. If there is, it belongs to another cluster.
+            let _ = fs::remove_file(&path);
+            return Ok(Self { path, written: None, remembered: None });
+        };
+        let written = read(&path).map_err(|error| {
+            format!("cannot read {path}: {error}; without this file the node starts with its configured users")
+        })?;
+        let changes = written.as_ref().map(|content| content.changes.clone()).unwrap_or_default();
+        let now = configured_in(settings);
+        let before = written.as_ref().map_or(&now, |content| &content.configured);
+        let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));
+        let edited = edited.map(|(item, _)| item.clone()).collect();
+        Ok(Self { path, written, remembered: Some(Remembered { cluster: cluster.facts.id, changes, edited }) })
+    }
+
+    /// Passes what the file has on to a node that does not serve yet. If the configuration does not protect the node,
+    /// the saved users do, until it is in its cluster again.
+    pub(crate) fn restore(&mut self, node: &Node) {
+        let Some(remembered) = self.remembered.take() else { return };
+        let Ok(()) = node.settings.update(|settings| {
+            // An old default user without a password must not admit clients that the configuration keeps out.
+            if settings.users.are_unrestricted() {
+                let users = remembered.changes.iter().filter(|change| change.item.0 == Kind::User);
+                // The error is logged when the catalog applies the user.
+                users.for_each(|user| drop(put_user(settings, &user.item.1, user.value.as_deref())));
+            }
+            Ok::<(), std::convert::Infallible>(())
+        });
+        node.cluster.catalog.remember(remembered);
+    }
+
+    /// Keeps the file up to date until the node shuts down.
+    pub(crate) async fn keep(mut self, node: Arc<Node>) {
+        loop {
+            let is_last = node.shutdown.is_cancelled();
+            if let Err(error) = self.write(&node).await {
+                tracing::warn!(
+                    "cannot write {}: {error}; a restart of all nodes loses users, rules and functions",
+                    self.path
+                );
+            }
+            if is_last {
+                return;
+            }
+            node.shutdown.run_until_cancelled(node.cluster.catalog.has_changed.notified()).await;
+        }
+    }
+
+    async fn write(&mut self, node: &Node) -> io::Result<()> {
+        let shared = &node.cluster.catalog;
+        let (is_known, configured, changes) = shared.read(|catalog| {
+            let changes = catalog.changes().filter(|change| change.item.0 != Kind::Script);
+            (catalog.is_known(), catalog.configured().clone(), Vec::from_iter(changes.cloned()))
+        });
+        let is_default = changes.iter().all(|change| change.version.time == 1 && change.item.0 != Kind::Configured);
+        if !is_known || is_default && self.written.is_none() {
+            return Ok(());
+        }
+        let unapplied = self
+            .written
+            .as_ref()
+            .filter(|_| !shared.is_founder() && shared.read(|catalog| catalog.pending().count() > 0));
+        let content = Content { configured: unapplied.map_or(configured, |old| old.configured.clone()), changes };
+        if self.written.as_ref() != Some(&content) {
+            let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
+            // Disks may be slow, and this thread accepts connections.
+            tokio::task::spawn_blocking(move || file::replace(&path, &text)).await??;
+            self.written = Some(content);
+        }
+        Ok(())
+    }
+}

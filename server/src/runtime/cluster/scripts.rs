@@ -1,0 +1,54 @@
+//! Tells the other members about scripts that run for too long, and passes on the requests to kill them. It runs on the
+//! cluster thread, which locks no shard.
+
+use std::{sync::Arc, time::Duration};
+
+use hashbrown::HashMap;
+use rondache_protocol::bus::identity::Identity;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, MissedTickBehavior, interval},
+};
+use tracing::field;
+
+use crate::{
+    cluster::{bus::control::Control, thread::net::ClusterNet},
+    node::Node,
+};
+
+/// How often a busy node says so.
+const TICK: Duration = Duration::from_millis(100);
+
+/// A member counts as busy for this long after its last message.
+const BUSY_FOR: Duration = Duration::from_millis(500);
+
+/// Runs as long as the cluster thread.
+pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Receiver<(Identity, Control)>) {
+    let tell_others = |message: Control| {
+        let view = net.view();
+        let others = view.live().map(|member| member.info.identity).filter(|other| *other != node.cluster.identity);
+        net.links.send_all(others, &message);
+    };
+    let mut busy_until = HashMap::<Identity, Instant>::new();
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            kills = node.cluster.control.take_kills() => kills.into_iter().map(Control::Kill).for_each(tell_others),
+            Some((from, message)) = messages.recv() => match message {
+                Control::Kill(kind) => node.scripts.busy.kill_ahead(kind),
+                _ => if busy_until.insert(from, Instant::now() + BUSY_FOR).is_none() {
+                    let address = net.view().members.get(&from.id).map(|member| field::display(member.info.addrs.client));
+                    tracing::warn!(address, "a member is busy running a script; SCRIPT KILL or FUNCTION KILL ends it");
+                },
+            },
+            _ = ticks.tick() => {
+                if node.scripts.busy.is_busy() {
+                    tell_others(Control::Busy);
+                }
+                busy_until.retain(|_, until| *until > Instant::now());
+            }
+        }
+        node.cluster.routing.set_busy(busy_until.keys());
+    }
+}

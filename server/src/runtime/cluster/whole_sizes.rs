@@ -1,0 +1,46 @@
+//! Measures the whole databases that this node holds, so that the placement can take their bytes into account.
+
+use std::time::{Duration, Instant};
+
+use rondache_store::{DATABASES, SHARDS};
+
+use crate::node::Node;
+
+/// A size is announced again when it has changed by this part of `maxmemory`. Each announcement may move slots.
+const STEP_SHARE: u64 = 12;
+/// How long the measurement waits for shards that commands have locked.
+const LOCK_PATIENCE: Duration = Duration::from_millis(2);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    slot: u16,
+    /// The mean of the latest estimates, because each comes from a sample.
+    bytes: u64,
+    announced_bytes: u64,
+}
+
+/// The size of each database.
+#[derive(Debug, Default)]
+pub(super) struct WholeSizes([Size; DATABASES]);
+
+impl WholeSizes {
+    /// Call it about once a second.
+    pub(super) fn measure(&mut self, node: &Node) {
+        let step = node.settings.load().maxmemory_bytes / STEP_SHARE;
+        let (deadline, mut rng) = (Instant::now() + LOCK_PATIENCE, fastrand::Rng::new());
+        for (db, size) in self.0.iter_mut().enumerate().filter(|_| step > 0) {
+            let Some(slot) = node.store.database(db).whole_slot() else { continue };
+            let Some(shard) = node.store.lock_until(usize::from(slot) % SHARDS, deadline) else { continue };
+            let bytes = shard.db(db).map_or(0, |db| db.estimate_bytes(&mut rng)) as u64;
+            (size.slot, size.bytes) = (slot, if bytes == 0 { 0 } else { size.bytes.midpoint(bytes) });
+            if size.bytes == 0 || size.bytes.abs_diff(size.announced_bytes) > step {
+                size.announced_bytes = size.bytes;
+            }
+        }
+    }
+
+    /// The slots and bytes of the large databases.
+    pub(super) fn announced(&self) -> Vec<(u16, u64)> {
+        self.0.iter().map(|size| (size.slot, size.announced_bytes)).filter(|(_, bytes)| *bytes > 0).collect()
+    }
+}

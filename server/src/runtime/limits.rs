@@ -1,0 +1,70 @@
+//! Fits the node to the limits of its machine or container: open files, and memory.
+
+use crate::{
+    cluster::problems,
+    config::{settings::Settings, sizes::human_size},
+    memory::BACKLOG_BYTES_MIN,
+    node::Node,
+    system::limits,
+};
+
+/// The memory that a node needs beside its keys, clients and backlog.
+const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
+/// Only for a node that has the process to itself.
+pub fn fit_memory(settings: &mut Settings) {
+    let Some(limit) = limits::memory_bytes() else { return };
+    let is_set = |name| settings.cluster.configured.contains(&name);
+    let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
+    if !has_maxmemory {
+        settings.maxmemory_bytes = (limit.saturating_sub(PROCESS_BYTES + BACKLOG_BYTES_MIN) / 4 * 3).max(limit / 4);
+    }
+    if !has_clients {
+        settings.maxmemory_clients = (limit / 10).cast_signed();
+    }
+    tracing::info!(
+        "the container's memory limit is {}: maxmemory is {}, and maxmemory-clients is {}",
+        human_size(limit),
+        human_size(settings.maxmemory_bytes),
+        human_size(settings.client_bytes_max())
+    );
+}
+
+/// Raises the limit of open files as far as the system allows, and lowers `maxclients` to what fits.
+pub(super) fn fit_files(settings: &mut Settings) {
+    limits::raise_files();
+    let (files, allowed) = (limits::files(), limits::files_for_clients());
+    if settings.clients_max > allowed {
+        tracing::warn!(
+            open_files = files,
+            "the system allows too few open files: maxclients is lowered from {} to {allowed}; raise the hard limit \
+             ('ulimit -n', LimitNOFILE) to allow all",
+            settings.clients_max
+        );
+        settings.clients_max = allowed;
+    }
+}
+
+/// Raises the problems of a node that may run into its limits, in a cluster of so many `members`.
+pub(super) fn raise_problems(node: &Node, members: usize) {
+    let settings = node.settings.load();
+    let raise = |what, remedy| node.cluster.problems.raise(problems::PRESENT, what, remedy);
+    // For each worker a forward link and a replication stream, and a control link, all in both directions.
+    let links = members.saturating_sub(1) * (4 * settings.threads + 2);
+    let files = limits::files();
+    if links > files.saturating_sub(limits::files_for_clients().min(settings.clients_max)) {
+        raise(
+            format!("of {files} open files, clients may leave too few for the links to other nodes"),
+            "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
+        );
+    }
+    let fits =
+        |limit: u64| (1..=limit.saturating_sub(PROCESS_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes);
+    if let Some(limit) = limits::memory_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
+        raise(
+            format!("maxmemory does not keep this node below its container's memory limit of {}", human_size(limit)),
+            "the kernel will kill it when it is full: lower maxmemory, or leave it unset",
+        );
+    }
+}

@@ -1,0 +1,382 @@
+//! The scenarios. A run has some rounds: faults happen, they end, and all that clients were told is checked.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{
+    partition::cut_in_two,
+    world::{Asks, Options, Situation, World},
+};
+use crate::config::cluster::{PartitionPolicy, ReadFrom};
+
+/// The scenarios.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scenario {
+    /// One fault at a time; the cluster recovers before the next. No client sees an error, and every key is
+    /// linearizable.
+    Calm,
+    /// Any faults at any time, under either policy, but most nodes stay.
+    Rough,
+    /// A node is cut off from all others, takes slots over, and comes back. Clients of the others notice nothing.
+    Isolation,
+    /// The cluster is cut in two, and the side without a quorum refuses writes. No acknowledged write is lost.
+    Majority,
+    /// As `Calm`, with commands and transactions on several keys, and with pipelines.
+    Several,
+    /// As `Calm`, with reads from replicas.
+    Replicas,
+    /// Clients pause. A node freezes or is cut off, is back for less time than its slots need to be replicated, and
+    /// then dies or is cut off again.
+    Faltering,
+    /// One node after the other dies, some of them a moment after they joined. Between two deaths there is time to
+    /// replicate the slots.
+    Dwindling,
+    /// Two nodes cannot reach each other, but all others reach both. No client sees an error.
+    Parted,
+    /// As `Rough`, while replicas are short of memory and their owners evict.
+    Pressure,
+    /// All nodes are killed, and are started again in any order, some of them behind a cut. They become one cluster.
+    Blackout,
+    /// A node is restarted while it is cut off, and starts its cluster again. That costs the others no write.
+    FalseStart,
+    /// A replica gets the first record of a claimant's stream, and no node gets the claim's row. No write is lost.
+    LostClaim,
+    /// The cluster is cut in two with clients on both sides, sometimes for longer than `forget-after`.
+    Split,
+    /// A node is away while clients write. It returns, and a moment later any node dies.
+    Returning,
+    /// One node is cut off again and again while its clients write.
+    Flapping,
+}
+
+/// How long a cluster may take to recover.
+pub(super) const SETTLE_MS: u64 = 60_000;
+const HOUR_MS: i64 = 3_600_000;
+const FORGET_AFTER: Duration = Duration::from_secs(12);
+
+impl Scenario {
+    pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
+        let write_acks = usize::from(match self {
+            Self::Several | Self::Replicas | Self::Dwindling => true,
+            // A node that is alone executes writes only with `write-acks 0`.
+            Self::Rough | Self::Split | Self::Returning | Self::Flapping => random.u8(..3) == 0,
+            _ => random.u8(..4) > 0,
+        });
+        let is_whole = random.u8(..6) == 0;
+        let skew_ms_max = if random.bool() { random.i64(0..2_000) } else { 0 };
+        let replicas = 1 + usize::from(random.u8(..4) == 0);
+        let options = Options { write_acks, skew_ms_max, replicas, is_whole, ..Options::default() };
+        match self {
+            Self::Majority => {
+                let write_acks = random.usize(1..=replicas);
+                let asks = if random.bool() { Asks::Several } else { Asks::One };
+                Options { write_acks, asks, policy: PartitionPolicy::Majority, ..options }
+            }
+            Self::Rough | Self::Returning if random.u8(..3) == 0 => {
+                Options { policy: PartitionPolicy::Majority, ..options }
+            }
+            Self::Split => Options { forget_after: FORGET_AFTER, ..options },
+            Self::Pressure => Options { lacks_memory: true, ..options },
+            Self::Blackout | Self::FalseStart => Options { saves_cluster: true, ..options },
+            Self::Several => Options { asks: Asks::Several, ..options },
+            Self::Replicas => {
+                let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
+                Options { read_from, ..options }
+            }
+            Self::Calm
+            | Self::Rough
+            | Self::Isolation
+            | Self::Faltering
+            | Self::Dwindling
+            | Self::Parted
+            | Self::Returning
+            | Self::Flapping
+            | Self::LostClaim => options,
+        }
+    }
+
+    pub(super) fn play(self, world: &mut World) {
+        let nodes =
+            world.random.usize(if matches!(self, Self::Split | Self::Returning | Self::Flapping) { 2 } else { 3 }..6);
+        world.let_clients(false);
+        world.start(nodes);
+        world.settle(SETTLE_MS);
+        world.history.unfilled = world.options.slots;
+        world.let_clients(true);
+        world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted);
+        for _ in 0..world.random.usize(2..4) {
+            world.run(1_000);
+            match self {
+                Self::Calm | Self::Several | Self::Replicas => calm(world),
+                Self::Rough | Self::Pressure => rough(world),
+                Self::Blackout => blackout(world),
+                Self::FalseStart => false_start(world),
+                Self::Isolation => isolation(world),
+                Self::Majority => cut_in_two(world),
+                Self::Faltering => faltering(world),
+                Self::Dwindling => dwindling(world),
+                Self::Parted => parted(world),
+                Self::LostClaim => lost_claim(world),
+                Self::Split => split(world),
+                Self::Returning => returning(world),
+                Self::Flapping => flapping(world),
+            }
+            world.end_round();
+            world.history.cut_off.clear();
+            world.history.told.clear();
+        }
+        recover(world);
+        world.end_round();
+        world.let_clients(false);
+        world.check_replicas();
+        assert!(world.history.answered > 100, "too little was asked to show anything: {}", world.history.answered);
+    }
+}
+
+/// Ends all faults.
+fn recover(world: &mut World) {
+    world.heal();
+    world.restart_all();
+    world.settle(SETTLE_MS);
+}
+
+fn calm(world: &mut World) {
+    let host = world.some_host();
+    match world.random.u8(..8) {
+        0 | 1 => drop(world.crash(host)),
+        2 => world.leave(host),
+        3 => drop(world.join()),
+        4 => {
+            if world.crash(host) {
+                let ms = world.random.u64(100..4_000);
+                world.run(ms);
+                world.restart_all();
+            }
+        }
+        5 if world.may_miss_one() => {
+            let ms = world.random.u64(100..3_500);
+            world.freeze(host, ms);
+            world.run(ms);
+        }
+        5 | 6 => {
+            world.spoil_links(5, 20);
+            for _ in 0..world.random.usize(1..6) {
+                world.break_some_wire();
+                let ms = world.random.u64(0..400);
+                world.run(ms);
+            }
+        }
+        _ => {
+            // With a greater step a retry may come after its first attempt was forgotten. Clients then get an error.
+            let skew_ms = world.random.i64(-5_000..5_000);
+            world.set_clock(host, skew_ms);
+        }
+    }
+    let ms = world.random.u64(200..2_000);
+    world.run(ms);
+    world.settle(SETTLE_MS);
+    world.heal();
+}
+
+fn rough(world: &mut World) {
+    // Any node may lose its quorum, and then its reads are old.
+    world.history.cut_off.extend(0..u8::MAX.into());
+    for _ in 0..world.random.usize(1..7) {
+        let host = world.some_host();
+        match world.random.u8(..11) {
+            0 | 1 => drop(world.crash(host)),
+            2 => world.restart_all(),
+            3 => drop(world.join()),
+            4 => world.leave(host),
+            5 => {
+                let ms = world.random.u64(500..8_000);
+                world.freeze(host, ms);
+            }
+            6 | 7 => {
+                let (side, is_one_way) = (some_side(world), world.random.u8(..4) == 0);
+                world.cut_off(&side, is_one_way);
+            }
+            8 => world.spoil_links(20, 400),
+            9 => {
+                let skew_ms = world.random.i64(-HOUR_MS..HOUR_MS);
+                world.set_clock(host, skew_ms);
+            }
+            _ => world.heal(),
+        }
+        world.break_some_wire();
+        let ms = world.random.u64(50..3_000);
+        world.run(ms);
+    }
+    recover(world);
+}
+
+fn split(world: &mut World) {
+    let (side, is_one_way) = (some_side(world), world.random.u8(..4) == 0);
+    world.cut_off(&side, is_one_way);
+    let ms = world.random.u64(500..2 * FORGET_AFTER.as_millis() as u64);
+    world.run(ms);
+    if world.hosts.iter().filter_map(|host| host.node.as_ref()).any(|node| node.view.counted() < world.hosts.len()) {
+        world.reached.insert(Situation::Forgotten);
+    }
+    recover(world);
+}
+
+fn flapping(world: &mut World) {
+    let side = BTreeSet::from([world.some_host()]);
+    for _ in 0..world.random.usize(2..5) {
+        world.cut_off(&side, false);
+        let (cut_ms, whole_ms) = (world.random.u64(1_500..5_000), world.random.u64(..1_500));
+        world.run(cut_ms);
+        world.heal();
+        world.run(whole_ms);
+    }
+    recover(world);
+}
+
+fn returning(world: &mut World) {
+    let (host, ms) = (world.some_host(), world.random.u64(1_500..8_000));
+    world.history.cut_off.extend(0..world.hosts.len());
+    if world.random.bool() {
+        world.freeze(host, ms)
+    } else {
+        world.cut_off(&BTreeSet::from([host]), false)
+    }
+    world.run(ms);
+    world.heal();
+    let (host, ms) = (world.some_host(), world.random.u64(..400));
+    world.run(ms);
+    world.kill(host);
+    let ms = world.random.u64(..4_000);
+    world.run(ms);
+    recover(world);
+}
+
+fn isolation(world: &mut World) {
+    if !world.may_miss_one() {
+        return;
+    }
+    let host = world.some_host();
+    world.avoided.insert(host);
+    // Commands in progress get their replies.
+    world.run(500);
+    let side = BTreeSet::from([host]);
+    world.cut_off(&side, false);
+    // Shorter and longer than the failover takes.
+    let ms = world.random.u64(500..12_000);
+    world.run(ms);
+    world.heal();
+    let ms = world.random.u64(0..3_000);
+    world.run(ms);
+    world.settle(SETTLE_MS);
+    world.avoided.clear();
+}
+
+fn faltering(world: &mut World) {
+    if !world.may_miss_one() {
+        return;
+    }
+    let ms = world.random.u64(500..2_000);
+    world.run(ms);
+    world.let_clients(false);
+    world.settle(SETTLE_MS);
+    let host = world.some_host();
+    let is_killed = world.random.bool();
+    for _ in 0..if is_killed { 1 } else { 2 } {
+        let ms = world.random.u64(1_700..3_000);
+        if is_killed && world.random.bool() {
+            world.freeze(host, ms);
+        } else {
+            world.cut_off(&BTreeSet::from([host]), false);
+        }
+        world.run(ms);
+        world.heal();
+        let ms = world.random.u64(100..500);
+        world.run(ms);
+    }
+    if is_killed {
+        world.crash(host);
+    }
+    world.settle(SETTLE_MS);
+    world.let_clients(true);
+    recover(world);
+}
+
+/// After this time without a change of members, every slot has its replicas, with or without a quorum.
+const REPLICATED_AFTER_MS: u64 = 9_000;
+
+fn dwindling(world: &mut World) {
+    let host = world.some_host();
+    match world.staying().len() {
+        1 => return,
+        _ if world.random.u8(..3) == 0 && world.join() => {
+            let ms = world.random.u64(10..1_000);
+            world.run(ms);
+            world.kill(world.hosts.len() - 1);
+        }
+        _ => world.kill(host),
+    }
+    world.run(REPLICATED_AFTER_MS);
+    world.check_replicated();
+}
+
+fn parted(world: &mut World) {
+    let (left, right) = (world.some_host(), world.some_host());
+    world.part(left, right);
+    world.run(REPLICATED_AFTER_MS);
+    world.check_replicated();
+    let ms = world.random.u64(0..8_000);
+    world.run(ms);
+    world.heal();
+    world.settle(SETTLE_MS);
+}
+
+fn blackout(world: &mut World) {
+    let mut hosts = world.staying();
+    hosts.iter().for_each(|&host| world.kill(host));
+    if world.random.u8(..3) == 0 {
+        let side = some_side(world);
+        world.cut_off(&side, false);
+    }
+    world.random.shuffle(&mut hosts);
+    for host in hosts {
+        world.restart(host);
+        let ms = if world.random.bool() { world.random.u64(..4_000) } else { 10 };
+        world.run(ms);
+    }
+    world.heal();
+    world.settle(SETTLE_MS);
+}
+
+fn false_start(world: &mut World) {
+    let host = world.some_host();
+    world.avoided.insert(host);
+    world.run(500);
+    world.cut_off(&BTreeSet::from([host]), false);
+    world.kill(host);
+    world.restart(host);
+    let ms = world.random.u64(500..10_000);
+    world.run(ms);
+    world.heal();
+    world.settle(SETTLE_MS);
+    world.avoided.clear();
+}
+
+/// Does to a replica what the stream of a claimant does. The claimant would have to die within a millisecond after that,
+/// which random faults do not achieve.
+fn lost_claim(world: &mut World) {
+    let slot = world.random.u16(..world.options.slots);
+    let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
+    let replica = nodes.find(|node| node.node.cluster.routing.is_replica(slot)).expect("a settled cluster");
+    replica.node.store.control(slot, |control| {
+        let at = control.position();
+        assert_eq!(control.lead(at.epoch + 1, at), Ok(()));
+    });
+    world.run(REPLICATED_AFTER_MS);
+    world.check_replicated();
+    world.settle(SETTLE_MS);
+}
+
+fn some_side(world: &mut World) -> BTreeSet<usize> {
+    let hosts = world.hosts.len();
+    let count = world.random.usize(1..hosts.max(2));
+    (0..count).map(|_| world.random.usize(..hosts)).collect()
+}

@@ -1,0 +1,75 @@
+//! An operator who changes the shield's rules through any node at any time. In the end all nodes must have the same
+//! rules, each as the latest change has left it.
+
+use std::collections::BTreeMap;
+
+use rondache_protocol::{bus::identity::Identity, resp::value::Value};
+
+use super::World;
+use crate::{cluster::catalog::Catalog, simulation::node::SimNode};
+
+const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
+/// The mean time between two changes.
+pub(super) const CHANGE_MS: u64 = 1_500;
+/// How long the catalogs of a settled cluster may differ.
+const EQUAL_AFTER_MS: u64 = 15_000;
+
+/// An acknowledged change of a rule.
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    /// The rule's `LOADS`. `None`: it was deleted.
+    loads: Option<u64>,
+    at_ms: u64,
+    node: Option<Identity>,
+}
+
+/// The changes of a round by prefix. The first stands for the rule at its start.
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    changes: BTreeMap<&'static str, Vec<Change>>,
+}
+
+fn loads_of(node: &SimNode, prefix: &str) -> Option<u64> {
+    node.node.settings.load().shield.of_prefix(prefix.as_bytes()).map(|rule| rule.options.loads_max.into())
+}
+
+impl World {
+    pub(super) fn change_catalog(&mut self) {
+        let (host, prefix) = (self.random.usize(..self.hosts.len()), PREFIXES[self.random.usize(..PREFIXES.len())]);
+        let loads = (self.random.u8(..3) > 0).then_some(self.now_ms / 10);
+        self.look_at_clocks_of(host);
+        let is_ready = |node: &&SimNode| self.is_running(host) && node.node.cluster.catalog.read(Catalog::is_known);
+        let Some(node) = self.hosts[host].node.as_ref().filter(is_ready) else { return };
+        let line = loads.map_or(format!("SHIELD DEL {prefix}"), |loads| format!("SHIELD SET {prefix} LOADS {loads}"));
+        if matches!(node.run_alone(&line), Value::Simple(_) | Value::Integer(1)) {
+            let change = Change { loads, at_ms: self.now_ms, node: Some(node.identity) };
+            self.operator.changes.entry(prefix).or_default().push(change);
+            self.note(&(host, line));
+        }
+    }
+
+    pub(super) fn check_catalog(&mut self) {
+        let differ = |world: &Self| {
+            let digests: Vec<u64> =
+                world.nodes().map(|(_, at)| at.node.cluster.catalog.read(Catalog::digest)).collect();
+            digests.iter().any(|digest| *digest != digests[0])
+        };
+        self.run_while(EQUAL_AFTER_MS, differ);
+        let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
+        let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
+        // The catalog is not saved here, so it can end with the nodes that have it.
+        let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len();
+        for prefix in PREFIXES {
+            let rules: Vec<Option<u64>> = self.nodes().map(|(_, node)| loads_of(node, prefix)).collect();
+            let changes = self.operator.changes.remove(prefix).unwrap_or_default();
+            let is_safe = |change: &&Change| change.node.is_none_or(|node| !self.faults.killed.contains(&node));
+            let latest_ms = changes.iter().filter(is_safe).map(|change| change.at_ms).max().unwrap_or(0);
+            let is_cause = |change: &Change| change.loads == rules[0] && change.at_ms + skew_ms >= latest_ms;
+            let is_explained = changes.iter().any(is_cause) || rules[0].is_none() && latest_ms == 0 || may_be_lost;
+            if differ(self) || rules.iter().any(|rule| *rule != rules[0]) || !is_explained {
+                self.fail(&format!("the nodes have {rules:?} for {prefix} after {changes:?}"));
+            }
+            self.operator.changes.insert(prefix, vec![Change { loads: rules[0], at_ms: self.now_ms, node: None }]);
+        }
+    }
+}

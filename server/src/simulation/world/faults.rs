@@ -1,0 +1,102 @@
+//! The faults of a round, and what `docs/guarantees.md` promises in spite of them.
+//!
+//! The promise follows from the faults that were made, never from what the nodes did about them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Options, STEP_MS};
+use crate::config::cluster::PartitionPolicy;
+
+/// Without a fault a replica has a write after this time, also if its connection breaks once or twice.
+const LAG_MS: u64 = 500;
+/// A replica that is frozen for this long may still count as in sync.
+const UNNOTICED_MS: u64 = 2_500;
+
+/// The guarantee for the keys after a round. Each promise includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::simulation) enum Promise {
+    /// No key shows a value that was replaced or deleted.
+    NoLie,
+    /// Keys that no client has written since the first fault are still there.
+    OldKeysStay,
+    /// Nothing that was acknowledged is lost.
+    Linearizable,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::simulation) struct Faults {
+    first_ms: Option<u64>,
+    /// The number of nodes when the round began.
+    nodes: usize,
+    /// The hosts that were dead, frozen, slow, or on the smaller side of a cut.
+    pub(super) faulty: BTreeSet<usize>,
+    /// The nodes that have ended while they were faulty.
+    pub(super) killed: BTreeSet<Identity>,
+    /// When the last of them ended.
+    pub(super) killed_ms: u64,
+    /// Whether the network has failed.
+    pub(super) has_cut: bool,
+    /// Whether clients could write on both sides of a cut.
+    pub(super) is_split: bool,
+    /// When each node executed each slot.
+    executed: BTreeMap<(u16, Identity), Vec<RangeInclusive<u64>>>,
+}
+
+impl Faults {
+    pub(super) fn among(nodes: usize) -> Self {
+        Self { nodes, ..Self::default() }
+    }
+
+    pub(super) fn note(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
+        self.first_ms.get_or_insert(now_ms);
+        self.faulty.extend(hosts);
+    }
+
+    pub(super) fn note_executor(&mut self, slot: u16, node: Identity, now_ms: u64) {
+        let spans = self.executed.entry((slot, node)).or_default();
+        let since_ms = spans.pop_if(|span| span.end() + STEP_MS >= now_ms).map(|span| *span.start());
+        spans.push(since_ms.unwrap_or(now_ms - STEP_MS)..=now_ms + STEP_MS);
+    }
+
+    pub(in crate::simulation) fn promise(&self, options: &Options) -> Promise {
+        let replicas = options.replicas.min(self.nodes.saturating_sub(1));
+        let is_exact = match options.policy {
+            PartitionPolicy::Available => self.faulty.len() <= options.write_acks && !self.is_split,
+            PartitionPolicy::Majority => {
+                self.faulty.len() <= options.write_acks || self.killed.is_empty() && options.write_acks >= replicas
+            }
+        };
+        match self.faulty.len() <= replicas {
+            _ if options.lacks_memory => Promise::NoLie,
+            _ if is_exact => Promise::Linearizable,
+            true => Promise::OldKeysStay,
+            false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Promise::OldKeysStay,
+            false => Promise::NoLie,
+        }
+    }
+
+    /// Whether a replica that was cut off with its owner may have a write that was never confirmed. It cannot know that,
+    /// and reports the key as replaced.
+    pub(in crate::simulation) fn may_strand_replicas(&self, options: &Options) -> bool {
+        options.replicas > 1 && self.has_cut && self.faulty.len() > 1
+    }
+
+    /// Whether the replicas had a write of this time before the first fault.
+    pub(in crate::simulation) fn is_old(&self, at_ms: u64) -> bool {
+        self.first_ms.is_none_or(|first_ms| at_ms + LAG_MS < first_ms)
+    }
+
+    /// Whether a write may have ended with the node that executed it: the exceptions of *no lie*.
+    pub(in crate::simulation) fn may_have_buried(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
+        let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
+        // A node that was frozen knows that it lacks something.
+        let is_unknown = self.has_cut || self.killed.len() > 1 || self.killed_ms <= write_ms.end() + UNNOTICED_MS;
+        let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
+        is_unknown && !self.is_old(*write_ms.end()) && spans.any(overlaps)
+    }
+}

@@ -1,0 +1,453 @@
+//! The change lists of a shard's slots: see [`rondache_protocol::bus::changes`].
+//!
+//! A node learns only seconds later that it was cut off, so owners and replicas list every change. While the cluster is
+//! calm, they keep only the last moments. A list that does not fit its limit loses its older half, and an entry
+//! [`Kind::Flush`] stands for what was lost.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+};
+
+use hashbrown::HashMap;
+use rondache_protocol::{
+    bus::changes::{ALL_DATABASES, Change, ChangeList, Kind, SENT_CHANGES_MAX},
+    slot::SLOTS,
+};
+
+use super::{Role, ShardSlots, Slots, control::SlotControl, index_of, pending::PendingEffects};
+use crate::{
+    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::Written, shard::Shard, shield::load::Moment, table::hash_key,
+};
+
+/// A shard may always list this many changes …
+const LEN_MIN: usize = 16;
+/// … and never more than this many, which one command may have to go through.
+const LEN_MAX: usize = 256 * 1024;
+
+/// Marks a count of confirmed effects that may not grow any more.
+const SEALED: u64 = 1 << 63;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listed {
+    pub(crate) hash: u64,
+    pub(crate) seq: u64,
+    /// By a clock that never goes back. It wraps after 49 days.
+    pub(crate) at_ms: u32,
+    pub(crate) slot: u16,
+    pub(crate) db: u8,
+    pub(crate) kind: Kind,
+}
+
+/// The clock and the limits of all shards' change lists.
+#[derive(Debug)]
+pub struct ChangeLimits {
+    now_ms: AtomicU32,
+    /// Changes that are older than this may be dropped.
+    kept_ms: AtomicU32,
+    /// The capacity of all lists in entries, and its limit.
+    capacity: AtomicUsize,
+    capacity_max: AtomicUsize,
+    /// For each slot, up to which effect clients may have got replies. `write-acks 0` waits for nothing, and does not
+    /// raise it.
+    confirmed: Box<[AtomicU64]>,
+    waits_for_replicas: AtomicBool,
+    /// Whether a change that outdates other values was ever dropped from a list: here, or at a member that is gone.
+    has_dropped_here: AtomicBool,
+    has_dropped_elsewhere: AtomicBool,
+}
+
+impl Default for ChangeLimits {
+    fn default() -> Self {
+        Self {
+            now_ms: AtomicU32::new(0),
+            kept_ms: AtomicU32::new(u32::MAX),
+            capacity: AtomicUsize::new(0),
+            capacity_max: AtomicUsize::new(SHARDS * LEN_MIN),
+            confirmed: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            waits_for_replicas: false.into(),
+            has_dropped_here: false.into(),
+            has_dropped_elsewhere: false.into(),
+        }
+    }
+}
+
+impl ChangeLimits {
+    /// Sets the time. Changes from before `kept_from_ms` may be dropped. Call it many times a second.
+    pub fn tick(&self, now_ms: u64, kept_from_ms: u64) {
+        self.kept_ms.store(u32::MAX, Relaxed);
+        self.now_ms.store(now_ms as u32, Relaxed);
+        self.kept_ms.store(u32::try_from(now_ms.saturating_sub(kept_from_ms)).unwrap_or(u32::MAX), Relaxed);
+    }
+
+    /// Sets the memory of all lists together, and whether replies to writes wait for replicas.
+    pub fn configure(&self, bytes_max: usize, waits_for_replicas: bool) {
+        self.capacity_max.store(bytes_max / size_of::<Listed>(), Relaxed);
+        self.waits_for_replicas.store(waits_for_replicas, Relaxed);
+    }
+
+    /// The memory of all lists in bytes.
+    pub fn bytes(&self) -> usize {
+        self.capacity.load(Relaxed) * size_of::<Listed>()
+    }
+
+    /// Records that replicas have confirmed a write. Returns `false` if its client must not get the reply, because this
+    /// node has reported the write to a rival as unconfirmed.
+    pub fn confirm(&self, written: Written) -> bool {
+        let raise = |known: u64| (known < written.at.seq).then_some(written.at.seq);
+        let known = self.confirmed[usize::from(written.slot)].fetch_update(Relaxed, Relaxed, raise);
+        known.err().is_none_or(|known| written.at.seq <= known & !SEALED)
+    }
+
+    /// Whether only this node knows that some slots had changes which no list shows any more.
+    pub fn has_dropped(&self) -> bool {
+        self.has_dropped_here.load(Relaxed) || self.has_dropped_elsewhere.load(Relaxed)
+    }
+
+    /// Records that a member is gone for which that was so. Any slot may have had such changes.
+    pub fn note_dropped_elsewhere(&self) {
+        self.has_dropped_elsewhere.store(true, Relaxed);
+    }
+
+    pub(crate) fn now_ms(&self) -> u32 {
+        self.now_ms.load(Relaxed)
+    }
+}
+
+/// The age of something at a time of a clock that wraps. 0 if it is later.
+fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
+    now_ms.wrapping_sub(at_ms).cast_signed().max(0).cast_unsigned()
+}
+
+impl Shard {
+    /// Lists a change. Several reports of one change become one entry.
+    #[inline]
+    pub(crate) fn list_change(&mut self, change: Listed, limits: &ChangeLimits) {
+        let Some(slots) = self.slots.as_deref_mut() else { return };
+        let is_same = |last: &&mut Listed| {
+            (last.hash, last.seq, last.slot, last.db) == (change.hash, change.seq, change.slot, change.db)
+                && (last.kind == Kind::Absent) == (change.kind == Kind::Absent)
+        };
+        if let Some(last) = slots.changes.last_mut().filter(is_same) {
+            last.kind = last.kind.max(change.kind);
+            last.cover(&change);
+            return;
+        }
+        if slots.changes.len() == slots.changes.capacity() {
+            self.make_room_for_changes(limits);
+        }
+        if let Some(slots) = self.slots.as_deref_mut() {
+            slots.changes.push(change);
+        }
+    }
+
+    /// Frees a third of the list at least, so that this is rare.
+    #[cold]
+    fn make_room_for_changes(&mut self, limits: &ChangeLimits) {
+        let whole = self.whole_databases();
+        let Some(slots) = self.slots.as_deref_mut() else { return };
+        let capacity = slots.changes.capacity();
+        let has_room = |changes: &Vec<Listed>| changes.len() * 3 < capacity * 2;
+        slots.drop_old_changes(limits);
+        if has_room(&slots.changes) {
+            return;
+        }
+        let more = (capacity / 2).max(LEN_MIN);
+        let may_grow =
+            capacity + more <= LEN_MAX && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
+        if capacity > 0 && !may_grow {
+            drop_repeated(&mut slots.changes);
+            if !has_room(&slots.changes) {
+                let lost = cut(&mut slots.changes, capacity / 2, whole);
+                lost.into_iter().for_each(|(slot, seq)| slots.note_unlisted(slot, seq));
+            }
+        }
+        if may_grow || slots.changes.len() >= capacity {
+            slots.changes.reserve_exact(capacity + more - slots.changes.len());
+            limits.capacity.fetch_add(slots.changes.capacity() - capacity, Relaxed);
+        }
+    }
+
+    /// The slot's latest changes, at most about `len_max`. Changes of whole databases outdate nothing. Nor do writes
+    /// that wait for replicas, once the slot is sealed: their clients will never get replies.
+    pub(super) fn changes_of(&mut self, slot: u16, limits: &ChangeLimits, len_max: usize, now_ms: u32) -> ChangeList {
+        let (whole, slots) = (self.whole_databases(), self.slots.get_or_insert_default());
+        let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
+        let is_final = confirmed & SEALED != 0 && limits.waits_for_replicas.load(Relaxed);
+        let confirmed = if is_final { confirmed & !SEALED } else { u64::MAX };
+        let weigh = |&change: &Listed| match change.kind {
+            _ if change.seq <= confirmed && !is_whole(whole, change.db) => Some(change),
+            Kind::Absent => None,
+            Kind::Edit | Kind::Replace => Some(Listed { kind: Kind::Touch, ..change }),
+            Kind::Lapse | Kind::Touch | Kind::Flush => Some(change),
+        };
+        let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
+        let mut listed: Vec<Listed> = of_slot.filter_map(weigh).collect();
+        drop_repeated(&mut listed);
+        let lost = cut(&mut listed, len_max, whole).remove(&slot).unwrap_or(0);
+        let change = |&Listed { hash, seq, at_ms, db, kind, .. }: &Listed| Change {
+            hash,
+            seq,
+            age_ms: age_ms(now_ms, at_ms),
+            db,
+            kind,
+        };
+        let state = slots.state_mut(slot);
+        let (history, at, complete_from) = (state.history(), state.at, state.listed_from.max(lost));
+        ChangeList { history, at, complete_from, changes: listed.iter().map(change).collect() }
+    }
+
+    /// One bit for each database that is whole.
+    fn whole_databases(&self) -> u16 {
+        (0..DATABASES).filter(|db| self.database(*db).whole_slot().is_some()).fold(0, |bits, db| bits | 1 << db)
+    }
+
+    /// Visits the slot's keys whose hashes have this high half.
+    pub(super) fn visit_at(&self, slot: u16, (db, position): (u8, u32), mut visit: impl FnMut(EntryRef<'_>)) {
+        let Some(content) = self.db(db.into()) else { return };
+        content.table.scan(position, |entry| {
+            let key = entry.key();
+            if (content.table.hash(key) >> 32) as u32 == position && content.database.slot_of(key) == slot {
+                visit(entry);
+            }
+        });
+    }
+}
+
+impl Slots {
+    /// Drops old changes, and frees the room that a burst of them has needed.
+    pub(crate) fn trim_changes(&mut self, limits: &ChangeLimits) {
+        self.drop_old_changes(limits);
+        let capacity = self.changes.capacity();
+        if self.changes.len() * 4 < capacity {
+            self.changes.shrink_to(self.changes.len() * 2);
+            limits.capacity.fetch_sub(capacity - self.changes.capacity(), Relaxed);
+        }
+    }
+
+    fn drop_old_changes(&mut self, limits: &ChangeLimits) {
+        let (now_ms, kept_ms) = (limits.now_ms(), limits.kept_ms.load(Relaxed));
+        if self.changes.first().is_none_or(|oldest| age_ms(now_ms, oldest.at_ms) <= kept_ms) {
+            return;
+        }
+        let mut changes = std::mem::take(&mut self.changes);
+        changes.retain(|change| {
+            let is_apart = || matches!(self.states[index_of(change.slot)].role, Role::Parked | Role::Behind);
+            let is_kept = age_ms(now_ms, change.at_ms) <= kept_ms || is_apart();
+            if !is_kept && change.kind.outdates() {
+                let was_known = std::mem::replace(&mut self.states[index_of(change.slot)].has_dropped_changes, true);
+                if !was_known {
+                    limits.has_dropped_here.store(true, Relaxed);
+                }
+            }
+            if !is_kept && change.kind != Kind::Absent {
+                self.note_unlisted(change.slot, change.seq);
+            }
+            is_kept
+        });
+        self.changes = changes;
+    }
+
+    fn note_unlisted(&mut self, slot: u16, seq: u64) {
+        let state = self.state_mut(slot);
+        state.listed_from = state.listed_from.max(seq);
+    }
+}
+
+impl Listed {
+    /// Lets this entry stand for another one, too. That may be older, if it is from another node.
+    fn cover(&mut self, other: &Self) {
+        self.seq = self.seq.max(other.seq);
+        self.at_ms = self.at_ms.wrapping_add(age_ms(other.at_ms, self.at_ms));
+    }
+}
+
+/// Keeps one change of each kind for each key, with the latest time.
+fn drop_repeated(changes: &mut Vec<Listed>) {
+    let (mut places, mut kept) = (HashMap::with_capacity(changes.len()), Vec::<Listed>::new());
+    for change in changes.drain(..).rev() {
+        let place = *places.entry((change.hash, change.slot, change.db, change.kind)).or_insert(kept.len());
+        match kept.get_mut(place) {
+            Some(known) => known.cover(&change),
+            None => kept.push(change),
+        }
+    }
+    changes.extend(kept.into_iter().rev());
+}
+
+fn is_whole(whole: u16, db: u8) -> bool {
+    whole.checked_shr(db.into()).is_some_and(|bits| bits & 1 == 1)
+}
+
+/// Keeps only the latest `len` changes, and a flush for each slot in which others have outdated keys. Returns each
+/// slot's last effect that is not listed any more.
+fn cut(changes: &mut Vec<Listed>, len: usize, whole: u16) -> HashMap<u16, u64> {
+    let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
+    for change in changes.drain(..changes.len().saturating_sub(len)) {
+        if change.kind != Kind::Absent {
+            let seq: &mut u64 = lost.entry(change.slot).or_default();
+            *seq = change.seq.max(*seq);
+        }
+        if change.kind.outdates() && !is_whole(whole, change.db) {
+            let flush = flushes.entry(change.slot).or_insert(Listed {
+                hash: 0,
+                db: ALL_DATABASES,
+                kind: Kind::Flush,
+                ..change
+            });
+            flush.cover(&change);
+        }
+    }
+    changes.splice(..0, flushes.into_values());
+    lost
+}
+
+impl SlotControl<'_> {
+    fn limits(&self) -> &ChangeLimits {
+        &self.store.changes
+    }
+
+    fn confirmed_seq(&self) -> &AtomicU64 {
+        &self.limits().confirmed[usize::from(self.slot)]
+    }
+
+    /// Lets no further write of the slot count as confirmed, or lets them again.
+    pub(super) fn seal(&mut self, is_sealed: bool) {
+        let confirmed = self.confirmed_seq();
+        _ = if is_sealed { confirmed.fetch_or(SEALED, Relaxed) } else { confirmed.fetch_and(!SEALED, Relaxed) };
+    }
+
+    /// Whether this node has yielded to a rival, and has not been taken in, or dropped its data, since.
+    pub fn is_sealed(&self) -> bool {
+        self.confirmed_seq().load(Relaxed) & SEALED != 0
+    }
+
+    /// Records that clients may have the replies to all effects so far, because another node has executed them.
+    pub(super) fn confirm_all(&mut self) {
+        let seq = self.position().seq;
+        self.confirmed_seq().store(seq, Relaxed);
+    }
+
+    /// Empties the slot's list, because its data is replaced.
+    pub(super) fn forget_changes(&mut self) {
+        let slot = self.slot;
+        self.slots().changes.retain(|change| change.slot != slot);
+    }
+
+    /// The slot's latest changes, at most about `len_max`.
+    pub fn changes(&mut self, len_max: usize, now_boot_ms: u64) -> ChangeList {
+        self.shard.changes_of(self.slot, &self.store.changes, len_max, now_boot_ms as u32)
+    }
+
+    /// What clients have replaced or deleted in this slot, for another cluster into which this one merges. A flush
+    /// stands for changes that are not listed any more.
+    pub fn changes_for_other_cluster(&mut self, now_boot_ms: u64) -> Vec<Change> {
+        let mut changes = self.changes(SENT_CHANGES_MAX, now_boot_ms).changes;
+        changes.retain(|change| change.kind.outdates());
+        let slot = self.slot;
+        if self.limits().has_dropped_elsewhere.load(Relaxed) || self.slots().state_mut(slot).has_dropped_changes {
+            changes.push(Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush });
+        }
+        changes
+    }
+
+    /// As [`Self::merge`], for the changes of another cluster, whose keys have hashes by `their_seed`.
+    pub fn merge_other_cluster(&mut self, their_seed: u64, theirs: &[Change], now_ms: u64, now_boot_ms: u64) -> usize {
+        let (mut changes, of_keys): (Vec<Change>, Vec<_>) =
+            theirs.iter().partition(|change| change.kind == Kind::Flush);
+        let of_keys: HashMap<_, _> = of_keys.into_iter().map(|change| ((change.db, change.hash), change)).collect();
+        let whole = self.shard.whole_databases();
+        for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db)) {
+            let Some(content) = self.shard.db(db.into()) else { continue };
+            changes.extend(content.entries().filter_map(|entry| {
+                let change = of_keys.get(&(db, hash_key(entry.key(), their_seed)))?;
+                Some(Change { hash: content.table.hash(entry.key()), ..*change })
+            }));
+        }
+        self.merge(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
+    }
+
+    /// Adds changes that the owner has listed.
+    pub fn inherit(&mut self, epoch: u64, changes: &[Change]) {
+        if matches!(self.role(), Role::Replica | Role::Filling) && self.follows(epoch) {
+            let (slot, limits) = (self.slot, &self.store.changes);
+            for &Change { hash, seq, age_ms, db, kind } in changes {
+                let at_ms = limits.now_ms().wrapping_sub(age_ms);
+                self.shard.list_change(Listed { hash, seq, at_ms, slot, db, kind }, limits);
+            }
+        }
+    }
+
+    /// Deletes the strings and hashes that the changes of another node have outdated, here and at the replicas. These
+    /// changes are this node's from now on, because it may lose the slot to a third. Returns the number of keys.
+    pub fn merge(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
+        if self.role() != Role::Owner {
+            return 0;
+        }
+        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms));
+        let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_databases());
+        let seq = mine.at.seq + 1;
+        let mut effects = PendingEffects::default();
+        let mut listed: Vec<Listed> = Vec::new();
+        // A key that this node has replaced later is left out. A replica would report it as a deletion after that.
+        let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
+        for change in theirs.beyond(&mine).filter(|change| change.kind.outdates()).filter(counts) {
+            let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
+            let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
+            listed.push(Listed { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
+        }
+        for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db) && outdated.touches(*db)) {
+            let Some(content) = self.shard.db(db.into()) else { continue };
+            let is_wrong = |entry: &EntryRef<'_>| {
+                use crate::object::Kind::{Hash, String};
+                matches!(entry.value().kind(), String | Hash)
+                    && outdated.contains(db, content.table.hash(entry.key()))
+                    && content.database.slot_of(entry.key()) == slot
+            };
+            let keys: Vec<Box<[u8]>> = content.entries().filter(is_wrong).map(|entry| entry.key().into()).collect();
+            for key in &keys {
+                effects.push((slot, db.into(), now_ms), [&b"DEL"[..], key].into_iter());
+                let (hash, seq) = (content.table.hash(key), mine.at.seq + effects.items().len() as u64);
+                listed.push(Listed { hash, seq, at_ms: now_boot_ms as u32, slot, db, kind: Kind::Lapse });
+            }
+            self.drop_keys(db.into(), &keys);
+        }
+        listed.into_iter().for_each(|change| self.shard.list_change(change, &self.store.changes));
+        self.confirmed_seq().fetch_max(seq, Relaxed);
+        self.shard.append_effects(slot, &effects, None, self.wakes);
+        // A client may be loading a value that the other node's clients have invalidated.
+        self.shard.loads.get_or_insert_default().note_gap(Moment::at(now_ms));
+        effects.items().len()
+    }
+
+    /// Removes keys of the slot.
+    pub(super) fn drop_keys(&mut self, db: usize, keys: &[Box<[u8]>]) {
+        if keys.is_empty() {
+            return;
+        }
+        self.shard.raise_watchers_of(ShardSlots::of(self.slot));
+        let before = self.dropped.entries.len();
+        self.shard.db_mut(db).drop_keys(keys, &mut self.dropped.entries);
+        self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.entries.len() - before);
+    }
+}
+
+impl Store {
+    /// The clock and the limits of the change lists.
+    pub fn changes(&self) -> &ChangeLimits {
+        &self.changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_change_from_another_node_does_not_hide_a_later_one() {
+        let at = |seq, at_ms| Listed { hash: 1, seq, at_ms, slot: 0, db: 0, kind: Kind::Absent };
+        let mut changes = vec![at(3, 900), at(4, 100)];
+        drop_repeated(&mut changes);
+        assert!(matches!(changes[..], [Listed { seq: 4, at_ms: 900, .. }]), "{changes:?}");
+    }
+}

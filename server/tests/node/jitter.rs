@@ -1,0 +1,102 @@
+//! Which TTLs get jitter.
+
+use rondache_test_kit::{process::NodeProcess, wire::Wire};
+
+const TTL_MS: i64 = 1_000_000;
+
+/// Whether the commands shorten a TTL of [`TTL_MS`]. `KEY` stands for a new key, `BIG` for a value of 512 bytes.
+fn is_jittered(wire: &mut Wire, prefix: &str, lines: &[&str]) -> bool {
+    // The chance that ten keys all lose less than 1 % of their TTL is 1 in 10 billion.
+    (0..10).any(|_| {
+        let key = format!("{prefix}{}", fastrand::u64(..));
+        for line in lines {
+            let line = line.replace("BIG", &"x".repeat(512)).replace("KEY ", &format!("{key} "));
+            let reply = wire.text(line.trim_end());
+            assert!(!reply.starts_with("ERR"), "{line}: {reply}");
+        }
+        let ttl_ms: i64 = wire.ask(&format!("PTTL {key}")).trim_start_matches(':').parse().expect("an integer");
+        assert!((TTL_MS * 89 / 100..=TTL_MS).contains(&ttl_ms), "{lines:?}: {ttl_ms}");
+        ttl_ms < TTL_MS * 99 / 100
+    })
+}
+
+#[test]
+fn plain_set_of_a_long_value_gets_jitter() {
+    let node = NodeProcess::alone(&[]);
+    let cached: [&[&str]; 5] = [
+        &["SET KEY BIG EX 1000"],
+        &["SETEX KEY 1000 BIG"],
+        &["PSETEX KEY 1000000 BIG"],
+        &["MSETEX 1 KEY BIG EX 1000"],
+        &["MULTI", "SET KEY BIG PX 1000000", "EXEC"],
+    ];
+    for lines in cached {
+        assert!(is_jittered(&mut node.wire(), "k", lines), "{lines:?}");
+    }
+}
+
+#[test]
+fn markers_locks_counters_and_renewals_get_their_whole_ttl() {
+    let node = NodeProcess::alone(&[]);
+    let marker = format!("SET KEY {} EX 1000", "x".repeat(511));
+    let exact: [&[&str]; 13] = [
+        &[&marker],
+        &["SET KEY BIG NX EX 1000"],
+        &["SET KEY BIG GET EX 1000"],
+        &["SET KEY v", "SET KEY BIG XX EX 1000"],
+        &["SET KEY v", "SET KEY BIG IFEQ v EX 1000"],
+        &["SET KEY v", "SET KEY BIG IFNE w EX 1000"],
+        &["MSETEX 1 KEY BIG NX EX 1000"],
+        &["SETNX KEY BIG", "EXPIRE KEY 1000"],
+        &["SET KEY BIG", "GETEX KEY EX 1000"],
+        &["INCR KEY ", "PEXPIRE KEY 1000000"],
+        &["INCREX KEY EX 1000"],
+        &["SADD KEY BIG", "EXPIRE KEY 1000"],
+        &["EVAL redis.call('SET',KEYS[1],ARGV[1],'EX',1000) 1 KEY BIG"],
+    ];
+    for lines in exact {
+        assert!(!is_jittered(&mut node.wire(), "k", lines), "{lines:?}");
+    }
+}
+
+#[test]
+fn short_ttls_points_in_time_and_fields_get_no_jitter() {
+    let node = NodeProcess::alone(&["--ttl-jitter", "100", "--ttl-jitter-min-size", "0"]);
+    let mut wire = node.wire();
+    for line in
+        ["SET a v PX 9999", "SET b v EXAT 33177117420", "HSETEX h EX 1000 FIELDS 1 f v", "HEXPIRE h 2000 FIELDS 1 f"]
+    {
+        wire.text(line);
+    }
+    assert!(wire.text("INFO stats").contains("ttls_jittered:0\r"));
+}
+
+#[test]
+fn rule_adds_jitter_for_short_values_and_first_expire_but_not_for_locks() {
+    for rule in ["SHIELD SET page:", "SHIELD SET page: LEASE 0"] {
+        let node = NodeProcess::alone(&[]);
+        let mut wire = node.wire();
+        wire.call(rule, "+OK|");
+        let cases: [(&[&str], bool); 9] = [
+            (&["SET KEY v EX 1000"], true),
+            (&["SET KEY v", "EXPIRE KEY 1000"], true),
+            (&["HSET KEY f v", "EXPIRE KEY 1000"], true),
+            (&["GET KEY ", "SET KEY v NX EX 1000"], !rule.ends_with("LEASE 0")),
+            (&["SET KEY v NX EX 1000"], false),
+            (&["SETNX KEY v", "EXPIRE KEY 1000"], false),
+            (&["SET KEY v EX 500", "EXPIRE KEY 1000"], false),
+            (&["SADD KEY v", "EXPIRE KEY 1000"], false),
+            (&["EVAL redis.call('SET',KEYS[1],'v','EX',1000) 1 KEY "], false),
+        ];
+        for (lines, expected) in cases {
+            assert_eq!(is_jittered(&mut wire, "page:", lines), expected, "{rule}: {lines:?}");
+        }
+    }
+}
+
+#[test]
+fn longest_matching_rule_decides_on_jitter() {
+    let node = NodeProcess::alone(&["--shield-rules", "session: LEASE 0 JITTER 0 session:guest: LEASE 0"]);
+    assert!(!is_jittered(&mut node.wire(), "session:", &["SETEX KEY 1000 BIG"]));
+    assert!(is_jittered(&mut node.wire(), "session:guest:", &["SETEX KEY 1000 BIG"]));
+}
