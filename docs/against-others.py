@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the README's chart from one run of the benchmark:
 
-    target/release/rondache-bench compare --server valkey=/path/to/valkey-server --rounds 3 \\
+    target/dist/rondache-bench compare --server valkey=/path/to/valkey-server --rounds 3 \\
         --cells get:1,get:16,set:16,memory --output csv | docs/against-others.py > docs/against-others.svg
 """
 
