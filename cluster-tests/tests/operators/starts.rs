@@ -6,13 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_test_kit::{process::wait_agreed, programs};
+use rondache_test_kit::{
+    process::{NodeProcess, wait_agreed},
+    programs,
+};
 
 use super::{PORT, Program, alone, count, fill, network, start_on, wait_for_log};
 
-#[test]
-#[ignore = "needs optimised nodes"]
-fn clusters_of_one_merge_and_revive_no_key() {
+/// Three nodes start a cluster each, and clients write to all of them. `meet` gets a function that lets a node find the
+/// others.
+fn merge_three(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usize))) {
     let (_alone, Some(network)) = (alone(), network(3)) else { return };
     let all: Vec<IpAddr> = (0..3).map(|machine| network.addr(machine)).collect();
     let mut nodes = Vec::new();
@@ -26,10 +29,30 @@ fn clusters_of_one_merge_and_revive_no_key() {
     fill(&mut nodes[0].wire(), 0..300, 10);
     fill(&mut nodes[1].wire(), 0..100, 20);
     (100..200).for_each(|key| assert_eq!(nodes[2].wire().text(&format!("DEL key:{key}")), "0"));
-    (0..3).for_each(|machine| network.set_name(machine, "cache", &all).expect("a hosts file"));
+    meet(&mut nodes, &|machine| network.set_name(machine, "cache", &all).expect("a hosts file"));
     wait_agreed(&mut nodes);
     assert!(nodes.iter().all(|node| node.cluster_id() == oldest));
-    assert_eq!((count(&nodes[2], 0..200), count(&nodes[1], 200..300)), (Some(0), Some(100)));
+    let logs: Vec<_> = nodes.iter().map(|node| node.log()).collect();
+    assert_eq!((count(&nodes[2], 0..200), count(&nodes[1], 200..300)), (Some(0), Some(100)), "{}", logs.join("\n"));
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn clusters_of_one_merge_and_revive_no_key() {
+    merge_three(|_, introduce| (0..3).for_each(introduce));
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
+fn node_that_merges_slowly_reaches_the_members_that_have_joined_meanwhile() {
+    merge_three(|nodes, introduce| {
+        [0, 2].into_iter().for_each(introduce);
+        wait_for_log(&mut nodes[2], "merges into");
+        nodes[2].freeze();
+        introduce(1);
+        wait_agreed(&mut nodes[..2]);
+        nodes[2].thaw();
+    });
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub enum Control {
 pub struct Introduction {
     /// Its id and hash seed.
     pub facts: ClusterFacts,
-    /// The answering member. For a member of another cluster all other live members follow.
+    /// The answering member. If it is a seed of a node outside its cluster, all other live members follow.
     pub members: Vec<MemberInfo>,
     /// How many members count for its quorum.
     pub counted: usize,

@@ -403,7 +403,8 @@ impl Driver {
                     self.raise_other_cluster(other, "has this node among its seeds");
                     self.look_again_at = self.look_again_at.min(Instant::now() + LOOK_PAUSE_MIN / 4);
                 }
-                self.introduction(other.is_some()).map_or(Answer::NoCluster, Answer::Introduction)
+                let with_members = is_seed && peer.cluster != Some(facts.id);
+                self.introduction(with_members).map_or(Answer::NoCluster, Answer::Introduction)
             }
             Question::Join(id, info) if id == facts.id => {
                 self.membership.on_joiner(self.now_ms(), *info);

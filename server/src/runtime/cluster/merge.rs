@@ -128,11 +128,19 @@ pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::
     saved.write(&path)
 }
 
-/// Offers the changes to one member after the other, and removes those of the slots that it owns.
+/// Offers the changes to one member after the other, and removes those of the slots that it owns. Each round asks for
+/// the members again, because nodes that have yielded earlier join meanwhile, and get slots.
 async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Introduction, credentials: &Credentials) {
     let mut deadline = Instant::now() + PATIENCE;
+    let mut members = winner.members.clone();
     while !left.is_empty() && Instant::now() < deadline {
-        for member in &winner.members {
+        for member in members.clone() {
+            let ask = async |question| ask(member.addrs.bus, credentials, Some(member.identity), &question).await;
+            if let Ok((_, Answer::Introduction(cluster))) = ask(Question::Introduce { is_seed: true }).await
+                && cluster.facts.id == winner.facts.id
+            {
+                members = cluster.members;
+            }
             let mut at = 0;
             while at < left.len() {
                 let mut count = 0;
@@ -142,8 +150,7 @@ async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Intro
                 };
                 let slots: Vec<_> = left[at..].iter().take(SLOTS_AT_ONCE).take_while(has_room).cloned().collect();
                 let (end, len) = (at + slots.len(), left.len());
-                let question = Question::Outdate(Outdated { hash_seed, slots });
-                let answer = ask(member.addrs.bus, credentials, Some(member.identity), &question).await;
+                let answer = ask(Question::Outdate(Outdated { hash_seed, slots })).await;
                 let Ok((_, Answer::Outdated(done))) = answer else { break };
                 left.retain(|(slot, _)| !done.contains(slot));
                 at = end.saturating_sub(len - left.len());
