@@ -64,7 +64,6 @@ fn node_that_was_frozen_serves_no_old_value_if_the_other_dies_at_once() {
 }
 
 #[test]
-#[ignore = "a known fault, which guarantees.md names: some slots keep their old keys"]
 fn node_that_was_frozen_serves_no_old_value_if_the_other_is_replaced_at_once() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_agreed(&mut cluster.nodes);

@@ -17,7 +17,7 @@ use crate::{
 
 /// How many slots are looked at in each tick without a cause. So each is looked at every few seconds.
 const CHECKED_PER_TICK: u16 = 64;
-/// After this time a node that was frozen has the rows of the live members, and suspects the others.
+/// How long a node that was frozen waits for the rows of the live members, before it asks again.
 const THAWED_MS: u64 = 2_000;
 
 /// The states of all slots, and what they want sent.
@@ -71,6 +71,7 @@ impl Coordinator {
     pub fn thaw(&mut self, io: &mut Io<'_>) {
         self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
         self.slots.known_before.clone_from(&self.members.others);
+        self.fence(io);
         for slot in (0..self.settings.slots).filter(|slot| !self.settings.whole_slots.contains(slot)) {
             if io.plane.held(slot).is_none_or(|held| held.data != Data::Nothing) {
                 self.slots.thawed.insert(slot);
@@ -188,7 +189,7 @@ impl Coordinator {
             } else {
                 self.table.owner(slot).is_some_and(|owner| is_changed(&owner))
             };
-            if is_concerned || state.is_open() {
+            if is_concerned || state.is_open() || self.slots.thawed.contains(slot) {
                 self.input(io, slot, Input::Members);
             }
         }
@@ -203,8 +204,14 @@ impl Coordinator {
                 self.input(io, slot, Input::Timer(ms));
             }
         }
-        if !self.slots.thawed.is_empty() && io.now_ms >= self.slots.thawed_until_ms && self.is_quiet() {
-            self.slots.thawed = SlotSet::default();
+        if !self.slots.thawed.is_empty() && io.now_ms >= self.slots.thawed_until_ms {
+            // Time alone proves nothing: a member that seems alive may have ended during the freeze.
+            if self.unfenced() > 0 {
+                self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
+                self.fence(io);
+            } else if self.is_quiet() {
+                self.slots.thawed = SlotSet::default();
+            }
         }
         for _ in 0..CHECKED_PER_TICK.min(self.settings.slots) {
             self.slots.checked = (self.slots.checked + 1) % self.settings.slots;

@@ -99,7 +99,12 @@ impl Context<'_> {
 
     /// Whether other members would know of a claim that this node has missed. One that has started since does not.
     fn has_witnesses(&self) -> bool {
-        self.has_quorum() && self.others.iter().any(|node| self.known_before.contains(node))
+        self.has_quorum() && !self.known_before.is_empty() && !self.has_outlived_all()
+    }
+
+    /// Whether there were other members before this node's freeze, and all of them are dead now.
+    fn has_outlived_all(&self) -> bool {
+        !self.known_before.is_empty() && !self.others.iter().any(|node| self.known_before.contains(node))
     }
 
     fn is_alive(&self, node: &Identity) -> bool {

@@ -190,15 +190,17 @@ impl Step<'_> {
         let is_dead = |node: &Identity| !matches!(self.standing(node), Standing::Alive | Standing::Unknown);
         let dead: Vec<Identity> = fed.into_iter().filter(is_dead).collect();
         dead.iter().for_each(|node| self.lose(*node));
-        if !dead.is_empty() && self.slot.is_serving() && self.may_have_been_replaced() {
-            self.resume(&self.row.clone());
-        }
         match self.owner().wait.clone() {
             Some(Wait::Transfer { to, theirs, behind }) if behind.is_empty() || self.slot.waited_ms >= CATCH_UP_MS => {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(Wait::Dispute(rival)) => self.advance_dispute(rival),
             Some(Wait::Transfer { .. }) | None => {}
+        }
+        // A replica that still seemed alive may have left the row already, in favour of the node that replaced it.
+        let has_lost_holder = !dead.is_empty() || self.context.has_outlived_all();
+        if has_lost_holder && self.slot.is_serving() && self.may_have_been_replaced() {
+            self.resume(&self.row.clone());
         }
         if self.slot.is_serving() && self.needs_confirmation() && self.is_agreed() {
             self.confirm();

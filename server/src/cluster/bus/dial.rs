@@ -89,7 +89,7 @@ impl DialError {
     pub fn proves_absence(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            Self::Hello(HelloError::Refusing(refusal)) => matches!(refusal, Refusal::OtherIdentity { .. }),
+            Self::Hello(HelloError::Refusing(Refusal::Itself | Refusal::OtherIdentity { .. })) => true,
             _ => false,
         }
     }
