@@ -5,46 +5,36 @@ use std::{
     error::Error,
     io::{self, Write as _},
     os::unix::process::CommandExt,
+    path::PathBuf,
     process::{Command, ExitCode},
-    ptr, thread,
+    ptr,
+    sync::{Arc, mpsc},
+    thread,
 };
 
 use rondache_server::{
     cli::{self, Invocation, demo::Demo},
-    config::{
-        ConfigError,
-        settings::{LogFormat, Settings},
-    },
+    config::{ConfigError, settings::Settings},
     node::Node,
     report::logging,
-    runtime::{cluster::finish_merge, limits, start::RunningNode},
+    runtime::{cluster::finish_merge, limits, reload::reload, systemd},
+    system::os,
 };
-use rustix::thread::disable_transparent_huge_pages;
 use tokio::{
     runtime::Runtime,
     signal::unix::{Signal, SignalKind, signal},
 };
-use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The allocator's options:
-/// - `thp`: huge pages, because random access to a large heap spends most of its time on page table walks.
-/// - `dirty_decay_ms`, `muzzy_decay_ms`, `background_thread`: return freed pages to the system almost at once.
-/// - `narenas`: few arenas, because only an arena's own threads fill the gaps in its pages.
-/// - `cache_oblivious`: no extra page for each block from 16 KB on. It would let blocks start at different cache lines.
-/// - `oversize_threshold`: blocks from 8 MB on stay in the normal arenas. In an arena of their own they would be
-///   returned to the system at once, and cause page faults at every write.
+/// The allocator's options.
 #[allow(unsafe_code, reason = "jemalloc finds its options by this symbol")]
 // SAFETY: the name is the one that jemalloc declares for this purpose, and the value is the C string that it expects.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static MALLOC_CONF: Option<&'static std::ffi::c_char> = {
-    let options = c"thp:always,dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:true,narenas:4,\
-                    cache_oblivious:false,oversize_threshold:0";
+pub static MALLOC_CONF: Option<&'static std::ffi::c_char> =
     // SAFETY: a C string has at least its terminator.
-    Some(unsafe { &*options.as_ptr() })
-};
+    Some(unsafe { &*os::ALLOCATOR_OPTIONS.as_ptr() });
 
 /// The exit code for wrong usage that shells expect.
 const EXIT_USAGE: u8 = 2;
@@ -53,6 +43,8 @@ const EXIT_USAGE: u8 = 2;
 const EXIT_INTERRUPTED: i32 = 130;
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    resolve_without_plugins();
     let invocation = match cli::parse(env::args_os(), env::vars_os()) {
         Ok(invocation) => invocation,
         Err(ConfigError::Usage(usage)) => usage.exit(),
@@ -68,6 +60,7 @@ fn main() -> ExitCode {
         Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
         Invocation::Order(order) => cli::orders::run(&order).map_err(Into::into),
         Invocation::Secret => print_secret(),
+        Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -89,6 +82,18 @@ fn return_free_pages() {
     }
 }
 
+/// Resolves names only by /etc/hosts and DNS. A static glibc would load the other plugins that /etc/nsswitch.conf names,
+/// which belong to the machine's own glibc, and may crash with it.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code, reason = "glibc's own interface")]
+fn resolve_without_plugins() {
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
+    }
+    // SAFETY: both arguments are C strings, and no other thread resolves a name yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+}
+
 fn complain(error: &dyn Error) {
     // If the output cannot be written, for example on a full disk, the exit code is sufficient. Do not panic.
     let _ = writeln!(io::stderr(), "rondache: {error}");
@@ -97,17 +102,20 @@ fn complain(error: &dyn Error) {
 fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     // First of all, so that no signal gets the system's default handling once the node runs.
     let signals = Signals::new()?;
+    let hangup = signals.listen(SignalKind::hangup())?;
     logging::install(settings.log_format, settings.log_level);
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
-    let started_in = env::current_dir();
-    env::set_current_dir(&settings.dir)?;
+    let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
+    env::set_current_dir(&settings.dir).map_err(|error| format!("cannot enter --dir {}: {error}", settings.dir))?;
     settings.cluster.is_saved = true;
     limits::fit_memory(&mut settings);
     // With a huge page for each arena, an empty node would need 11 MB more.
-    let starts_small = disable_transparent_huge_pages(true).is_ok();
-    let running = Node::start(settings)?;
+    let starts_small = os::allow_huge_pages(false);
+    let running = Node::start(settings.clone())?;
     let node = running.node().clone();
     node.memory.own_process(starts_small, return_free_pages);
+    signals.runtime.spawn(systemd::report(node.clone()));
+    signals.runtime.spawn(reload_at(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();
     signals.end(move || stopped.stop())?;
     running.wait();
@@ -115,9 +123,27 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         // The same process starts again, so that no supervisor has to.
         let mut args = env::args_os();
         let mut again = Command::new(env::current_exe()?);
-        return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in?).exec().into());
+        return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
     }
     node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
+}
+
+/// Reads the configuration again at each signal. `configured` is the first reading.
+async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
+    while signal.recv().await.is_some() {
+        let read = Settings::from_sources_in(&started_in, env::args_os(), env::vars_os());
+        let reloaded = read.map_err(|error| error.to_string()).and_then(|mut read| {
+            limits::fit_memory(&mut read);
+            reload(&node, &configured, &read).map(|()| read)
+        });
+        match reloaded {
+            Ok(read) => {
+                configured = read;
+                tracing::info!("SIGHUP received: the configuration was read again");
+            }
+            Err(error) => tracing::error!("SIGHUP received, but nothing has changed: {error}"),
+        }
+    }
 }
 
 fn print_secret() -> Result<(), Box<dyn Error>> {
@@ -125,21 +151,13 @@ fn print_secret() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs a cluster in this process until a signal ends it.
+/// Runs a cluster in this process until a key or a signal ends it.
 fn run_demo(demo: Demo) -> Result<(), Box<dyn Error>> {
     let signals = Signals::new()?;
-    logging::install(LogFormat::Text, cli::demo::LOG_LEVEL);
-    let nodes = demo.start()?;
-    let stop = CancellationToken::new();
-    let stopped = stop.clone();
-    signals.end(move || stopped.cancel())?;
-    // If the output is closed, the nodes run anyway.
-    let _ = write!(io::stdout(), "{}{}", demo.show_jitter()?, demo.welcome());
-    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    runtime.block_on(stop.cancelled());
-    nodes.iter().for_each(RunningNode::shutdown);
-    nodes.into_iter().for_each(RunningNode::wait);
-    Ok(())
+    let (keys, pressed) = mpsc::sync_channel(cli::demo::KEYS_MAX);
+    let quit = keys.clone();
+    signals.end(move || _ = quit.send(cli::demo::QUIT))?;
+    Ok(demo.run(keys, &pressed)?)
 }
 
 /// The signals that end the node, and the runtime that waits for them.
@@ -160,6 +178,11 @@ impl Signals {
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
         };
         Ok(Self { runtime, terminate, interrupt })
+    }
+
+    fn listen(&self, kind: SignalKind) -> io::Result<Signal> {
+        let _entered = self.runtime.enter();
+        signal(kind)
     }
 
     /// The first SIGTERM or SIGINT stops the node in an orderly way, the second one at once.

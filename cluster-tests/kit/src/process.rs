@@ -204,6 +204,14 @@ impl NodeProcess {
         self.signal(Signal::TERM);
     }
 
+    /// Sends SIGHUP, and waits until the node has read its configuration again. Returns the lines of the log since.
+    pub fn reload(&mut self) -> String {
+        let len = self.log().len();
+        self.signal(Signal::HUP);
+        self.wait_until("has reloaded", |node| node.log()[len..].contains("SIGHUP received"));
+        self.log().split_off(len)
+    }
+
     /// Sends SIGINT, as Ctrl-C does.
     pub fn interrupt(&self) {
         self.signal(Signal::INT);

@@ -211,13 +211,24 @@ impl Users {
     /// # Errors
     /// As [`put`](Self::put).
     pub fn set_password(&mut self, text: &str) -> Result<(), UsersError> {
+        self.set_passwords([text])
+    }
+
+    /// As [`set_password`](Self::set_password), with several passwords. Empty ones are left out.
+    ///
+    /// # Errors
+    /// As [`put`](Self::put).
+    pub fn set_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
         let mut user = User::clone(&self.default);
-        let hash = text.strip_prefix('#').and_then(|hash| PasswordHash::parse(hash.as_bytes()));
-        user.accepts_any = text.is_empty();
         user.passwords.clear();
-        if !user.accepts_any {
-            user.passwords.push(hash.unwrap_or_else(|| PasswordHash::of(text.as_bytes())));
+        for text in texts.into_iter().filter(|text| !text.is_empty()) {
+            let hash = text.strip_prefix('#').and_then(|hash| PasswordHash::parse(hash.as_bytes()));
+            let hash = hash.unwrap_or_else(|| PasswordHash::of(text.as_bytes()));
+            if !user.passwords.contains(&hash) {
+                user.passwords.push(hash);
+            }
         }
+        user.accepts_any = user.passwords.is_empty();
         self.put(user)
     }
 

@@ -23,7 +23,7 @@ use tokio_rustls::rustls::{
     },
 };
 
-use super::{Target, TargetTls};
+use super::{DEMO_PORT, Target, TargetTls};
 use crate::cluster::status::ClusterStatus;
 
 /// The timeout for connecting and for each reply.
@@ -99,6 +99,19 @@ impl Client {
             };
         }
         Ok(client)
+    }
+
+    /// As [`Client::connect`]. If no node was named and none runs at the default address, connects to a demo. Also
+    /// returns the target that was reached.
+    ///
+    /// # Errors
+    /// The error for the given target.
+    pub fn find(target: &Target) -> Result<(Self, Target), ClientError> {
+        let connect = |target: Target| Self::connect(&target).map(|client| (client, target));
+        connect(target.clone()).or_else(|error| match target.is_default && error.is_unreachable() {
+            true => (DEMO_PORT..DEMO_PORT + 3).find_map(|port| connect(Target::of_demo(port)).ok()).ok_or(error),
+            false => Err(error),
+        })
     }
 
     /// Sends a command and returns its reply.

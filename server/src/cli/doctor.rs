@@ -44,7 +44,8 @@ pub enum DoctorError {
 /// # Errors
 /// The node cannot be asked, or there are problems.
 pub fn run(target: &Target) -> Result<(), DoctorError> {
-    let status = Client::connect(target)?.status()?;
+    let (mut client, target) = Client::find(target)?;
+    let (status, target) = (client.status()?, &target);
     let mut found: Vec<(String, Problem)> =
         of_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
     let members: Vec<&MemberStatus> = status.known_members().map(|(_, member)| member).collect();

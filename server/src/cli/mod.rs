@@ -1,5 +1,6 @@
 //! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
-//! `status`, `doctor`, `leave`, `forget` and `weight` talk to a running node. `secret` prints a secret for a new cluster.
+//! `status`, `doctor`, `leave`, `forget` and `weight` talk to a running node. `check` reads a configuration.
+//! `secret`, `completions` and `manual` print what their names say.
 
 pub mod client;
 pub mod demo;
@@ -11,10 +12,14 @@ pub mod status;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
+use clap_complete::Shell;
 
 use self::{demo::Demo, orders::Order, status::StatusOptions};
 use crate::config::{ConfigError, cli as serve_cli, settings::Settings};
+
+/// The default port of the first node of a demo.
+const DEMO_PORT: u16 = 7001;
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -31,6 +36,8 @@ pub enum Invocation {
     Order(Order),
     /// Print a new secret for a cluster.
     Secret,
+    /// Print this text.
+    Print(Vec<u8>),
 }
 
 /// The node that a tool connects to.
@@ -38,6 +45,8 @@ pub enum Invocation {
 pub struct Target {
     /// `HOST:PORT` of its main port, or the path of its Unix socket.
     pub node: String,
+    /// Whether no node was named. Tools that change nothing then also look for a demo.
+    pub is_default: bool,
     /// Its password, if it has one.
     pub password: Option<String>,
     /// The user that the password belongs to. `None`: the default user.
@@ -70,29 +79,45 @@ pub fn parse(
     Ok(match matches.subcommand() {
         Some(("demo", matches)) => Invocation::Demo(Demo {
             nodes: matches.get_one("nodes").copied().unwrap_or(demo::NODES_DEFAULT),
-            port: matches.get_one("port").copied().unwrap_or(demo::PORT_DEFAULT),
+            port: matches.get_one("port").copied().unwrap_or(DEMO_PORT),
         }),
         Some(("status", matches)) => Invocation::Status(StatusOptions {
-            target: target(matches),
+            target: target(matches)?,
             watches: matches.get_flag("watch"),
             waits: matches.get_flag("wait"),
+            is_json: matches.get_flag("json"),
         }),
-        Some(("doctor", matches)) => Invocation::Doctor(target(matches)),
-        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches))),
+        Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
+        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?)),
         Some(("forget", matches)) => {
             let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
-            Invocation::Order(Order::Forget { target: target(matches), members, is_forced: matches.get_flag("force") })
+            Invocation::Order(Order::Forget { target: target(matches)?, members, is_forced: matches.get_flag("force") })
         }
         Some(("weight", matches)) => {
             let weight: Option<&String> = matches.get_one("weight");
-            Invocation::Order(Order::Weight(target(matches), weight.cloned()))
+            Invocation::Order(Order::Weight(target(matches)?, weight.cloned()))
         }
         Some(("secret", _)) => Invocation::Secret,
+        Some(("completions", matches)) => {
+            let (shell, mut script) = (matches.get_one("shell").copied().unwrap_or(Shell::Bash), Vec::new());
+            clap_complete::generate(shell, &mut grammar(), "rondache", &mut script);
+            Invocation::Print(script)
+        }
+        Some(("manual", _)) => {
+            let mut page = Vec::new();
+            // Writing to a Vec cannot fail.
+            let _ = clap_mangen::Man::new(grammar()).render(&mut page);
+            Invocation::Print(page)
+        }
+        Some((serve_cli::CHECK, _)) => {
+            Settings::from_sources(args, environment)?;
+            Invocation::Print(b"The settings can be read.\n".to_vec())
+        }
         _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
     })
 }
 
-fn target(matches: &ArgMatches) -> Target {
+fn target(matches: &ArgMatches) -> Result<Target, ConfigError> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
     let tls = path("cacert").map(|authorities| TargetTls {
@@ -100,11 +125,24 @@ fn target(matches: &ArgMatches) -> Target {
         identity: path("cert").zip(path("key")),
         name: text("sni"),
     });
-    Target {
+    let from_file = |path: PathBuf| match std::fs::read_to_string(&path) {
+        Ok(text) => Ok(text.lines().next().unwrap_or_default().to_owned()),
+        Err(source) => Err(ConfigError::File { path, source }),
+    };
+    let password = text("password").filter(|word| !word.is_empty()).map(Ok);
+    Ok(Target {
         node: text("node").unwrap_or_default(),
-        password: text("password").filter(|word| !word.is_empty()),
+        is_default: matches.value_source("node") == Some(ValueSource::DefaultValue),
+        password: password.or_else(|| path("password-file").map(from_file)).transpose()?,
         user: text("user"),
         tls,
+    })
+}
+
+impl Target {
+    /// A node of a demo.
+    fn of_demo(port: u16) -> Self {
+        Self { node: format!("127.0.0.1:{port}"), is_default: false, password: None, user: None, tls: None }
     }
 }
 
@@ -124,25 +162,23 @@ fn grammar() -> Command {
                 .long("port")
                 .value_name("PORT")
                 .value_parser(value_parser!(u16).range(1..=i64::from(demo::PORT_MAX)))
-                .help(format!("The first node's port; the others follow it [default: {}]", demo::PORT_DEFAULT)),
+                .help(format!("The first node's port; the others follow it [default: {}]", DEMO_PORT)),
         );
     let watch = Arg::new("watch").long("watch").action(ArgAction::SetTrue).help("Show it again every second");
     let status = Command::new("status")
-        .about("Show a cluster: members, shares, what moves, how far copies are behind")
+        .about("Show a cluster: members, shares, hit ratio, what moves")
         .args(target_args())
         .arg(watch)
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON, as /cluster does"))
         .arg(
             Arg::new("wait")
                 .long("wait")
                 .action(ArgAction::SetTrue)
                 .help("First wait until every slot has its owner and its replicas"),
         );
-    let doctor = Command::new("doctor")
-        .about("Check a cluster from here and from each member, and print each problem with its remedy")
-        .args(target_args());
-    let leave = Command::new("leave")
-        .about("Let a node give its keys to the others, then end; waits until it has")
-        .args(target_args());
+    let doctor =
+        Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
+    let leave = Command::new("leave").about("Let a node give its keys to the others, and then end").args(target_args());
     let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
     let forget = Command::new("forget")
         .about("Stop waiting for dead members that will not come back")
@@ -154,11 +190,14 @@ fn grammar() -> Command {
         .help("1 is an ordinary share, 0 none, auto by maxmemory; without it, shows the weight");
     let weight =
         Command::new("weight").about("Change a node's share against the other nodes'").args(target_args()).arg(weight);
-    let secret = Command::new("secret").about("Print a new secret for --cluster-secret, the same on all nodes");
-    serve_cli::command().subcommands([demo, status, doctor, leave, forget, weight, secret])
+    let secret = Command::new("secret").about("Print a new secret for --cluster-secret");
+    let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
+    let completions = Command::new("completions").about("Print the completions for a shell").arg(shell);
+    let manual = Command::new("manual").about("Print the man page").hide(true);
+    serve_cli::command().subcommands([demo, status, doctor, leave, forget, weight, secret, completions, manual])
 }
 
-fn target_args() -> [Arg; 8] {
+fn target_args() -> [Arg; 9] {
     let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").requires("tls");
     [
         Arg::new("node")
@@ -172,7 +211,12 @@ fn target_args() -> [Arg; 8] {
             .hide_env_values(true)
             .value_name("PASSWORD")
             .help("The node's password"),
-        Arg::new("user").long("user").value_name("NAME").requires("password").help("The user of the password"),
+        Arg::new("password-file")
+            .long("password-file")
+            .env("RONDACHE_REQUIREPASS_FILE")
+            .value_name("FILE")
+            .help("A file whose first line is the password"),
+        Arg::new("user").long("user").value_name("NAME").help("The user of the password"),
         Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Connect with TLS"),
         file("cacert").help("The authority that has signed the node's certificate"),
         file("cert").requires("key").help("A certificate, for a node that asks for one"),
@@ -192,6 +236,14 @@ mod tests {
     #[test]
     fn command_line_definition_is_valid() {
         grammar().debug_assert();
+    }
+
+    #[test]
+    fn short_help_fits_on_one_screen_and_long_help_has_no_markdown() {
+        let short = grammar().term_width(80).render_help().to_string();
+        assert!(short.lines().count() <= 30, "{short}");
+        let long = grammar().term_width(0).render_long_help().to_string();
+        assert!(long.contains("--ttl-jitter-min-size") && !long.contains('`') && !long.contains("]("), "{long}");
     }
 
     #[test]

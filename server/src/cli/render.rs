@@ -18,10 +18,17 @@ const BAR_LEN: usize = 20;
 pub fn status(status: &ClusterStatus) -> String {
     let mut text = headline(status);
     text.push_str(&members(status));
-    if let Some(line) = progress(&status.rebalancing) {
-        text.push_str(&line);
-    }
+    let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
+    let waiting: u32 = dead.clone().map(|member| member.slots_owned).sum();
+    text.extend(progress(&status.rebalancing).filter(|_| status.rebalancing.slots_left > waiting));
+    let reads = || status.members.iter().filter_map(|member| member.reads);
+    let (hits, misses) =
+        reads().fold((0.0, 0.0), |(hits, misses), of| (hits + of.hits as f64, misses + of.misses as f64));
     // Writing to a String cannot fail.
+    let _ = match hits + misses {
+        0.0 => writeln!(text, "hit ratio: no reads yet"),
+        all => writeln!(text, "hit ratio: {:.1} % of {all} reads since the nodes started", hits / all * 100.0),
+    };
     let unserved = u32::from(SLOTS) - status.slots_served();
     if unserved > 0 {
         let _ = writeln!(text, "{unserved} of {SLOTS} slots have no live owner");
@@ -40,8 +47,6 @@ pub fn status(status: &ClusterStatus) -> String {
         }
         None => {}
     }
-    let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
-    let waiting: u32 = dead.clone().map(|member| member.slots_owned).sum();
     if waiting > 0 {
         let _ = writeln!(text, "{waiting} slots wait for dead members");
     }
@@ -150,7 +155,7 @@ fn duration(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::status::{MemberState, tests::three};
+    use crate::cluster::status::{Reads, tests::three};
 
     #[test]
     fn members_are_listed_in_columns_with_their_shares() {
@@ -180,6 +185,14 @@ mod tests {
             text.contains("█████░░░░░░░░░░░░░░░ 25 %, 300 slots to go, 4 right now, 1.00M/s, 3 s left\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn hit_ratio_is_that_of_all_members() {
+        let mut cluster = three();
+        cluster.members[0].reads = Some(Reads { hits: 700, misses: 0 });
+        cluster.members[2].reads = Some(Reads { hits: 225, misses: 75 });
+        assert!(status(&cluster).contains("hit ratio: 92.5 % of 1000 reads"), "{}", status(&cluster));
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub struct StatusOptions {
     pub watches: bool,
     /// Whether to wait until every slot has its owner and its replicas.
     pub waits: bool,
+    /// Whether to print JSON.
+    pub is_json: bool,
 }
 
 /// Prints the cluster's status.
@@ -31,14 +33,18 @@ pub struct StatusOptions {
 /// # Errors
 /// The node cannot be reached.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
-    let mut client = Client::connect(&options.target)?;
+    let (mut client, _) = Client::find(&options.target)?;
     if options.waits {
         wait_until_healthy(&mut client)?;
     }
     loop {
-        let text = render::status(&client.status()?);
+        let status = client.status()?;
+        let text = match options.is_json {
+            true => serde_json::to_string(&status).unwrap_or_default() + "\n",
+            false => render::status(&status),
+        };
         let mut out = io::stdout().lock();
-        let begin = if options.watches && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         // The output was closed: stop without an error.
         if write!(out, "{begin}{text}").and_then(|()| out.flush()).is_err() || !options.watches {
             return Ok(());

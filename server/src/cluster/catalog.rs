@@ -153,6 +153,18 @@ impl Catalog {
         Self { node, clock: 0, entries: BTreeMap::new(), own, configured, started_ms, remembered: None }
     }
 
+    /// Takes a configuration that was read again, as if the node had been started with it now. Returns the items that
+    /// have to be applied.
+    pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
+        let own = items_of(settings);
+        let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
+        (self.own, self.configured) = (own, configured_in(settings));
+        if has_other_password {
+            self.started_ms = now_ms;
+        }
+        Vec::from_iter((has_other_password && self.is_known()).then(default_user))
+    }
+
     /// Whether the node has its cluster's catalog, and so knows whether clients need a password.
     #[must_use]
     pub fn is_known(&self) -> bool {

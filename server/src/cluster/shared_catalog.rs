@@ -12,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages};
-use crate::{config::settings::SettingsCell, system::clock};
+use crate::{
+    config::settings::{Settings, SettingsCell},
+    system::clock,
+};
 
 /// Commands that change code run on every node, which may take this long. Meanwhile the catalog sends no code, or a node
 /// would refuse the command because it has the library already.
@@ -111,6 +114,13 @@ impl SharedCatalog {
         let mut state = self.state.lock();
         state.is_founder = is_founder;
         let items = state.catalog.enter(cluster, is_founder, clock::unix_ms());
+        self.apply(&mut state, items, cell);
+    }
+
+    /// Takes a configuration that was read again.
+    pub(crate) fn reconfigure(&self, configured: &Settings, cell: &SettingsCell) {
+        let mut state = self.state.lock();
+        let items = state.catalog.reconfigure(configured, clock::unix_ms());
         self.apply(&mut state, items, cell);
     }
 

@@ -128,6 +128,8 @@ pub struct MemberStatus {
     pub slots_copied: u32,
     /// Keys that it owns, if known.
     pub keys: Option<u64>,
+    /// Its reads, if known.
+    pub reads: Option<Reads>,
     /// Memory that it uses, if known.
     pub memory_bytes: Option<u64>,
     /// Its `maxmemory`, if known. 0: no limit.
@@ -136,6 +138,15 @@ pub struct MemberStatus {
     pub lag_ms: Option<u64>,
     /// How far its clock is ahead of this node's (ms), if known.
     pub clock_skew_ms: Option<i64>,
+}
+
+/// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reads {
+    /// Those that found their key.
+    pub hits: u64,
+    /// Those that did not.
+    pub misses: u64,
 }
 
 /// Consecutive slots with the same owner and replicas.
@@ -251,6 +262,7 @@ impl ClusterStatus {
             slots_planned: slots,
             slots_copied: 0,
             keys: None,
+            reads: None,
             memory_bytes: None,
             memory_bytes_max: None,
             lag_ms: None,
@@ -319,14 +331,20 @@ impl ClusterStatus {
         self.ranges.iter().filter(is_served).map(SlotRange::len).sum()
     }
 
-    /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
+    /// Slots with fewer live replicas than `replicas`, or than the members could hold, if they are fewer.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
+    pub fn slots_short_of_replicas(&self) -> u32 {
         let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
         let holders = self.members.iter().filter(|member| member.state != MemberState::Left && member.weight > 0);
         let wanted = self.replicas.min(holders.count().saturating_sub(1));
         let short = self.ranges.iter().filter(|range| range.copies.iter().filter(is_live).count() < wanted);
-        let (short, unserved) = (short.map(SlotRange::len).sum::<u32>(), u32::from(SLOTS) - self.slots_served());
+        short.map(SlotRange::len).sum()
+    }
+
+    /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
         let changing =
             self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
         Some(match changing {
@@ -488,6 +506,10 @@ pub struct GossipStats {
     pub datagrams_sent: AtomicU64,
     /// Bytes of datagrams sent.
     pub bytes_sent: AtomicU64,
+    /// Bytes sent by TCP to nodes in this node's zone, and to nodes that are no members yet.
+    pub bytes_in_zone: AtomicU64,
+    /// Bytes sent by TCP to members in other zones.
+    pub bytes_to_other_zones: AtomicU64,
     /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
     pub datagrams_refused: AtomicU64,
     /// Datagrams dropped because their content was invalid although they could be decrypted.
@@ -503,6 +525,8 @@ pub struct GossipStats {
 pub struct Report {
     /// Keys that it owns.
     pub keys: u64,
+    /// Its reads.
+    pub reads: Reads,
     /// Memory that it uses.
     pub memory_bytes: u64,
     /// Its `maxmemory`; 0: no limit.

@@ -21,7 +21,7 @@ pub(super) struct CommandLine {
 /// Parses a command line, which starts with the program's name.
 pub(super) fn read(args: impl IntoIterator<Item = OsString>) -> Result<CommandLine, ConfigError> {
     let matches = command().try_get_matches_from(args)?;
-    let matches = matches.subcommand_matches("serve").unwrap_or(&matches);
+    let matches = matches.subcommand().map_or(&matches, |(_, matches)| matches);
     let given = parameters::all().filter_map(|parameter| given(parameter, matches)).collect();
     Ok(CommandLine { file: matches.get_one("config").cloned(), given })
 }
@@ -31,19 +31,38 @@ fn given(parameter: &'static Parameter, matches: &ArgMatches) -> Option<Given> {
     Some(Given { name: parameter.name.to_owned(), value: values.join("\n"), origin: Origin::CommandLine })
 }
 
+/// The settings that `-h` shows, each with the name of its value and one line.
+const COMMON: [(&str, &str, &str); 7] = [
+    ("listen", "ADDRESS:PORT", "Where clients connect [default: 127.0.0.1:6379]"),
+    ("requirepass", "PASSWORD", "The password of clients"),
+    ("join", "HOST[:PORT]", "A node of the cluster to join"),
+    ("cluster-secret", "SECRET", "The secret that all nodes share"),
+    ("replicas", "COUNT", "Replicas of each key [default: 1]"),
+    ("maxmemory", "SIZE", "The memory for keys, such as 2gb"),
+    ("shield-rules", "PREFIXES", "The keys whose loads the shield limits"),
+];
+
+/// The commands that take settings.
+const SERVE: &str = "serve";
+pub(crate) const CHECK: &str = "check";
+
 /// The definition of the command line.
 pub(crate) fn command() -> Command {
-    Command::new("rondache")
-        .version(env!("CARGO_PKG_VERSION"))
-        .about("A cache that shields a database. Speaks the Redis protocol")
-        .after_help(
+    let with_flags = |command: Command| {
+        command.args(flags()).after_help("--help shows all settings.").after_long_help(
             "Every flag is also a key of the TOML file that --config names, and an environment variable: --ttl-jitter \
              is RONDACHE_TTL_JITTER. The command line outranks the environment, and that the file. Most can be changed \
-             while the node runs: CONFIG SET ttl-jitter 5.",
+             while the node runs: by CONFIG SET ttl-jitter 5, or in the file, followed by SIGHUP.",
         )
-        .args(flags())
+    };
+    with_flags(Command::new("rondache"))
+        .version(env!("CARGO_PKG_VERSION"))
+        .about("A distributed cache that protects a database. It speaks the Redis protocol")
+        .override_usage("rondache [OPTIONS]\n       rondache <COMMAND>")
         .args_conflicts_with_subcommands(true)
-        .subcommand(Command::new("serve").about("Serve clients (what is done without any command)").args(flags()))
+        .disable_help_subcommand(true)
+        .subcommand(with_flags(Command::new(SERVE)).about("Run a node, as without a command").hide(true))
+        .subcommand(with_flags(Command::new(CHECK)).about("Read the settings, and report mistakes").display_order(50))
 }
 
 fn flags() -> Vec<Arg> {
@@ -51,24 +70,37 @@ fn flags() -> Vec<Arg> {
         .long("config")
         .value_name("FILE")
         .value_parser(PathBufValueParser::new())
-        .help("A TOML file with settings [env: RONDACHE_CONFIG]");
+        .help("A TOML file with settings");
     let defaults = Settings::default();
     let sections = parameters::SECTIONS.iter().flat_map(|(heading, list)| list.iter().map(move |p| (*heading, p)));
     std::iter::once(config).chain(sections.map(|(heading, parameter)| flag(heading, parameter, &defaults))).collect()
 }
 
+/// A text of the documentation for a terminal: code is quoted, and a link becomes its text.
+fn without_markdown(text: &str) -> String {
+    let mut plain = text.replace('`', "'");
+    while let Some((before, rest)) = plain.split_once("](") {
+        let (before, name) = before.rsplit_once('[').unwrap_or((before, ""));
+        plain = [before, name, rest.split_once(')').unwrap_or_default().1].concat();
+    }
+    plain
+}
+
 fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Settings) -> Arg {
-    let default = parameter.get(defaults);
-    let default = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
+    // These two defaults depend on where the text is made.
+    let default = if ["threads", "dir"].contains(&parameter.name) { String::new() } else { parameter.get(defaults) };
+    let default = if default.is_empty() { default } else { format!("; default: {default}") };
     let action = if matches!(parameter.form, Form::Lines(_)) { ArgAction::Append } else { ArgAction::Set };
     let arg = Arg::new(parameter.name)
         .long(parameter.name)
         .action(action)
-        .value_name("VALUE")
         .allow_negative_numbers(true)
-        .help_heading(heading)
         .hide(parameter.is_accepted_only())
-        .help(format!("{} {}{default}", parameter.doc, parameter.form.describe()));
+        .long_help(without_markdown(&format!("{}\n\nValue: {}{default}", parameter.doc, parameter.form.describe())));
+    let arg = match COMMON.iter().find(|(name, ..)| *name == parameter.name) {
+        Some((_, value, line)) => arg.value_name(value).help(line),
+        None => arg.value_name("VALUE").help_heading(heading).hide_short_help(true),
+    };
     // A switch without a value means `yes`.
     let arg = if parameter.form == Form::Switch { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
     match parameter.alias {

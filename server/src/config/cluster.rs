@@ -207,8 +207,8 @@ impl Settings {
         if !self.cluster.node_name.is_empty() {
             return self.cluster.node_name.clone();
         }
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let host = if host.trim().is_empty() { "node" } else { host.trim() };
+        let system = rustix::system::uname();
+        let host = system.nodename().to_str().ok().filter(|host| !host.is_empty()).unwrap_or("node");
         let port = self.main_addrs().first().map_or(0, SocketAddr::port);
         format!("{host}:{port}")
     }

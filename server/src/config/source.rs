@@ -111,14 +111,32 @@ impl Settings {
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
+        Self::from_sources_in(&std::env::current_dir().unwrap_or_default(), args, environment)
+    }
+
+    /// As [`Settings::from_sources`], for a program that was started in the directory `base`.
+    ///
+    /// # Errors
+    /// As [`Settings::from_sources`].
+    pub fn from_sources_in(
+        base: &Path,
+        args: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
         let command_line = cli::read(args)?;
         let environment = env::read(environment);
-        let mut settings = Self::default();
-        if let Some(path) = command_line.file.or(environment.file) {
-            settings.read_file(&path)?;
+        let file = command_line.file.or(environment.file).map(|path| base.join(path));
+        let mut settings = Self { file, ..Self::default() };
+        let in_file = settings.file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+        for mut given in [in_file, environment.given, command_line.given] {
+            // These are looked at before the node changes to `dir`.
+            let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
+            for Given { value, .. } in given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
+            {
+                *value = base.join(&value).to_string_lossy().into_owned();
+            }
+            settings.apply(given)?;
         }
-        settings.apply(environment.given)?;
-        settings.apply(command_line.given)?;
         Ok(settings)
     }
 

@@ -31,11 +31,13 @@ use rondache_store::{
     evict::{Candidates, Scope, sampled::Criterion},
     keyspace::Keyspace,
 };
-use rustix::thread::disable_transparent_huge_pages;
 use tikv_jemalloc_ctl::{epoch, stats};
 
 use self::{freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
-use crate::config::settings::{EvictionPolicy, Settings};
+use crate::{
+    config::settings::{EvictionPolicy, Settings},
+    system::os,
+};
 
 /// The number of keys that a sampled policy compares for each eviction.
 const SAMPLES: usize = 16;
@@ -202,7 +204,7 @@ impl Memory {
         self.peak_bytes.fetch_max(held.total, Relaxed);
         if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
             // The node works without them, too.
-            let _ = disable_transparent_huge_pages(false);
+            os::allow_huge_pages(true);
         }
         if let Some(return_free_pages) = self.return_free_pages.get() {
             return_free_pages();

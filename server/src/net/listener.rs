@@ -22,7 +22,7 @@ use crate::{clients::caller::PortKind, cluster::catalog::Catalog, node::Node, sy
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
 const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
-connect. To let others in, do one of these: 1) set a password, with --requirepass, in the configuration file, or with \
+connect. To let others in, do one of these: 1) set a password, with the variable RONDACHE_REQUIREPASS, with --requirepass, or with \
 'CONFIG SET requirepass ...' from the machine itself; 2) turn protected mode off, with --protected-mode no, or with 'CONFIG \
 SET protected-mode no' from the machine itself, once you are sure that only friends can reach this port.\r\n";
 

@@ -12,7 +12,7 @@ use bytes::BufMut;
 use rondache_store::incoming::IncomingString;
 use rustix::{
     io::Errno,
-    net::{RecvFlags, SendFlags, recv, send},
+    net::{RecvFlags, recv, send},
 };
 use socket2::SockRef;
 use tokio::{
@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::tls::TlsStream;
+use crate::system::os;
 
 /// A client's connection.
 #[derive(Debug)]
@@ -148,7 +149,7 @@ impl Transport {
         if let Self::Tls(_) = self {
             return self.try_write(bytes);
         }
-        Ok(send(self.as_fd(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
+        Ok(send(self.as_fd(), bytes, os::SEND_AT_ONCE)?)
     }
 
     /// The number of the file descriptor, for CLIENT LIST.

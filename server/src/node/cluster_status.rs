@@ -10,7 +10,7 @@ use rondache_store::SHARDS;
 use super::Node;
 use crate::cluster::{
     catalog::Catalog,
-    status::{self, ClusterStatus, MemberState},
+    status::{self, ClusterStatus, MemberState, Reads},
 };
 
 /// How long the count of keys waits for shards that commands have locked.
@@ -39,6 +39,7 @@ impl Node {
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
         if let Some(me) = status.members.get_mut(myself) {
             me.keys = Some(keys);
+            me.reads = Some(self.reads());
             me.memory_bytes = Some(self.memory.used_bytes());
             me.memory_bytes_max = Some(self.settings.load().maxmemory_bytes);
             if is_leaving {
@@ -46,6 +47,12 @@ impl Node {
             }
         }
         status
+    }
+
+    /// This node's lookups of keys.
+    #[must_use]
+    pub fn reads(&self) -> Reads {
+        Reads { hits: self.stats.sum(|worker| worker.hits.get()), misses: self.stats.sum(|worker| worker.misses.get()) }
     }
 
     /// The number of keys on this node, in all databases. Locks one shard after the other, so the caller must not have

@@ -5,7 +5,7 @@ use crate::{
     config::{settings::Settings, sizes::human_size},
     memory::BACKLOG_BYTES_MIN,
     node::Node,
-    system::limits,
+    system::{limits, os},
 };
 
 /// The memory that a node needs beside its keys, clients and backlog.
@@ -14,7 +14,7 @@ const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
 /// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
 /// Only for a node that has the process to itself.
 pub fn fit_memory(settings: &mut Settings) {
-    let Some(limit) = limits::memory_bytes() else { return };
+    let Some(limit) = os::container_bytes() else { return };
     let is_set = |name| settings.cluster.configured.contains(&name);
     let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
     if !has_maxmemory {
@@ -61,7 +61,7 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
     }
     let fits =
         |limit: u64| (1..=limit.saturating_sub(PROCESS_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes);
-    if let Some(limit) = limits::memory_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
+    if let Some(limit) = os::container_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
         raise(
             format!("maxmemory does not keep this node below its container's memory limit of {}", human_size(limit)),
             "the kernel will kill it when it is full: lower maxmemory, or leave it unset",

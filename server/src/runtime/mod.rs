@@ -5,6 +5,8 @@
 //! | [`start`] | start and end |
 //! | `sockets`, `advertise` | the node's ports, and the address by which others reach it |
 //! | [`limits`] | fits the node to its open files and to its container's memory |
+//! | [`reload`] | applies a configuration that was read again |
+//! | [`systemd`] | reports the node's state to systemd |
 //! | [`cluster`] | connects the cluster's state machines with store and sockets |
 //! | [`expiring`], `evicting` | remove keys in the background |
 //! | [`topology_push`] | notifies clients of new routes |
@@ -18,6 +20,8 @@ pub mod expiring;
 pub mod limits;
 pub mod local;
 pub mod periodic;
+pub mod reload;
 mod sockets;
 pub mod start;
+pub mod systemd;
 pub mod topology_push;

@@ -15,6 +15,7 @@ use std::{
 };
 
 use rondache_protocol::bus::hello::Refusal;
+use rustix::fs::Access;
 use tokio::task::JoinSet;
 
 use super::{
@@ -83,7 +84,7 @@ pub enum StartError {
     #[error("--expect-nodes needs --join, by which the nodes find each other")]
     NoSeeds,
     /// The node could never join: see [`Settings::admits_node`].
-    #[error("cannot join: {0}")]
+    #[error("cannot join: {0} (RONDACHE_CLUSTER_SECRET); 'rondache secret' makes one")]
     JoinWithoutSecret(Refusal),
     /// The host name in `advertise` has no address.
     #[error("--advertise {host}: {source}")]
@@ -104,6 +105,19 @@ pub enum StartError {
         path: PathBuf,
         /// The cause.
         source: SavedError,
+    },
+    /// The directory `dir` is not writable.
+    #[error(
+        "cannot write to {dir}: {source}; let the user {user} write there (chown {user} {dir}, or fsGroup in Kubernetes), or \
+         set --dir (RONDACHE_DIR) to another directory"
+    )]
+    Dir {
+        /// Its path.
+        dir: String,
+        /// The id of the node's user.
+        user: u32,
+        /// The cause.
+        source: io::Error,
     },
     /// The users in the ACL file, or the saved ones, cannot be used.
     #[error("{0}")]
@@ -145,6 +159,10 @@ impl Node {
         }
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
+        if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
+            settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
+        }
+        check_dir(&settings)?;
         let saved = find_saved(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
@@ -258,7 +276,7 @@ impl RunningNode {
 }
 
 /// Reads the ACL file, if there is one.
-fn load_users(settings: &mut Settings) -> Result<(), StartError> {
+pub(super) fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     if settings.acl_file.is_empty() {
         return Ok(());
     }
@@ -270,6 +288,18 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
     settings.users = Arc::new(users.map_err(StartError::Users)?);
     Ok(())
+}
+
+/// A `dir` that was chosen must be writable. In any other the node runs without its files.
+fn check_dir(settings: &Settings) -> Result<(), StartError> {
+    if !settings.cluster.is_saved || !settings.cluster.configured.contains(&"dir") {
+        return Ok(());
+    }
+    rustix::fs::access(".", Access::WRITE_OK).map_err(|errno| StartError::Dir {
+        dir: settings.dir.clone(),
+        user: rustix::process::getuid().as_raw(),
+        source: errno.into(),
+    })
 }
 
 /// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free
@@ -431,8 +461,8 @@ fn log_differences_from_redis(settings: &Settings) {
     let is_open = ports.iter().flatten().any(|addr| !addr.ip().is_loopback());
     if is_open && settings.is_protected() {
         tracing::warn!(
-            "protected mode: there is no password, so clients on other machines are refused; set --requirepass, or \
-             --protected-mode no"
+            "protected mode: there is no password, so clients on other machines are refused; set --requirepass \
+             (RONDACHE_REQUIREPASS), or --protected-mode no"
         );
     }
     parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).for_each(logging::warn_without_effect);

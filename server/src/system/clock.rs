@@ -25,7 +25,7 @@ pub fn boot_ms() -> u64 {
     if let Some(times) = simulated::times() {
         return times.boot_ms;
     }
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let now = rustix::time::clock_gettime(super::os::BOOT_CLOCK);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
 }
 

@@ -4,7 +4,10 @@ use std::{fs, io, path::Path, sync::Arc};
 
 use pkcs8::{
     EncryptedPrivateKeyInfoRef, ObjectIdentifier, SecretDocument,
-    der::{Decode as _, Reader as _, SliceReader, asn1::AnyRef},
+    der::{
+        Decode as _, Reader as _, SliceReader, Tag, Tagged as _,
+        asn1::{AnyRef, GeneralizedTime, UtcTime},
+    },
 };
 use tokio_rustls::rustls::{
     Error as RustlsError, RootCertStore, ServerConfig, SupportedProtocolVersion,
@@ -143,6 +146,21 @@ pub(crate) fn names_in(certificate: &CertificateDer<'_>, field: UserField) -> Ve
     }
 }
 
+/// When the first certificate in the node's chain ends (Unix time in s). `None`: none has a date that can be read.
+pub(super) fn expiry_s(settings: &TlsSettings) -> Option<u64> {
+    certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
+}
+
+/// The validity is the third sequence in the signed part of a certificate (RFC 5280, section 4.1).
+fn not_after_s(certificate: &[u8]) -> Option<u64> {
+    let signed = elements(elements(certificate).next()?).next()?;
+    let validity = values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
+    let not_after = values(validity.value()).nth(1)?;
+    let short = not_after.decode_as().map(|time: UtcTime| time.to_unix_duration());
+    let time = short.or_else(|_| not_after.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
+    time.ok().map(|time| time.as_secs())
+}
+
 /// The first CN of a subject, which is a sequence of sets of attributes (RFC 5280, section 4.1.2.4).
 fn common_name(subject: &[u8]) -> Option<String> {
     elements(subject).flat_map(elements).find_map(|attribute| {
@@ -154,8 +172,12 @@ fn common_name(subject: &[u8]) -> Option<String> {
 
 /// The contents of consecutive DER values.
 fn elements(der: &[u8]) -> impl Iterator<Item = &[u8]> {
+    values(der).map(AnyRef::value)
+}
+
+fn values(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
     let mut reader = SliceReader::new(der).ok();
-    std::iter::from_fn(move || reader.as_mut()?.decode().ok().map(AnyRef::value))
+    std::iter::from_fn(move || reader.as_mut()?.decode().ok())
 }
 
 fn required<'a>(parameter: &'static str, path: &'a str) -> Result<&'a str, TlsError> {

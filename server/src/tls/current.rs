@@ -16,6 +16,7 @@ pub struct CurrentTls(Mutex<Option<Loaded>>);
 #[derive(Debug)]
 pub struct Loaded {
     config: Arc<ServerConfig>,
+    expiry_s: Option<u64>,
     source: Source,
 }
 
@@ -64,7 +65,7 @@ impl Loaded {
         // Before the files are read: if one changes in between, it is read again at the next check.
         let source = Source::look(&settings.tls);
         let config = Arc::new(certificates::configure(&settings.tls)?);
-        Ok(Some(Self { config, source }))
+        Ok(Some(Self { config, expiry_s: certificates::expiry_s(&settings.tls), source }))
     }
 }
 
@@ -77,6 +78,11 @@ impl CurrentTls {
     /// The configuration for a new connection.
     pub(crate) fn config(&self) -> Option<Arc<ServerConfig>> {
         self.0.lock().as_ref().map(|loaded| loaded.config.clone())
+    }
+
+    /// When the first certificate of the chain in force ends (Unix time in s).
+    pub(crate) fn expiry_s(&self) -> Option<u64> {
+        self.0.lock().as_ref()?.expiry_s
     }
 
     /// Loads the configuration again if the settings or the files have changed. If they cannot be used, the previous

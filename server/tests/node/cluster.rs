@@ -109,7 +109,6 @@ fn admin_port_serves_all_paths() {
         "rondache_keys 1",
         "rondache_keys_copied 0",
         "rondache_gossip_refuted_deaths_total 0",
-        "# EOF",
     ] {
         assert!(metrics.lines().any(|known| known == line), "no {line} in {metrics}");
     }

@@ -4,10 +4,14 @@ use std::{
     fs::File,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
-    process::{Child, Command, Output, Stdio},
+    os::unix::net::UnixDatagram,
+    process::{Child, ChildStdout, Command, Output, Stdio},
 };
 
-use rondache_test_kit::{process::NodeProcess, wire::Wire};
+use rondache_test_kit::{
+    process::{NodeProcess, SETTLE_TIMEOUT},
+    wire::Wire,
+};
 
 fn rondache(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
@@ -126,35 +130,100 @@ fn log_lines_can_be_json() {
     assert_eq!(node.wait().code(), Some(0));
 }
 
-/// A demo whose first port is `port`. `None` if one of its ports is in use.
-fn demo_on(port: u16) -> Option<(Child, String)> {
-    let mut process =
-        rondache(&["demo", "--nodes", "2", "--port", &port.to_string()]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut out = BufReader::new(process.stdout.take().unwrap());
-    let mut text = String::new();
-    while !text.contains("Ctrl-C") {
-        if out.read_line(&mut text).unwrap() == 0 {
-            process.wait().unwrap();
-            return None;
-        }
+/// A demo of three nodes, and its output.
+struct Demo {
+    process: Child,
+    out: BufReader<ChildStdout>,
+}
+
+impl Demo {
+    /// Starts one on the first ports that are free. Returns it with its first port and its first words.
+    fn start() -> (Self, u16, String) {
+        // Below the system's ephemeral ports, and different in each run of the tests.
+        let first = 20_000 + (std::process::id() % 490) as u16;
+        let start = |port: u16| {
+            let mut command = rondache(&["demo", "--port", &port.to_string()]);
+            let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            let mut demo = Self { out: BufReader::new(process.stdout.take().unwrap()), process };
+            demo.read_scene().map(|text| (demo, port, text))
+        };
+        (first..).step_by(500).take(4).find_map(start).unwrap()
     }
-    Some((process, text))
+
+    /// The output up to the next menu. `None`: the demo has ended.
+    fn read_scene(&mut self) -> Option<String> {
+        let mut text = String::new();
+        while !text.contains("Ctrl-C") {
+            (self.out.read_line(&mut text).unwrap() > 0).then_some(())?;
+        }
+        Some(text)
+    }
+
+    fn press(&mut self, key: u8) -> String {
+        self.process.stdin.as_ref().unwrap().write_all(&[key]).unwrap();
+        self.read_scene().unwrap()
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
 }
 
 #[test]
-fn a_demo_runs_several_nodes_until_it_is_interrupted() {
-    // Below the system's ephemeral ports, and different in each run of the tests.
-    let first = 20_000 + (std::process::id() % 500) as u16;
-    let (port, (mut process, text)) =
-        (first..).step_by(500).take(12).find_map(|port| Some((port, demo_on(port)?))).unwrap();
+fn demo_plays_its_scenes_until_it_is_interrupted() {
+    let (mut demo, port, text) = Demo::start();
+    assert!(text.contains(&format!("3 nodes on ports {port}, {}, {}.", port + 1, port + 2)), "{text}");
+    Wire::connect(([127, 0, 0, 1], port + 2).into()).call("PING", "+PONG|");
+    let text = demo.press(b't');
     assert!(text.contains("540 to 550 s  █") && text.contains("590 to 600 s  █"), "{text}");
-    assert!(text.contains(&format!("2 nodes on ports {port}, {}.", port + 1)), "{text}");
-    for port in [port, port + 1] {
-        Wire::connect(([127, 0, 0, 1], port).into()).call("PING", "+PONG|");
-    }
-    let status = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
-    assert!(status.unwrap().success());
-    assert_eq!(process.wait().unwrap().code(), Some(0));
+    let text = demo.press(b's');
+    let counts = text.lines().filter(|line| line.starts_with("    queries"));
+    let counts: Vec<usize> = counts.map(|line| line.matches('█').count()).collect();
+    assert!(matches!(counts[..], [plain, shielded] if shielded < plain), "{text}");
+    let text = demo.press(b'k');
+    assert!(text.contains(" dead ") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
+    let text = demo.press(b'j');
+    assert!(text.contains(": 3 members") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
+    let status =
+        rondache(&["status", "--json", "--node", &format!("127.0.0.1:{port}")]).stdout(Stdio::piped()).output();
+    let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
+    assert_eq!(status["live_members"], 3);
+    let interrupted = Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status();
+    assert!(interrupted.unwrap().success());
+    assert_eq!(demo.process.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn node_that_would_join_other_machines_without_a_secret_names_the_variable() {
+    let output = run(&["--listen", "0.0.0.0:0", "--advertise", "192.0.2.1", "--join", "127.0.0.1:1"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("RONDACHE_CLUSTER_SECRET"), "{}", stderr(&output));
+}
+
+#[test]
+fn check_reports_mistakes_and_starts_no_node() {
+    assert_eq!(run(&["check", "--maxmemory", "1gb"]).status.code(), Some(0));
+    assert_eq!(run(&["check", "--maxmemory", "much"]).status.code(), Some(2));
+}
+
+#[test]
+fn systemd_hears_that_the_node_is_ready_and_alive() {
+    let dir = tempfile::tempdir().unwrap();
+    let systemd = UnixDatagram::bind(dir.path().join("notify")).unwrap();
+    systemd.set_read_timeout(Some(SETTLE_TIMEOUT)).unwrap();
+    let mut command = rondache(&[]);
+    command.env("NOTIFY_SOCKET", dir.path().join("notify"));
+    let _node = NodeProcess::start_with(command, ([127, 0, 0, 1], 0).into(), &[]);
+    let mut messages = std::iter::repeat_with(|| {
+        let mut message = [0; 1024];
+        let len = systemd.recv(&mut message).unwrap();
+        String::from_utf8_lossy(&message[..len]).into_owned()
+    });
+    assert!(messages.by_ref().take(1000).any(|message| message.contains("READY=1")));
+    assert!(messages.take(1000).any(|message| message == "STATUS=live members: 1; healthy\nWATCHDOG=1\n"));
 }
 
 #[test]

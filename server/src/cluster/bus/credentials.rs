@@ -20,7 +20,7 @@ use rondache_protocol::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::paths::Paths;
+use super::{paths::Paths, traffic::Traffic};
 
 /// Whether the node at an address may be a member together with this one, by the current settings.
 pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
@@ -34,6 +34,8 @@ pub struct Credentials {
     facts: OnceLock<ClusterFacts>,
     /// The results of the attempts to connect with these credentials.
     pub paths: Paths,
+    /// The bytes that the connections with these credentials have sent.
+    pub traffic: Traffic,
 }
 
 /// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
@@ -84,7 +86,7 @@ impl Credentials {
     pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
         let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
-        Self { identity, keys, admits, facts: OnceLock::new(), paths: Paths::default() }
+        Self { identity, keys, admits, facts: OnceLock::new(), paths: Paths::default(), traffic: Traffic::default() }
     }
 
     /// Replaces the secrets. An empty second one counts as none.

@@ -138,7 +138,7 @@ pub(super) async fn shake_hands(
     let dialer = Dialer::new(local, purpose, expected);
     let (peer, records) =
         timeout(HELLO_DEADLINE, shake(&mut stream, dialer)).await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records).until(revocation), peer))
+    Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
 }
 
 /// The dialing side of the handshake with a node that passes the connection on to the member `to`. The bytes after it

@@ -286,7 +286,7 @@ pub async fn accept(
     prepare(&stream);
     let shaken = timeout(HELLO_DEADLINE, shake(&mut stream, credentials, gate));
     let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records).until(revocation), peer))
+    Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
 }
 
 async fn shake(

@@ -11,6 +11,7 @@
 //! | [`paths`] | what attempts to connect have shown about the other members |
 //! | [`relay`] | connections through a third node |
 //! | [`stream`] | a connection after its handshake |
+//! | [`traffic`] | the bytes that are sent to each node |
 //!
 //! **Trust.** `Settings::admits_node` decides with which addresses a node communicates at all. It is checked before
 //! anything is sent, and for everything that arrives. Every connection begins with the handshake of
@@ -31,3 +32,4 @@ pub mod relay;
 pub mod stream;
 #[cfg(test)]
 mod tests;
+pub mod traffic;

@@ -26,6 +26,7 @@ use super::{
     paths::Path,
     stream::BusStream,
 };
+use crate::system::os;
 
 /// How long a direct connection is tried alone. After that another member is asked as well.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -149,7 +150,5 @@ pub(super) fn notice_silence(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let probes = socket2::TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
     socket.set_tcp_keepalive(&probes)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
-    Ok(())
+    os::limit_silence(&socket, SILENCE_MAX)
 }

@@ -8,6 +8,10 @@ use std::{
     cell::RefCell,
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -32,6 +36,7 @@ pub struct BusStream {
     tcp: TcpStream,
     /// `None`: not encrypted.
     cipher: Option<Box<Cipher>>,
+    sent_bytes: Arc<AtomicU64>,
 }
 
 /// A [`BusStream`] that moves from one thread's runtime to another.
@@ -39,6 +44,7 @@ pub struct BusStream {
 pub struct DetachedStream {
     tcp: std::net::TcpStream,
     cipher: Option<Box<Cipher>>,
+    sent_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
@@ -62,7 +68,12 @@ impl BusStream {
         let cipher = |records| {
             Box::new(Cipher { records, revoked: None, received: Vec::new(), opened: Vec::new(), unsent: Vec::new() })
         };
-        Self { tcp, cipher: records.map(cipher) }
+        Self { tcp, cipher: records.map(cipher), sent_bytes: Arc::default() }
+    }
+
+    /// Adds the bytes that are written from now on to this counter.
+    pub(super) fn metered(self, sent_bytes: Arc<AtomicU64>) -> Self {
+        Self { sent_bytes, ..self }
     }
 
     /// Lets all reads of an encrypted connection fail from the moment that `revocation` is cancelled.
@@ -93,7 +104,7 @@ impl BusStream {
     /// # Errors
     /// The system's error.
     pub fn detach(self) -> io::Result<DetachedStream> {
-        Ok(DetachedStream { tcp: self.tcp.into_std()?, cipher: self.cipher })
+        Ok(DetachedStream { tcp: self.tcp.into_std()?, cipher: self.cipher, sent_bytes: self.sent_bytes })
     }
 }
 
@@ -113,20 +124,20 @@ impl DetachedStream {
     /// The system's error.
     pub fn attach(self) -> io::Result<BusStream> {
         self.tcp.set_nonblocking(true)?;
-        Ok(BusStream { tcp: TcpStream::from_std(self.tcp)?, cipher: self.cipher })
+        Ok(BusStream { tcp: TcpStream::from_std(self.tcp)?, cipher: self.cipher, sent_bytes: self.sent_bytes })
     }
 }
 
 /// Not encrypted.
 impl From<std::net::TcpStream> for DetachedStream {
     fn from(tcp: std::net::TcpStream) -> Self {
-        Self { tcp, cipher: None }
+        Self { tcp, cipher: None, sent_bytes: Arc::default() }
     }
 }
 
 impl AsyncRead for BusStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { tcp, cipher } = self.get_mut();
+        let Self { tcp, cipher, .. } = self.get_mut();
         match cipher {
             None => Pin::new(tcp).poll_read(cx, buf),
             Some(cipher) => cipher.poll_read(cx, tcp, buf),
@@ -137,15 +148,17 @@ impl AsyncRead for BusStream {
 impl AsyncWrite for BusStream {
     /// On an encrypted connection, accepted bytes may wait here until [`AsyncWrite::poll_flush`].
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Self { tcp, cipher } = self.get_mut();
-        match cipher {
+        let Self { tcp, cipher, sent_bytes } = self.get_mut();
+        let len = ready!(match cipher {
             None => Pin::new(tcp).poll_write(cx, bytes),
             Some(cipher) => cipher.poll_write(cx, tcp, bytes),
-        }
+        })?;
+        sent_bytes.fetch_add(len as u64, Relaxed);
+        Poll::Ready(Ok(len))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { tcp, cipher } = self.get_mut();
+        let Self { tcp, cipher, .. } = self.get_mut();
         // A TCP socket has nothing to flush.
         cipher.as_mut().map_or(Poll::Ready(Ok(())), |cipher| cipher.poll_unsent(cx, tcp))
     }
@@ -353,7 +366,7 @@ mod tests {
     async fn modified_or_repeated_record_ends_the_connection() {
         for is_repeated in [false, true] {
             let (writer, mut reader) = connection().await;
-            let BusStream { mut tcp, cipher } = writer;
+            let BusStream { mut tcp, cipher, .. } = writer;
             let mut sealed = vec![0; RECORD_LEN_MAX];
             let len = cipher.unwrap().records.seal(b"FLUSHALL", &mut sealed).unwrap();
             assert!(!sealed.windows(8).any(|part| part == b"FLUSHALL"));

@@ -227,6 +227,18 @@ impl Driver {
             self.lookouts.spawn(self.search.clone().look_again(self.credentials.clone(), me, view));
         }
         self.reach.raise(&self.ends.problems);
+        self.count_traffic();
+    }
+
+    fn count_traffic(&mut self) {
+        let (view, stats) = (self.membership.view(), &self.ends.stats);
+        let zone = &self.membership.me().zone;
+        self.credentials.traffic.take(|peer, bytes| {
+            let is_away = || view.get(peer).is_some_and(|member| member.info.zone != *zone);
+            if bytes > 0 {
+                if is_away() { &stats.bytes_to_other_zones } else { &stats.bytes_in_zone }.fetch_add(bytes, Relaxed);
+            }
+        });
     }
 
     /// Two clusters merge if each finds the other among its own seeds.

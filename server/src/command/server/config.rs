@@ -82,10 +82,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let changes = named(args)?;
-    let is_shared =
-        |parameter: &Parameter| parameter.is_of_cluster || ["requirepass", "user"].contains(&parameter.name);
     // The policy is the way out for a side that will never have a quorum again.
-    if changes.iter().any(|(parameter, ..)| is_shared(parameter) && parameter.name != "partition-policy") {
+    if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
         ctx.node.check_catalog_change()?;
     }
     let tls = load_tls(ctx, &changes)?;

@@ -20,7 +20,7 @@ use crate::{
     report::stats::WorkerStats,
     request::{REDIS_VERSION, args::Args, error::CommandResult, table},
     script,
-    system::clock,
+    system::{clock, os},
 };
 
 /// Writes one section.
@@ -191,16 +191,9 @@ impl Figures {
             allocated,
             active: stats::active::read().unwrap_or(0) as u64,
             resident: stats::resident::read().unwrap_or(0) as u64,
-            rss: rss_bytes().unwrap_or(0),
+            rss: os::resident_bytes().unwrap_or(0),
         }
     }
-}
-
-/// The resident memory of the process, in bytes.
-fn rss_bytes() -> Option<u64> {
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
 }
 
 pub(in crate::command::server) fn ratio(of: u64, to: u64) -> f64 {
@@ -221,7 +214,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     sized("used_memory_rss", figures.rss);
     sized("used_memory_peak", figures.peak);
     sized("maxmemory", settings.maxmemory_bytes);
-    sized("total_system_memory", total_system_bytes().unwrap_or(0));
+    sized("total_system_memory", os::machine_bytes().unwrap_or(0));
     report.field("used_memory_peak_perc", format_args!("{:.2}%", ratio(figures.used, figures.peak) * 100.0));
     report.field("used_memory_startup", ctx.node.startup_bytes.get().unwrap_or(&0));
     report.field("used_memory_overhead", overhead);
@@ -271,13 +264,6 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let (pending, freed) = ctx.node.memory.keys_in_background();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
-}
-
-fn total_system_bytes() -> Option<u64> {
-    let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = meminfo.lines().find(|line| line.starts_with("MemTotal:"))?;
-    let kib: u64 = line.split_ascii_whitespace().nth(1)?.parse().ok()?;
-    kib.checked_mul(1024)
 }
 
 /// Bytes in a kilobyte, as Redis's rates have it.
@@ -424,33 +410,22 @@ fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("cluster_takeovers_cold", status.takeovers.cold);
 }
 
-/// Clock ticks per second in /proc. It is 100 on all Linux systems in use.
-const TICKS_PER_S: u64 = 100;
-
 fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
-    let (user, sys, user_children, sys_children) = ticks().unwrap_or_default();
-    for (name, ticks) in [
-        ("used_cpu_sys", sys),
+    let [user, system] = os::processor_time().map(|time| time.as_secs_f64());
+    // A node has no children.
+    for (name, seconds) in [
+        ("used_cpu_sys", system),
         ("used_cpu_user", user),
-        ("used_cpu_sys_children", sys_children),
-        ("used_cpu_user_children", user_children),
+        ("used_cpu_sys_children", 0.0),
+        ("used_cpu_user_children", 0.0),
     ] {
-        report.field(name, format_args!("{}.{:02}0000", ticks / TICKS_PER_S, ticks % TICKS_PER_S));
+        report.field(name, format_args!("{seconds:.6}"));
     }
     // There is no main thread. The busiest worker says best how near the node is to its limit.
     let workers = ctx.node.stats.workers();
     let busy_ns =
         workers.iter().map(|worker| worker.commands.iter().map(|command| command.ns.get()).sum::<u64>()).max();
     report.field("used_active_time_main_thread", format_args!("{:.6}", busy_ns.unwrap_or(0) as f64 / 1e9));
-}
-
-/// User and system time of the process, then those of its exited children.
-fn ticks() -> Option<(u64, u64, u64, u64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The process's name may contain any character, so count the fields from its closing bracket.
-    let (_, behind_name) = stat.rsplit_once(')')?;
-    let mut fields = behind_name.split_ascii_whitespace().skip(11).map(|field| field.parse().unwrap_or(0));
-    Some((fields.next()?, fields.next()?, fields.next()?, fields.next()?))
 }
 
 fn commandstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {

@@ -124,6 +124,12 @@ impl Parameter {
         self.secret()
     }
 
+    /// Whether its value lives in the cluster's catalog: as a shared setting, or as users.
+    #[must_use]
+    pub fn is_in_catalog(&self) -> bool {
+        self.is_of_cluster || ["requirepass", "user"].contains(&self.name)
+    }
+
     /// Whether the parameter has no effect, and is accepted only because clients set it.
     #[must_use]
     pub fn is_accepted_only(&self) -> bool {

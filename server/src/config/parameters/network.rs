@@ -112,12 +112,13 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, path| {
             if path != s.password_file.path() {
                 let file = SecretFile::read(path)?;
-                s.set_password(file.secret()).map_err(|error| error.to_string())?;
+                std::sync::Arc::make_mut(&mut s.users).set_passwords(file.secret().lines()).map_err(|error| error.to_string())?;
                 s.password_file = file;
             }
             Ok(())
         },
-        "A file that contains `requirepass`. It is read at the start. `requirepass` outranks it.",
+        "A file that contains `requirepass`. Further lines are further passwords, for the time in which clients switch to a \
+         new one. It is read at the start and at a reload. `requirepass` outranks it.",
     )
     .fixed(),
     Parameter::text(
@@ -205,7 +206,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Text("a path"),
         |s| s.dir.clone(),
         |s, text| texts::read_dir(text).map(|dir| s.dir = dir),
-        "The working directory.",
+        "The working directory, in which the node saves its members, users and rules. If it is set, it must be writable.",
     )
     .fixed(),
     Parameter::number(

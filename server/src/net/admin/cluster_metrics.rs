@@ -1,6 +1,7 @@
 //! Metrics of the cluster, as this node sees it.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
@@ -11,7 +12,7 @@ use crate::cluster::{
     status::{ClusterStatus, MemberState},
 };
 
-pub(super) fn write(out: &mut Out<'_>, status: &ClusterStatus) -> fmt::Result {
+pub(super) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     const STATES: [MemberState; 6] = [
         MemberState::Joining,
         MemberState::Active,
@@ -21,25 +22,26 @@ pub(super) fn write(out: &mut Out<'_>, status: &ClusterStatus) -> fmt::Result {
         MemberState::Left,
     ];
     let members =
-        STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count() as i64));
-    out.gauges("cluster_members", "Members by how they are doing.", "state", members)?;
-    out.gauge("cluster_majority", "Whether more than half of the members are seen.", i64::from(status.has_majority))?;
-    out.gauge("cluster_warm", "Whether the node holds all that it is to hold.", i64::from(status.is_warm))?;
-    out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch as i64)?;
-    out.gauge("cluster_slots_served", "Slots that a live node owns.", i64::from(status.slots_served()))?;
+        STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count()));
+    out.gauges("cluster_members", "Members by their state.", "state", members)?;
+    out.gauge("cluster_quorum", "Whether the node sees more than half of the members.", u8::from(status.has_majority))?;
+    out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u8::from(status.is_warm))?;
+    out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch)?;
+    out.gauge("cluster_slots_served", "Slots that a live node owns.", status.slots_served())?;
+    out.gauge("cluster_slots_short_of_replicas", "Slots that lack a replica.", status.slots_short_of_replicas())?;
     share(out, status)?;
     rebalancing(out, status)?;
     let takeovers = status.takeovers;
     let kinds = [("firm", takeovers.firm), ("provisional", takeovers.provisional), ("cold", takeovers.cold)];
     out.counters("cluster_takeovers", "Slots of dead nodes that this node took over.", "kind", kinds)?;
     if let Some(headroom) = status.headroom_bytes {
-        out.bytes("cluster_headroom", "Memory that would be left if the largest node died.", headroom)?;
+        out.gauge("cluster_headroom_bytes", "Memory that would be left if the largest node died.", headroom)?;
     }
     Ok(())
 }
 
 /// Counters of this node's work for the cluster.
-pub(super) fn write_counts(out: &mut Out<'_>, cluster: &Cluster) -> fmt::Result {
+pub(super) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
     let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
     let datagrams = [
         ("sent", &gossip.datagrams_sent),
@@ -49,6 +51,8 @@ pub(super) fn write_counts(out: &mut Out<'_>, cluster: &Cluster) -> fmt::Result 
     ];
     out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(loaded))?;
     out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.bytes_sent.load(Relaxed))?;
+    let zones = [("same_zone", &gossip.bytes_in_zone), ("other_zone", &gossip.bytes_to_other_zones)];
+    out.counters("bus_sent_bytes", "Bytes sent to other nodes by TCP, before encryption.", "to", zones.map(loaded))?;
     out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.refuted_deaths.load(Relaxed))?;
     let dropped = gossip.control_dropped.load(Relaxed);
     out.counter("cluster_messages_dropped", "Messages dropped because the control plane was behind.", dropped)?;
@@ -74,24 +78,29 @@ fn loaded<'a>((name, count): (&'a str, &AtomicU64)) -> (&'a str, u64) {
     (name, count.load(Relaxed))
 }
 
-fn share(out: &mut Out<'_>, status: &ClusterStatus) -> fmt::Result {
+fn share(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     let Some(me) = status.me() else { return Ok(()) };
-    out.gauge("cluster_slots_owned", "Slots that the node owns.", i64::from(me.slots_owned))?;
-    out.gauge("cluster_slots_planned", "Slots that the plan gives it.", i64::from(me.slots_planned))?;
-    out.gauge("cluster_slots_copied", "Slots of others that it copies.", i64::from(me.slots_copied))?;
+    out.gauge("cluster_slots_owned", "Slots that the node owns.", me.slots_owned)?;
+    out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
+    out.gauge("cluster_slots_copied", "Slots that the node replicates.", me.slots_copied)?;
     let known = |of: fn(&crate::cluster::status::MemberStatus) -> Option<f64>| {
-        status.members.iter().filter_map(move |member| Some((member.name.as_str(), of(member)?))).collect::<Vec<_>>()
+        // Members may share a name, and a series must be unique.
+        status
+            .members
+            .iter()
+            .filter_map(move |member| Some((member.name.as_str(), of(member)?)))
+            .collect::<BTreeMap<_, _>>()
     };
     let lag = known(|member| member.lag_ms.map(|ms| ms as f64 / 1000.0));
-    out.gauges("replication_lag_seconds", "How far a member's copies are behind.", "member", lag)?;
+    out.gauges("replication_lag_seconds", "How far the replicas of a member's slots are behind.", "member", lag)?;
     let skew = known(|member| member.clock_skew_ms.map(|ms| ms as f64 / 1000.0));
     out.gauges("clock_skew_seconds", "How far a member's clock is ahead of this node's.", "member", skew)
 }
 
-fn rebalancing(out: &mut Out<'_>, status: &ClusterStatus) -> fmt::Result {
+fn rebalancing(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     let moving = &status.rebalancing;
-    out.gauge("rebalance_slots_left", "Slots that are not yet where the plan has them.", i64::from(moving.slots_left))?;
-    out.gauge("rebalance_slots_moving", "Slots that are being copied.", i64::from(moving.slots_moving))?;
-    out.bytes("rebalance_left", "Bytes estimated to be left.", moving.bytes_left as i64)?;
-    out.gauge("rebalance_bytes_per_second", "Bytes moved lately, a second.", moving.bytes_per_s as i64)
+    out.gauge("rebalance_slots_left", "Slots that are not yet where the placement wants them.", moving.slots_left)?;
+    out.gauge("rebalance_slots_moving", "Slots that are being copied.", moving.slots_moving)?;
+    out.gauge("rebalance_left_bytes", "Bytes estimated to be left.", moving.bytes_left)?;
+    out.gauge("rebalance_bytes_per_second", "Bytes moved lately, a second.", moving.bytes_per_s)
 }

@@ -114,9 +114,8 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
 }
 
 fn router(node: Arc<Node>) -> Router {
-    let exposition = Arc::new(exposition::Exposition::new(&node));
     Router::new()
-        .route("/metrics", get(move || async move { metrics_of(&exposition) }))
+        .route("/metrics", get(scrape))
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/healthz", get(healthy))
@@ -126,8 +125,8 @@ fn router(node: Arc<Node>) -> Router {
         .with_state(node)
 }
 
-fn metrics_of(exposition: &exposition::Exposition) -> Response {
-    match exposition.text() {
+async fn scrape(State(node): State<Arc<Node>>) -> Response {
+    match metrics::text(&node) {
         Ok(text) => ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }

@@ -25,6 +25,7 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
     let now_ms = clock::unix_ms();
     Report {
         keys: node.count_keys().owned,
+        reads: node.reads(),
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         lag_ms: replication.lag(now_ms).ms,
@@ -77,6 +78,7 @@ impl Reports {
     pub(super) fn complete(&self, identity: &Identity, member: &mut MemberStatus) {
         if let Some((report, skew_ms)) = self.latest.get(identity) {
             member.keys = Some(report.keys);
+            member.reads = Some(report.reads);
             member.memory_bytes = Some(report.memory_bytes);
             member.memory_bytes_max = Some(report.memory_bytes_max);
             member.lag_ms = Some(report.lag_ms);

@@ -167,6 +167,7 @@ impl Snapshots {
                 slots_planned: share.planned,
                 slots_copied: share.copied,
                 keys: None,
+                reads: None,
                 memory_bytes: None,
                 memory_bytes_max: None,
                 lag_ms: None,

@@ -1,0 +1,42 @@
+//! Single keys from the standard input, without Enter.
+
+use std::{
+    io::{self, IsTerminal, Read},
+    sync::mpsc::SyncSender,
+    thread,
+};
+
+use rustix::{
+    process::getpgrp,
+    termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr},
+};
+
+/// Restores the terminal when it is dropped.
+pub(super) struct Keyboard(Option<Termios>);
+
+impl Keyboard {
+    /// Sends each byte of the standard input to `keys`, until the input ends.
+    pub(super) fn listen(keys: SyncSender<u8>) -> Self {
+        let input = io::stdin();
+        // The system would stop a job in the background that touches its terminal.
+        if input.is_terminal() && tcgetpgrp(&input).ok() != Some(getpgrp()) {
+            return Self(None);
+        }
+        let before = tcgetattr(&input).ok();
+        if let Some(mut modes) = before.clone() {
+            modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+            // Otherwise the keys need Enter.
+            let _ = tcsetattr(&input, OptionalActions::Now, &modes);
+        }
+        thread::spawn(move || input.lock().bytes().map_while(Result::ok).try_for_each(|key| keys.send(key)));
+        Self(before)
+    }
+}
+
+impl Drop for Keyboard {
+    fn drop(&mut self) {
+        if let Some(modes) = &self.0 {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, modes);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Applies a configuration that was read again, as after SIGHUP.
+//!
+//! Only what differs from the previous reading is applied, so an unchanged file undoes no `CONFIG SET`. Users and the
+//! settings of the whole cluster follow the rule for restarts: they change when all members have the same value.
+
+use super::start::load_users;
+use crate::{
+    config::{
+        parameters::{self, Parameter},
+        settings::Settings,
+    },
+    node::Node,
+    report::audit::{Event, cut},
+    tls::current::Loaded,
+};
+
+/// Applies the differences between two readings of the configuration. Logs each, and those that need a restart.
+///
+/// # Errors
+/// The reason why the node cannot run with the new configuration. Nothing has changed then.
+pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), String> {
+    let _visit = node.memory.visit();
+    let mut after = after.clone();
+    load_users(&mut after).map_err(|error| error.to_string())?;
+    node.check_trust(&after).map_err(|refusal| refusal.to_string())?;
+    Loaded::load(&after).map_err(|error| error.to_string())?;
+    let changed = parameters::all().filter(|parameter| !parameter.is_in_catalog());
+    let changed = changed.filter(|parameter| parameter.get(before) != parameter.get(&after));
+    let (fixed, live): (Vec<&Parameter>, Vec<_>) = changed.partition(|parameter| parameter.is_fixed);
+    let users = node.settings.update(|settings| {
+        let cluster = settings.cluster.clone();
+        for parameter in &live {
+            parameter.set(settings, &parameter.get(&after)).map_err(|error| format!("{}: {error}", parameter.name))?;
+        }
+        settings.cluster.check_secrets_after(&cluster)?;
+        Ok::<_, String>(settings.users.clone())
+    })?;
+    for parameter in live {
+        let value = if parameter.is_secret { "(redacted)".to_owned() } else { parameter.get(&after) };
+        tracing::info!(parameter = parameter.name, value, "a setting was changed");
+        let (client, setting) = ("reload".to_owned(), parameter.name);
+        node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: cut(&value) });
+    }
+    for parameter in fixed {
+        tracing::warn!("'{}' has changed, but applies only after a restart", parameter.name);
+    }
+    node.cluster.catalog.reconfigure(&after, &node.settings);
+    node.enforce_users(&users);
+    node.cluster.control.note_own_change();
+    node.settings_changed.notify_one();
+    Ok(())
+}

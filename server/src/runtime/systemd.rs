@@ -1,0 +1,49 @@
+//! Reports the node's state to systemd, by the protocol of `sd_notify(3)`.
+//!
+//! A start and a stop take as long as data moves, so both extend their timeouts meanwhile.
+
+use std::{env, sync::Arc, time::Duration};
+
+use sd_notify::NotifyState;
+
+use crate::{cluster::status::ClusterStatus, node::Node};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The time that a start or a stop gets from each report of progress on.
+const EXTENSION_US: u32 = 60_000_000;
+
+/// Reports until the process ends. Returns at once if systemd has not started it.
+pub async fn report(node: Arc<Node>) {
+    let (mut was_ready, mut ticks) = (false, tokio::time::interval(INTERVAL));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while env::var_os("NOTIFY_SOCKET").is_some() {
+        ticks.tick().await;
+        let _visit = node.memory.visit();
+        let (status, is_ready) = (node.cluster.status(&node.settings.load()), node.is_ready());
+        let is_leaving = node.cluster.control.is_leaving();
+        let text = describe(&status);
+        let is_moving = status.rebalancing.slots_moving > 0;
+        let states = [
+            (true, NotifyState::Status(&text)),
+            (is_ready && !was_ready, NotifyState::Ready),
+            (is_leaving, NotifyState::Stopping),
+            (is_moving && (is_leaving || !was_ready), NotifyState::ExtendTimeoutUsec(EXTENSION_US)),
+            (node.progress.stalled().is_none(), NotifyState::Watchdog),
+        ];
+        let states: Vec<_> = states.into_iter().filter_map(|(applies, state)| applies.then_some(state)).collect();
+        match sd_notify::notify(&states) {
+            Ok(()) => was_ready |= is_ready,
+            Err(error) => tracing::debug!(%error, "cannot report to systemd"),
+        }
+    }
+}
+
+/// One line for `systemctl status`.
+fn describe(status: &ClusterStatus) -> String {
+    if status.cluster_id.is_empty() {
+        return "looking for its cluster; the log says what it has found".to_owned();
+    }
+    let problem = status.problems.first().map(|problem| problem.what.replace('\n', " "));
+    let state = status.trouble().or(problem).unwrap_or_else(|| "healthy".to_owned());
+    format!("live members: {}; {state}", status.live_members)
+}

@@ -1,0 +1,57 @@
+//! The twins of Linux's items, for macOS and other Unix systems. They are good enough for development.
+
+use std::{ffi::CStr, io, time::Duration};
+
+use rustix::{
+    net::SendFlags,
+    time::{ClockId, clock_gettime},
+};
+use socket2::Socket;
+
+/// A clock that cannot be set. On macOS it also counts while the machine sleeps.
+pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// Sends without waiting. Rust's programs ignore SIGPIPE.
+pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT;
+
+/// The options of jemalloc, without huge pages and without a thread of its own.
+pub const ALLOCATOR_OPTIONS: &CStr =
+    c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:false,narenas:4,cache_oblivious:false,oversize_threshold:0";
+
+/// Returns `false`: the system decides about huge pages.
+pub fn allow_huge_pages(_are_allowed: bool) -> bool {
+    false
+}
+
+/// Does nothing. A silent peer is found later, by keepalive probes and by gossip.
+///
+/// # Errors
+/// None.
+pub fn limit_silence(_socket: &Socket, _limit: Duration) -> io::Result<()> {
+    Ok(())
+}
+
+/// The processor time of this process. The kernel's part counts as its own.
+#[must_use]
+pub fn processor_time() -> [Duration; 2] {
+    [clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(), Duration::ZERO]
+}
+
+/// The resident memory of this process, as far as the allocator knows it.
+#[must_use]
+pub fn resident_bytes() -> Option<u64> {
+    tikv_jemalloc_ctl::epoch::advance().ok()?;
+    tikv_jemalloc_ctl::stats::resident::read().ok().map(|bytes| bytes as u64)
+}
+
+/// The memory of the machine is not known.
+#[must_use]
+pub fn machine_bytes() -> Option<u64> {
+    None
+}
+
+/// No limit of a container is known.
+#[must_use]
+pub fn container_bytes() -> Option<u64> {
+    None
+}
