@@ -1,0 +1,97 @@
+image:
+  # Build the image and push it to your registry: see deploy/README.md.
+  repository: rondache
+  # Empty: the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of nodes. Empty: 3 at first. An upgrade then keeps what `kubectl scale` has set.
+nodes:
+
+# The memory of each node, in Mi or Gi. About three quarters of it hold keys and replicas.
+memory: 1Gi
+# The processors that each node requests. It runs one thread for each, rounded up.
+cpu: 500m
+
+# Any setting of docs/configuration.md, such as `write-acks: 1` or `shield-rules: "page:"`.
+config: {}
+
+auth:
+  # Empty: a random one, which upgrades keep.
+  password: ""
+  # It is accepted, too, while clients switch from one to the other.
+  secondPassword: ""
+  # A secret of your own with the keys `password` and `cluster-secret`, and perhaps `second-password`. Tools that only
+  # render the chart, such as Argo CD, need it: they would make new random values each time.
+  existingSecret: ""
+  # Further users, such as "shop on >a-password ~shop:* +@all -@dangerous". A user that you remove here stays in the
+  # cluster: turn it `off` instead.
+  users: []
+  # Instead of `users`: a secret of your own with these lines in the key `users.acl`, each after the word `user`.
+  usersSecret: ""
+
+tls:
+  # A secret with `tls.crt` and `tls.key`, as cert-manager makes it. Clients with TLS then use the port 6380.
+  secret: ""
+  # Whether the ports without TLS stay open.
+  keepPlainPorts: false
+  # Whether clients need a certificate that `ca.crt` of the same secret has signed.
+  authClients: false
+
+# Replicas are placed in other zones than their owners. A pod takes its zone from its own label
+# topology.kubernetes.io/zone, which Kubernetes copies from the machine since version 1.35.
+zone:
+  # For earlier versions: each pod reads the label of its machine. This adds a ClusterRole that may get nodes.
+  lookUp: false
+  # One zone for all pods.
+  name: ""
+
+# A volume keeps users, rules and functions when all pods restart. It holds no keys.
+persistence:
+  enabled: false
+  size: 1Gi
+  storageClass: ""
+
+# The time that a pod has to hand its keys over. Empty: a minute, and a second for each 16 Mi of memory.
+terminationGracePeriodSeconds:
+
+# It follows the processors, because the memory of a cache is always full. `nodes` has no effect then.
+autoscaling:
+  enabled: false
+  minNodes: 3
+  maxNodes: 10
+  cpuPercent: 70
+
+networkPolicy:
+  enabled: false
+  # The pods that may connect as clients, and to the admin port, as peers of a NetworkPolicy.
+  clients:
+    - podSelector: {}
+  monitoring:
+    - namespaceSelector: {}
+
+monitoring:
+  # These two need the Prometheus Operator.
+  serviceMonitor: false
+  rules: false
+  # A ConfigMap that the sidecar of Grafana finds.
+  dashboard: false
+  # The labels by which your Prometheus selects monitors and rules.
+  labels: {}
+
+# Empty: the release's name, with "-rondache" unless it contains that.
+fullnameOverride: ""
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+# On OpenShift, set the three ids to null.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  runAsNonRoot: true
+  seccompProfile: { type: RuntimeDefault }

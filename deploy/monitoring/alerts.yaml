@@ -1,0 +1,1 @@
+../helm/rondache/monitoring/alerts.yaml
