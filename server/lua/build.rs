@@ -26,7 +26,10 @@ fn main() -> Result<()> {
     }
     apply(&fs::read_to_string("c/lua.patch")?, &sources)?;
     let c_files = files_in(&sources)?.into_iter().filter(|file| file.extension().is_some_and(|end| end == "c"));
-    cc::Build::new().files(c_files).define("LUA_USE_POSIX", None).warnings(false).try_compile("lua")?;
+    let mut build = cc::Build::new();
+    // mlua calls Lua without depending on this crate. GNU ld would drop what only mlua needs before it gets there.
+    build.link_lib_modifier("+whole-archive");
+    build.files(c_files).define("LUA_USE_POSIX", None).warnings(false).try_compile("lua")?;
     println!("cargo::rerun-if-changed=c");
     Ok(())
 }

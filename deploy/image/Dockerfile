@@ -1,0 +1,43 @@
+# At the top of the repository:
+#
+#     docker build -f deploy/image/Dockerfile -t rondache:0.1.0 .
+#
+# `--build-context binary=DIR` takes the program from DIR/rondache instead of compiling it.
+
+ARG BASE=debian:bookworm-slim
+ARG RUST=rust:1.95-bookworm
+
+FROM ${RUST} AS build
+WORKDIR /src
+COPY . .
+# ARM machines have pages of up to 64 KB. The allocator does not start on larger pages than it was built for.
+RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
+    && cargo build --locked --profile dist \
+    && strip --strip-debug target/dist/rondache
+
+FROM scratch AS binary
+COPY --from=build /src/target/dist/rondache /rondache
+
+FROM ${BASE}
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends curl redis-tools \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 10001 rondache \
+    && useradd --uid 10001 --gid 10001 --home-dir /data --no-create-home rondache \
+    # The group is root because OpenShift runs containers as any user of that group.
+    && install -d -o 10001 -g 0 -m 770 /data
+COPY --from=binary /rondache /usr/local/bin/
+COPY deploy/image/healthcheck deploy/image/entrypoint /usr/local/bin/
+
+LABEL org.opencontainers.image.title="Rondache" \
+      org.opencontainers.image.description="A distributed cache that protects a database" \
+      org.opencontainers.image.licenses="Apache-2.0"
+USER 10001:10001
+WORKDIR /data
+VOLUME /data
+ENV RONDACHE_BIND=0.0.0.0 RONDACHE_DIR=/data
+# Clients, cluster clients, HTTP, reads from replicas, other nodes.
+EXPOSE 6379 7379 8379 9379 16379 16379/udp
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["healthcheck"]
+ENTRYPOINT ["entrypoint"]
+CMD ["rondache"]

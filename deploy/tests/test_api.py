@@ -1,0 +1,56 @@
+"""The chart on a real API server with its controllers, but without a kubelet."""
+
+import json
+import unittest
+
+import kubernetes
+import machine
+from kubernetes import FOLDER, get, kubectl
+from support import CHART, attempt, run, wait_until
+
+EVERYTHING = [
+    "tls.secret=certificate", "tls.authClients=true", "tls.keepPlainPorts=true", "auth.users={shop on >word ~* +@all}",
+    "persistence.enabled=true", "autoscaling.enabled=true", "networkPolicy.enabled=true", "zone.lookUp=true",
+    "monitoring.dashboard=true", "podLabels.team=shop", "nodeSelector.pool=cache",
+]
+
+
+def deploy(release, *values):
+    return attempt("helm", "upgrade", "--install", release, CHART, *(f"--set={value}" for value in values))
+
+
+def setUpModule():
+    machine.need_root(*kubernetes.PROGRAMS)
+    machine.isolate()
+    kubernetes.start_control_plane(unittest.addModuleCleanup)
+
+
+class Api(unittest.TestCase):
+    def deploy(self, release, *values):
+        ended = deploy(release, *values)
+        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
+
+    def test_pods_with_every_option_are_admitted_at_the_level_restricted(self):
+        kubectl("create", "secret", "tls", "certificate", f"--cert={FOLDER}/certificate", f"--key={FOLDER}/key")
+        self.deploy("all", *EVERYTHING)
+        kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", input=run("helm", "get", "manifest", "all"))
+        wait_until("the autoscaler has made three pods", lambda: len(get("pods", "--selector=team=shop")["items"]) == 3)
+
+    def test_upgrade_keeps_secrets_pods_and_the_scale(self):
+        state = lambda: json.dumps([get("secret", "kept-rondache")["data"], get("statefulset", "kept-rondache")["spec"]])
+        self.deploy("kept")
+        kubectl("scale", "statefulset/kept-rondache", "--replicas=5")
+        before = state()
+        self.deploy("kept")
+        self.assertEqual(state(), before)
+        run("helm", "upgrade", "kept", CHART, "--set=nodes=4", "--force-conflicts")
+        self.assertEqual(get("statefulset", "kept-rondache")["spec"]["replicas"], 4)
+
+    def test_missing_secret_is_named_and_nothing_is_installed(self):
+        ended = deploy("bad", "auth.existingSecret=mine")
+        self.assertIn("create the secret mine in the namespace shop first, with the keys password and cluster-secret", ended.stderr)
+        self.assertEqual(get("all", "--selector=app.kubernetes.io/instance=bad")["items"], [])
+
+
+if __name__ == "__main__":
+    unittest.main()

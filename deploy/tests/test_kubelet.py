@@ -1,0 +1,103 @@
+"""The chart with a real kubelet, while a client works through the ready pods."""
+
+import base64
+import json
+import os
+import random
+import time
+import unittest
+
+import kubernetes
+import machine
+from kubernetes import get, kubectl
+from support import CHART, Client, Load, Refused, fetch, run, step, wait_until
+
+# An emulated machine stalls for seconds while it starts a container.
+VALUES = [
+    "image.repository=localhost/rondache", "memory=256Mi", "cpu=100m", "zone.lookUp=true",
+    "config.suspicion-timeout=20s", "config.probe-interval=2s", "config.request-deadline=60s",
+]
+WRITING_S = int(os.environ.get("TEST_SECONDS", 180))
+
+
+class Kubelet(unittest.TestCase):
+    def deploy(self, *values, nodes=3):
+        run("helm", "upgrade", "--install", "rondache", CHART, *(f"--set={value}" for value in [*VALUES, *values]))
+        self.settle(nodes)
+
+    def hosts(self):
+        return self.endpoints.of("rondache")
+
+    def status(self):
+        return json.loads(fetch(f"http://{self.hosts()[0]}:8379/cluster"))
+
+    def settle(self, nodes):
+        kubectl("rollout", "status", "statefulset/rondache", "--timeout=20m", timeout=1260)
+        wait_until(f"{nodes} pods are left", lambda: len(self.endpoints.of("rondache-nodes")) == nodes, 600)
+        is_whole = lambda: self.status()["live_members"] == nodes and all(fetch(f"http://{host}:8379/healthz") for host in self.hosts())
+        wait_until("all slots have their replicas", lambda: len(self.hosts()) == nodes and is_whole(), 600, pause=2)
+
+    def accepts(self, password):
+        def at(host):
+            try:
+                with Client(host) as client:
+                    return client("AUTH", password) == "OK"
+            except Refused:
+                return False
+
+        return {at(host) for host in self.hosts()}
+
+    def test_chart_is_installed_scaled_restarted_and_filled(self):
+        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq")
+        root = kubernetes.prepare_guest()
+        machine.isolate()
+        kubernetes.start_control_plane(self.addCleanup)
+        kubernetes.start_guest(self.addCleanup, root)
+        self.endpoints = kubernetes.Endpoints(self.addCleanup)
+        step("installing")
+        self.deploy()
+        self.assertEqual({member["zone"] for member in self.status()["members"]}, {"north"})
+        step(kubectl("exec", "rondache-0", "--container=rondache", "--", "rondache", "status", "--node=/run/rondache/socket"))
+        old = base64.b64decode(get("secret", "rondache")["data"]["password"]).decode()
+        load = Load(self.hosts, old)
+        self.addCleanup(load.stop)
+
+        for nodes in (5, 3):
+            kubectl("scale", "statefulset/rondache", f"--replicas={nodes}")
+            self.settle(nodes)
+            load.check(f"{nodes} nodes")
+        kubectl("rollout", "restart", "statefulset/rondache")
+        self.settle(3)
+        load.check("restarted")
+        kubectl("delete", "pod", "rondache-1")
+        self.settle(3)
+        load.check("a pod deleted")
+
+        self.deploy("auth.secondPassword=new")
+        self.assertEqual((self.accepts(old), self.accepts("new")), ({True}, {True}))
+        load.password = "new"
+        self.deploy("auth.password=new")
+        wait_until("no node accepts the old password", lambda: self.accepts(old) == {False})
+        load.check("password changed")
+        load.stop()
+
+        self.fill("new")
+        states = [state for pod in get("pods")["items"] for state in pod["status"]["containerStatuses"]]
+        self.assertEqual([(state["restartCount"], state["ready"]) for state in states], [(0, True)] * 3, states)
+
+    def fill(self, password):
+        """Writes values whose size changes whenever about as much as the cluster holds was written."""
+        written, deadline = 0, time.monotonic() + WRITING_S
+        with Client(self.hosts()[0], password=password) as client:
+            while time.monotonic() < deadline or written < 1_000_000_000:
+                size = [30_000, 2_000, 300_000, 8_000, 100_000][written // 200_000_000 % 5]
+                pairs = [(f"fill:{random.getrandbits(64)}", bytes(size)) for _ in range(1_000_000 // size)]
+                client("MSET", *(word for pair in pairs for word in pair))
+                written += size * len(pairs)
+        metrics = dict(line.rsplit(" ", 1) for line in fetch(f"http://{self.hosts()[0]}:8379/metrics").splitlines())
+        step(f"{written >> 20} MiB written; resident: {int(metrics['rondache_memory_resident_bytes']) >> 20} MiB")
+        self.assertGreater(int(metrics["rondache_keys_evicted_total"]), 0)
+
+
+if __name__ == "__main__":
+    unittest.main()

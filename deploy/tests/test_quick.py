@@ -1,0 +1,153 @@
+"""The checks that need no container: alerts, dashboard, chart and unit. They use the program of `cargo build`."""
+
+import json
+import math
+import os
+import re
+import socket
+import tempfile
+import time
+import unittest
+import urllib.parse
+from pathlib import Path
+
+from support import CHART, DEPLOY, TARGET, Client, Refused, attempt, fetch, need, run, start, wait_until
+
+PROGRAM = os.environ.get("TEST_NODE_BINARY", TARGET / "debug/rondache")
+ALERTS = DEPLOY / "monitoring/alerts.yaml"
+
+
+def render(*values, only=None):
+    options = [f"--set={value}" for value in values] + ([f"--show-only=templates/{only}"] if only else [])
+    return attempt("helm", "template", "rondache", CHART, *options)
+
+
+def block(text, heading):
+    """The lines of a YAML text that are indented below this one."""
+    indent = " " * (len(heading) - len(heading.lstrip()) + 2)
+    return re.sub(f"(?m)^{indent}", "", re.search(f"(?m)^{re.escape(heading)}\n(({indent}.*\n)+)", text)[1])
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+
+    def file(self, name, text):
+        (self.folder / name).write_text(text)
+        return self.folder / name
+
+
+class Monitoring(Case):
+    def test_every_alert_fires_when_it_should_and_not_before(self):
+        need("promtool")
+        cases = DEPLOY / "tests/alerts.yaml"
+        run("promtool", "test", "rules", cases)
+        for alert in re.findall(r"alert: (\w+)", ALERTS.read_text()):
+            self.assertIn(f'alertname="{alert}"', cases.read_text())
+
+    def start_node(self, zone, *options):
+        """Returns its ports for clients, for HTTP, and for other nodes."""
+        log, dir = self.folder / f"{zone}.log", self.folder / zone
+        dir.mkdir()
+        common = ["--listen=127.0.0.1:0", "--threads=1", "--maxmemory=64mb", "--shield-rules=page:", f"--dir={dir}"]
+        start(self.addCleanup, log, PROGRAM, *common, f"--zone={zone}", *options)
+        port = int(wait_until("it listens", lambda: re.search(r"accept connections on 127.0.0.1:(\d+)\s", log.read_text()))[1])
+        with Client("127.0.0.1", port) as client:
+            return [port, *(client("CONFIG", "GET", name)[1].split(":")[1] for name in ("admin-listen", "bus-listen"))]
+
+    def test_every_query_finds_data_of_a_real_cluster(self):
+        need("prometheus", "promtool", "openssl")
+        key, certificate = self.folder / "key", self.folder / "certificate"
+        curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+        run("openssl", "req", "-x509", *curve, "-days", "10", "-subj", "/CN=node", "-keyout", key, "-out", certificate)
+        tls = ["--tls-listen=127.0.0.1:0", f"--tls-cert-file={certificate}", f"--tls-key-file={key}", "--tls-auth-clients=no"]
+        port, admin, bus = self.start_node("north", *tls)
+        admins = [admin, self.start_node("south", f"--join=127.0.0.1:{port}@{bus}")[1]]
+        wait_until("both are members", lambda: json.loads(fetch(f"http://127.0.0.1:{admin}/cluster"))["live_members"] == 2)
+        wait_until("the cluster is whole", lambda: fetch(f"http://127.0.0.1:{admin}/healthz"))
+        job = {"job_name": "rondache", "static_configs": [{"targets": [f"127.0.0.1:{admin}" for admin in admins]}]}
+        config = self.file("prometheus.yaml", json.dumps({"global": {"scrape_interval": "500ms"}, "scrape_configs": [job]}))
+        address = f"127.0.0.1:{free_port()}"
+        options = [f"--config.file={config}", f"--storage.tsdb.path={self.folder}/data", f"--web.listen-address={address}"]
+        start(self.addCleanup, self.folder / "prometheus.log", "prometheus", *options)
+
+        def values_of(query):
+            with Client("127.0.0.1", port) as client, self.assertRaises(Refused):
+                name = f"page:{time.monotonic()}"
+                for words in [("GET", name), ("SET", name, 1), ("GET", name), ("SET", "text", "a"), ("INCR", "text")]:
+                    client(*words)
+            found = json.loads(fetch(f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}"))
+            return [value for series in found["data"]["result"] if not math.isnan(value := float(series["value"][1]))]
+
+        panels = json.loads((DEPLOY / "monitoring/dashboard.json").read_text())["panels"]
+        queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
+        self.assertGreater(len(queries), 20)
+        for query in queries + re.findall(r"(?<!:)rondache_\w+", ALERTS.read_text()):
+            for variable, value in [("$job", "rondache"), ("$namespace", ".*"), ("$__rate_interval", "1m")]:
+                query = query.replace(variable, value)
+            wait_until(query, lambda: values_of(query), seconds=60)
+        [days] = values_of("(rondache_tls_certificate_expiry_timestamp_seconds - time()) / 86400")
+        self.assertAlmostEqual(days, 10, delta=0.1)
+        self.assertEqual(len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')), 2)
+        run("promtool", "check", "metrics", input=fetch(f"http://127.0.0.1:{admin}/metrics"))
+
+
+class Chart(Case):
+    def setUp(self):
+        super().setUp()
+        need("helm")
+
+    def test_chart_has_the_programs_version_and_passes_its_linter(self):
+        run("helm", "lint", "--strict", CHART)
+        version = run(PROGRAM, "--version").split()[1]
+        self.assertIn(f'image: "rondache:{version}"', render().stdout)
+        self.assertIn(f"image: rondache:{version}\n", (DEPLOY / "compose/compose.yaml").read_text())
+
+    def test_node_reads_the_configuration_of_the_chart(self):
+        values = ["tls.secret=mine", "config.write-acks=1", "config.maxmemory=3000000000", "config.shield-rules=page: LOADS 20"]
+        config = block(render(*values, "config.audit-log-keys=true", only="config.yaml").stdout, "  rondache.toml: |")
+        secret = self.file("cluster-secret", run(PROGRAM, "secret"))
+        run(PROGRAM, "check", "--config", self.file("rondache.toml", config.replace("/secrets", str(secret.parent))))
+
+    def test_rules_of_a_release_are_valid(self):
+        need("promtool")
+        rules = block(render("monitoring.rules=true", only="monitoring.yaml").stdout, "spec:")
+        self.assertIn('job:rondache_reads:rate5m{job="rondache",namespace="default"}', rules)
+        run("promtool", "check", "rules", self.file("rules.yaml", rules))
+
+    def test_bad_values_are_refused_by_name(self):
+        for value, words in [
+            ("memory=2GB", "memory"), ("memory=64Mi", "128Mi or more"), ("replicaCount=5", "replicaCount"),
+            ("nodes=many", "nodes"), ("config.requirepass=word", "use auth.password"), ("config.port=1", "remove it"),
+            ("tls.authClients=true", "needs tls.secret"),
+        ]:
+            ended = render(value)
+            self.assertNotEqual(ended.returncode, 0, value)
+            self.assertIn(words, ended.stderr)
+
+
+class Packages(Case):
+    def test_unit_is_confined(self):
+        need("systemd-analyze")
+        run("systemd-analyze", "security", "--offline=true", "--threshold=20", DEPLOY / "packages/rondache.service")
+
+    def test_node_reads_every_line_of_the_commented_configuration(self):
+        config = re.sub(r"(?m)^#(?=\w)", "", (DEPLOY / "packages/rondache.toml").read_text())
+        run(PROGRAM, "check", "--config", self.file("rondache.toml", config))
+
+    def test_manual_and_completions_name_the_settings(self):
+        self.assertIn(r"write\-acks", run(PROGRAM, "manual"))
+        script = self.file("completions", run(PROGRAM, "completions", "bash"))
+        line = f"source {script}; COMP_WORDS=(rondache --write); COMP_CWORD=1; _rondache rondache --write rondache; echo $COMPREPLY"
+        self.assertEqual(run("bash", "-c", line), "--write-acks")
+
+
+if __name__ == "__main__":
+    unittest.main()
