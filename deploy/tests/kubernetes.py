@@ -18,11 +18,14 @@ from support import attempt, run, start, step, wait_until
 FOLDER = CACHE / "kubernetes"
 # The first address of the services is that of the API, so pods reach it without a proxy.
 API, GUEST, PODS = "10.96.0.1", "10.96.0.2", "10.88.0.0/24"
+# `kvm` is much faster, but hangs on some virtual machines.
+ACCELERATOR = os.environ.get("TEST_ACCELERATOR", "tcg")
 PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "helm", "openssl"]
 
 INIT = f"""#!/bin/sh
 export PATH=/usr/sbin:/usr/bin:/usr/local/bin
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t cgroup2 cgroup2 /sys/fs/cgroup; mount --make-rshared /
+mount -t devtmpfs devtmpfs /dev; mkdir /dev/pts /dev/shm; mount -t devpts devpts /dev/pts; mount -t tmpfs tmpfs /run
 modprobe -a virtio_pci virtio_net overlay bridge veth
 hostname guest; ip link set lo up; ip link set eth0 up; ip addr add {GUEST}/24 dev eth0; ip route add default via {API}
 containerd --config /etc/containerd.toml >/containerd.log 2>&1 &
@@ -116,7 +119,7 @@ def start_guest(cleanup, root):
         run("ip", *line.split())
     [kernel] = (root / "boot").glob("vmlinuz-*")
     start(
-        cleanup, FOLDER / "guest.log", "qemu-system-x86_64", "-accel", "kvm", "-accel", "tcg", "-cpu", "max", "-smp", "2",
+        cleanup, FOLDER / "guest.log", "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", "max", "-smp", "2",
         "-m", "4G", "-nographic", "-no-reboot", "-kernel", kernel,
         "-append", "root=/dev/nvme0n1 rw init=/init console=ttyS0 panic=1 quiet mitigations=off",
         "-drive", f"file={FOLDER}/disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=1",

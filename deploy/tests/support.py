@@ -42,7 +42,8 @@ def run(*words, **options):
 
 
 def start(cleanup, log, *words):
-    """Starts a program, and gives `cleanup` the function that ends it."""
+    """Starts a program, and gives `cleanup` the function that ends it. It also ends if the test is killed."""
+    words = ["setpriv", "--pdeathsig=KILL", *words] if shutil.which("setpriv") else words
     with open(log, "w") as file:
         process = subprocess.Popen([str(word) for word in words], stdin=subprocess.DEVNULL, stdout=file, stderr=file)
     cleanup(lambda: (process.kill(), process.wait()))
