@@ -23,8 +23,9 @@ pub struct Guard {
     /// A freeze was detected, and no member has confirmed since then that this node is still a member.
     is_closed: AtomicBool,
     opened: Notify,
-    /// See [`Guard::take_long_gap`].
-    has_long_gap: AtomicBool,
+    /// The last heartbeat before the latest long gap that has ended, and before the latest one that was taken.
+    gap_from_ms: AtomicU64,
+    taken_from_ms: AtomicU64,
 }
 
 impl Guard {
@@ -72,16 +73,23 @@ impl Guard {
             // Closed before the heartbeat is stored. Otherwise a worker could see a fresh heartbeat and an open guard.
             self.is_closed.store(true, Ordering::Release);
         }
-        let (before_ms, gap_max_ms) =
-            (self.beat_ms.swap(now_boot_ms, Ordering::AcqRel), self.gap_max_ms.load(Ordering::Acquire));
-        self.has_long_gap.fetch_or(gap_max_ms > 0 && now_boot_ms > before_ms + 2 * gap_max_ms, Ordering::Release);
+        self.gap_from_ms.store(self.long_gap_from_ms(now_boot_ms), Ordering::Release);
+        self.beat_ms.store(now_boot_ms, Ordering::Release);
         !self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Whether there was a gap of twice the limit since the last call. Others may have declared this node dead then.
+    /// Returns `true` once for each gap of twice the limit. Others may have declared this node dead then. The caller may
+    /// be the first to run after the gap, before the next heartbeat.
     #[must_use]
-    pub fn take_long_gap(&self) -> bool {
-        self.has_long_gap.swap(false, Ordering::AcqRel)
+    pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
+        let from_ms = self.long_gap_from_ms(now_boot_ms);
+        self.taken_from_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
+    }
+
+    fn long_gap_from_ms(&self, now_boot_ms: u64) -> u64 {
+        let (gap_max_ms, beat_ms) = (self.gap_max_ms.load(Ordering::Acquire), self.beat_ms.load(Ordering::Acquire));
+        let is_in_gap = gap_max_ms > 0 && now_boot_ms > beat_ms + 2 * gap_max_ms;
+        if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
     }
 
     /// Lets requests run. The node is still a member, and its routes are up to date.
@@ -130,6 +138,15 @@ mod tests {
         assert!(!guard.may_run(11_203), "a fresh beat alone opens nothing");
         guard.open();
         assert!(guard.may_run(11_204));
+    }
+
+    #[test]
+    fn long_gap_is_taken_once_whether_the_heartbeat_comes_first_or_not() {
+        let guard = Guard::default();
+        guard.arm(600, 10_000);
+        assert!(!guard.take_long_gap(11_200) && guard.take_long_gap(15_000));
+        assert!(!guard.beat(15_001) && !guard.take_long_gap(15_002));
+        assert!(!guard.beat(20_000) && guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
     }
 
     #[test]

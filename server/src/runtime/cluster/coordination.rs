@@ -230,7 +230,7 @@ impl Coordination {
     pub(super) fn drive(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let now_ms = self.started.elapsed().as_millis() as u64;
         let io = &mut Io { now_ms, plane: &mut self.plane, out: &mut self.out };
-        if self.node.cluster.guard.take_long_gap() {
+        if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
             self.coordinator.thaw(io);
         }
         act(&mut self.coordinator, io);

@@ -334,7 +334,7 @@ impl SimNode {
     fn drive(&mut self, now: Now, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let mut out = Vec::new();
         let io = &mut Io { now_ms: now.ms, plane: &mut self.plane, out: &mut out };
-        if self.node.cluster.guard.take_long_gap() {
+        if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
             self.coordinator.thaw(io);
         }
         act(&mut self.coordinator, io);
