@@ -71,3 +71,54 @@ fn password_changes_in_three_steps_without_a_restart() {
         }
     }
 }
+
+#[test]
+fn password_file_outranks_what_acl_save_has_stored() {
+    let ((passwords, path), (_users, acl)) = (file_with("old\n \nnew\n"), file_with("user shop on >word ~* +@all\n"));
+    let mut node = NodeProcess::alone(&["--requirepass-file", &path, "--aclfile", &acl]);
+    let mut wire = node.wire();
+    assert!(wire.query(&["AUTH", " "]).unwrap().as_error().is_some());
+    wire.call("AUTH old|ACL SAVE", "+OK|+OK|");
+    fs::write(&passwords, "new\n").unwrap();
+    node.reload();
+    node.wait_until("refuses the old password", |node| node.wire().text("AUTH old") != "OK");
+    assert_eq!(wire.text("AUTH new"), "OK");
+}
+
+#[test]
+fn new_password_does_not_undo_the_limits_of_the_default_user() {
+    let (passwords, path) = file_with("old\n");
+    let mut node = NodeProcess::alone(&["--requirepass-file", &path]);
+    let mut wire = node.wire();
+    wire.call("AUTH old|ACL SETUSER default -flushall", "+OK|+OK|");
+    fs::write(&passwords, "new\n").unwrap();
+    node.reload();
+    node.wait_until("refuses the old password", |node| node.wire().text("AUTH old") != "OK");
+    assert_eq!(wire.text("AUTH new"), "OK");
+    assert!(wire.text("FLUSHALL").starts_with("NOPERM"));
+}
+
+#[test]
+fn rules_and_users_end_with_their_lines_and_those_of_commands_stay() {
+    let (file, path) = file_with("shield-rules = \"page: lock:\"\nuser = [\"shop on >word\"]\n");
+    let mut node = NodeProcess::alone(&["--config", &path]);
+    let mut wire = node.wire();
+    wire.call("SHIELD SET made:|ACL SETUSER made on >word", "+OK|+OK|");
+    fs::write(&file, "shield-rules = \"page:\"\nuser = []\n").unwrap();
+    node.reload();
+    node.wait_until("refuses the user", |node| node.wire().text("AUTH shop word") != "OK");
+    assert_eq!(["lock:", "page:", "made:"].map(|prefix| wire.text(&format!("SHIELD DEL {prefix}"))), ["0", "1", "1"]);
+    assert_eq!(wire.text("AUTH made word"), "OK");
+}
+
+#[test]
+fn change_that_waits_for_a_dead_member_is_a_problem() {
+    let (file, path) = file_with("ttl-jitter = 5\n");
+    let mut cluster = ClusterProcess::start(2, &["--config", &path]);
+    cluster.nodes[1].kill();
+    let node = &mut cluster.nodes[0];
+    node.wait_until("sees the death", |node| node.status()["live_members"] == 1);
+    fs::write(&file, "ttl-jitter = 7\n").unwrap();
+    node.reload();
+    node.wait_until("warns", |node| node.log().contains("until all members are alive"));
+}

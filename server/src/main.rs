@@ -17,7 +17,7 @@ use rondache_server::{
     config::{ConfigError, settings::Settings},
     node::Node,
     report::logging,
-    runtime::{cluster::finish_merge, limits, reload::reload, systemd},
+    runtime::{cluster::finish_merge, limits, reload::reload, start, systemd},
     system::os,
 };
 use tokio::{
@@ -55,6 +55,7 @@ fn main() -> ExitCode {
     };
     let ended = match invocation {
         Invocation::Serve(settings) => serve(*settings),
+        Invocation::Check(settings) => check(*settings),
         Invocation::Demo(demo) => run_demo(demo),
         Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
         Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
@@ -106,7 +107,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     logging::install(settings.log_format, settings.log_level);
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
-    env::set_current_dir(&settings.dir).map_err(|error| format!("cannot enter --dir {}: {error}", settings.dir))?;
+    start::enter_dir(&settings)?;
     settings.cluster.is_saved = true;
     limits::fit_memory(&mut settings);
     // With a huge page for each arena, an empty node would need 11 MB more.
@@ -144,6 +145,12 @@ async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings
             Err(error) => tracing::error!("SIGHUP received, but nothing has changed: {error}"),
         }
     }
+}
+
+fn check(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+    start::enter_dir(&settings)?;
+    start::prepare(&mut settings)?;
+    Ok(writeln!(io::stdout(), "The settings have no mistake. Ports and other nodes were not tried.")?)
 }
 
 fn print_secret() -> Result<(), Box<dyn Error>> {

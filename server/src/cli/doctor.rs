@@ -77,7 +77,7 @@ fn problem(what: String, remedy: &str) -> Problem {
 
 fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if status.cluster_id.is_empty() && !status.is_warm {
+    if status.is_searching() {
         return vec![problem(
             "this node is not in a cluster yet".to_owned(),
             "its log says what it has found at its seeds",

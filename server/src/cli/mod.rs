@@ -16,7 +16,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parse
 use clap_complete::Shell;
 
 use self::{demo::Demo, orders::Order, status::StatusOptions};
-use crate::config::{ConfigError, cli as serve_cli, settings::Settings};
+use crate::config::{ConfigError, cli as serve_cli, secret_file::SecretFile, settings::Settings};
 
 /// The default port of the first node of a demo.
 const DEMO_PORT: u16 = 7001;
@@ -26,6 +26,8 @@ const DEMO_PORT: u16 = 7001;
 pub enum Invocation {
     /// Run a node.
     Serve(Box<Settings>),
+    /// Report why a node could not start with these settings.
+    Check(Box<Settings>),
     /// Run a whole cluster in this process.
     Demo(Demo),
     /// Show the status of a cluster.
@@ -109,10 +111,7 @@ pub fn parse(
             let _ = clap_mangen::Man::new(grammar()).render(&mut page);
             Invocation::Print(page)
         }
-        Some((serve_cli::CHECK, _)) => {
-            Settings::from_sources(args, environment)?;
-            Invocation::Print(b"The settings can be read.\n".to_vec())
-        }
+        Some((serve_cli::CHECK, _)) => Invocation::Check(Box::new(Settings::from_sources(args, environment)?)),
         _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
     })
 }
@@ -125,15 +124,15 @@ fn target(matches: &ArgMatches) -> Result<Target, ConfigError> {
         identity: path("cert").zip(path("key")),
         name: text("sni"),
     });
-    let from_file = |path: PathBuf| match std::fs::read_to_string(&path) {
-        Ok(text) => Ok(text.lines().next().unwrap_or_default().to_owned()),
-        Err(source) => Err(ConfigError::File { path, source }),
+    let from_file = |path: String| match SecretFile::read(&path) {
+        Ok(file) => Ok(file.lines().next().unwrap_or_default().to_owned()),
+        Err(error) => Err(ConfigError::File { path: path.into(), source: std::io::Error::other(error) }),
     };
     let password = text("password").filter(|word| !word.is_empty()).map(Ok);
     Ok(Target {
         node: text("node").unwrap_or_default(),
         is_default: matches.value_source("node") == Some(ValueSource::DefaultValue),
-        password: password.or_else(|| path("password-file").map(from_file)).transpose()?,
+        password: password.or_else(|| text("password-file").map(from_file)).transpose()?,
         user: text("user"),
         tls,
     })
@@ -241,7 +240,7 @@ mod tests {
     #[test]
     fn short_help_fits_on_one_screen_and_long_help_has_no_markdown() {
         let short = grammar().term_width(80).render_help().to_string();
-        assert!(short.lines().count() <= 30, "{short}");
+        assert!(short.lines().count() <= 24, "{short}");
         let long = grammar().term_width(0).render_long_help().to_string();
         assert!(long.contains("--ttl-jitter-min-size") && !long.contains('`') && !long.contains("]("), "{long}");
     }

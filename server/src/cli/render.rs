@@ -16,6 +16,9 @@ const BAR_LEN: usize = 20;
 /// The whole report.
 #[must_use]
 pub fn status(status: &ClusterStatus) -> String {
+    if status.is_searching() {
+        return "this node is not in a cluster yet; its log says what it has found at its seeds\n".to_owned();
+    }
     let mut text = headline(status);
     text.push_str(&members(status));
     let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
@@ -72,7 +75,7 @@ fn members(status: &ClusterStatus) -> String {
         ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "COPIES", "KEYS", "MEMORY", "LAG"]
             .map(str::to_owned),
     ];
-    for (place, member) in (0..).zip(&status.members) {
+    for (place, member) in status.known_members() {
         rows.push(row(member, place == status.myself));
     }
     // Columns that are empty for every member are left out.

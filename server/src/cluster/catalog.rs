@@ -33,6 +33,10 @@ const TOMBSTONES_MAX: usize = 1024;
 /// The parameter whose parts are items of their own.
 pub(crate) const SHIELD_RULES: &str = "shield-rules";
 
+/// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item ends
+/// when all members have removed it from their lists.
+const LISTS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
+
 /// The kinds of items. The last two are code, which is applied by a thread that may compile it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
@@ -133,7 +137,19 @@ pub(crate) fn configured_in(settings: &Settings) -> Configured {
     let is_named = |(item, value): &(Item, String)| {
         defaults.get(item) != Some(value) || settings.cluster.configured.iter().any(|name| *name == item.1)
     };
-    items_of(settings).into_iter().filter(is_named).map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
+    let items = items_of(settings);
+    let is_given = |(_, names): &(Kind, &[&str])| names.iter().any(|name| settings.cluster.configured.contains(name));
+    let lists = LISTS.into_iter().filter(is_given).map(|(kind, names)| {
+        let listed: Vec<&str> = items.keys().filter(|item| item.0 == kind).map(|item| item.1.as_str()).collect();
+        ((Kind::Setting, names[0].to_owned()), listed.join(" "))
+    });
+    let values = items.clone().into_iter().filter(is_named).chain(lists);
+    values.map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
+}
+
+/// A user's rules about its passwords, and its other rules.
+fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
+    rules.split(' ').partition(|rule| rule.starts_with('#') || *rule == "nopass")
 }
 
 /// The entry that has what was configured for an item.
@@ -214,7 +230,7 @@ impl Catalog {
         };
         let mut items = self.merge(changes);
         if self.is_known() {
-            edited.iter().for_each(|item| drop(self.configure(item, now_ms)));
+            items.extend(edited.iter().flat_map(|item| self.configure(item, now_ms)).map(|change| change.item));
         }
         self.found();
         items.extend(edited);
@@ -253,10 +269,31 @@ impl Catalog {
         values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
-    /// Gives an item the value of this node's configuration.
-    fn configure(&mut self, item: &Item, now_ms: u64) -> [Change; 2] {
+    /// Gives an item the value of this node's configuration. For a list, deletes the items that it no longer has.
+    fn configure(&mut self, item: &Item, now_ms: u64) -> Vec<Change> {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
-        [self.set(item.clone(), self.own.get(item).cloned(), now_ms), self.set(marker_of(item), hash, now_ms)]
+        let values = match LISTS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
+            Some((kind, _)) => {
+                let is_removed = |item: &&Item| self.get(&marker_of(item)).is_some() && !self.own.contains_key(*item);
+                let removed = self.names(*kind).filter(is_removed).filter(|_| hash.is_some());
+                removed.flat_map(|item| [(item.clone(), None), (marker_of(item), None)]).collect()
+            }
+            None => vec![(item.clone(), self.configured_value(item))],
+        };
+        values.into_iter().chain([(marker_of(item), hash)]).map(|(item, value)| self.set(item, value, now_ms)).collect()
+    }
+
+    /// A configuration that only gives the default user a password leaves its permissions as they are.
+    fn configured_value(&self, item: &Item) -> Option<String> {
+        let own = self.own.get(item)?;
+        let (passwords, permissions) = split_passwords(own);
+        let is_only_password = || permissions == split_passwords(&rules::describe(&User::unrestricted(DEFAULT_USER))).1;
+        Some(match self.get(item).map(|rules| split_passwords(rules).1) {
+            Some(present) if *item == default_user() && present != permissions && is_only_password() => {
+                [present, passwords].concat().join(" ")
+            }
+            _ => own.clone(),
+        })
     }
 
     /// The items for which this node's configuration has another value than was configured before.

@@ -249,15 +249,16 @@ impl SharedCatalog {
         }
     }
 
-    /// Changes the items on whose configuration all members agree, and returns the names of the others. Does nothing while a member
-    /// is missing, or has not said what its configuration is.
+    /// Changes the items on whose configuration all members agree, and returns the names of the others. Changes
+    /// nothing while a member is dead, or has not said what its configuration is.
     pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
         let others: Vec<&Configured> = state.answers.values().map(|(_, configured)| configured).collect();
-        if others.len() + 1 < view.counted() || !state.catalog.is_known() {
+        if others.len() + 1 < view.live().count() || !state.catalog.is_known() {
             return String::new();
         }
-        let changes = state.catalog.agree(&others, clock::unix_ms());
+        let has_heard_all = others.len() + 1 >= view.counted();
+        let changes = if has_heard_all { state.catalog.agree(&others, clock::unix_ms()) } else { Vec::new() };
         if !changes.is_empty() {
             let items: Vec<Item> = changes.iter().map(|change| change.item.clone()).collect();
             let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();

@@ -291,6 +291,12 @@ impl ClusterStatus {
         }
     }
 
+    /// Whether the node is still looking for its cluster. It then shows itself as a cluster of one.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.cluster_id.is_empty() && !self.is_warm
+    }
+
     /// The members with their indexes, without those that have left.
     pub fn known_members(&self) -> impl Iterator<Item = (u16, &MemberStatus)> {
         (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
@@ -348,6 +354,7 @@ impl ClusterStatus {
         let changing =
             self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
         Some(match changing {
+            _ if self.is_searching() => "this node is not in a cluster yet".to_owned(),
             _ if !self.has_majority => "this node has no quorum".to_owned(),
             _ if unserved > 0 => format!("{unserved} slots have no live owner"),
             _ if short > 0 => format!("{short} slots are short of replicas"),

@@ -32,14 +32,12 @@ fn given(parameter: &'static Parameter, matches: &ArgMatches) -> Option<Given> {
 }
 
 /// The settings that `-h` shows, each with the name of its value and one line.
-const COMMON: [(&str, &str, &str); 7] = [
+const COMMON: [(&str, &str, &str); 5] = [
     ("listen", "ADDRESS:PORT", "Where clients connect [default: 127.0.0.1:6379]"),
     ("requirepass", "PASSWORD", "The password of clients"),
     ("join", "HOST[:PORT]", "A node of the cluster to join"),
     ("cluster-secret", "SECRET", "The secret that all nodes share"),
-    ("replicas", "COUNT", "Replicas of each key [default: 1]"),
     ("maxmemory", "SIZE", "The memory for keys, such as 2gb"),
-    ("shield-rules", "PREFIXES", "The keys whose loads the shield limits"),
 ];
 
 /// The commands that take settings.
@@ -49,7 +47,7 @@ pub(crate) const CHECK: &str = "check";
 /// The definition of the command line.
 pub(crate) fn command() -> Command {
     let with_flags = |command: Command| {
-        command.args(flags()).after_help("--help shows all settings.").after_long_help(
+        command.args(flags()).after_long_help(
             "Every flag is also a key of the TOML file that --config names, and an environment variable: --ttl-jitter \
              is RONDACHE_TTL_JITTER. The command line outranks the environment, and that the file. Most can be changed \
              while the node runs: by CONFIG SET ttl-jitter 5, or in the file, followed by SIGHUP.",
@@ -58,7 +56,7 @@ pub(crate) fn command() -> Command {
     with_flags(Command::new("rondache"))
         .version(env!("CARGO_PKG_VERSION"))
         .about("A distributed cache that protects a database. It speaks the Redis protocol")
-        .override_usage("rondache [OPTIONS]\n       rondache <COMMAND>")
+        .override_usage("rondache [OPTIONS | COMMAND]")
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
         .subcommand(with_flags(Command::new(SERVE)).about("Run a node, as without a command").hide(true))

@@ -34,7 +34,7 @@ impl SecretFile {
     pub fn read_again(&self) -> Result<Self, String> {
         let text = std::fs::read_to_string(&self.absolute_path).map_err(|error| error.to_string())?;
         match text.trim_end_matches(['\r', '\n']) {
-            "" => Err("the file is empty".to_owned()),
+            secret if secret.trim().is_empty() => Err("the file is empty".to_owned()),
             secret => Ok(Self { secret: secret.to_owned(), ..self.clone() }),
         }
     }
@@ -49,6 +49,11 @@ impl SecretFile {
     #[must_use]
     pub fn secret(&self) -> &str {
         &self.secret
+    }
+
+    /// The lines that are not blank.
+    pub fn lines(&self) -> impl Iterator<Item = &str> {
+        self.secret.lines().filter(|line| !line.trim().is_empty())
     }
 
     /// Whether `secret` is a line of the file.

@@ -3,7 +3,7 @@
 //! Only what differs from the previous reading is applied, so an unchanged file undoes no `CONFIG SET`. Users and the
 //! settings of the whole cluster follow the rule for restarts: they change when all members have the same value.
 
-use super::start::load_users;
+use super::start::prepare;
 use crate::{
     config::{
         parameters::{self, Parameter},
@@ -11,7 +11,6 @@ use crate::{
     },
     node::Node,
     report::audit::{Event, cut},
-    tls::current::Loaded,
 };
 
 /// Applies the differences between two readings of the configuration. Logs each, and those that need a restart.
@@ -21,9 +20,8 @@ use crate::{
 pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), String> {
     let _visit = node.memory.visit();
     let mut after = after.clone();
-    load_users(&mut after).map_err(|error| error.to_string())?;
+    prepare(&mut after).map_err(|error| error.to_string())?;
     node.check_trust(&after).map_err(|refusal| refusal.to_string())?;
-    Loaded::load(&after).map_err(|error| error.to_string())?;
     let changed = parameters::all().filter(|parameter| !parameter.is_in_catalog());
     let changed = changed.filter(|parameter| parameter.get(before) != parameter.get(&after));
     let (fixed, live): (Vec<&Parameter>, Vec<_>) = changed.partition(|parameter| parameter.is_fixed);

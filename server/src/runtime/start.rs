@@ -8,7 +8,7 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     thread,
     time::Duration,
@@ -119,6 +119,14 @@ pub enum StartError {
         /// The cause.
         source: io::Error,
     },
+    /// The audit log cannot be written.
+    #[error("cannot write the audit log {}: {source}; --audit-log names another file", path.display())]
+    AuditLog {
+        /// Its path.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// The users in the ACL file, or the saved ones, cannot be used.
     #[error("{0}")]
     Users(String),
@@ -149,27 +157,18 @@ impl Node {
     /// # Errors
     /// An address is in use or does not belong to this machine, or the system refuses a thread.
     pub fn start(mut settings: Settings) -> Result<RunningNode, StartError> {
-        load_users(&mut settings)?;
-        let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
-        if !seeds.is_empty() {
-            // With a password a node needs a cluster secret, even if all seeds are on its own machine.
-            settings.admits_node(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
-        } else if settings.cluster.nodes_expected > 1 {
-            return Err(StartError::NoSeeds);
-        }
+        let (seeds, tls) = prepare(&mut settings)?;
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
         }
-        check_dir(&settings)?;
         let saved = find_saved(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
-        let tls = Loaded::load(&settings)?;
         limits::fit_files(&mut settings);
         log_differences_from_redis(&settings);
         let node = Self::new(settings);
@@ -275,31 +274,61 @@ impl RunningNode {
     }
 }
 
-/// Reads the ACL file, if there is one.
-pub(super) fn load_users(settings: &mut Settings) -> Result<(), StartError> {
-    if settings.acl_file.is_empty() {
-        return Ok(());
-    }
-    if !settings.users.lines().is_empty() {
-        return Err(StartError::Users(
-            "'user' and 'aclfile' are both set, but only one of them can name the users".to_owned(),
-        ));
-    }
-    let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
-    settings.users = Arc::new(users.map_err(StartError::Users)?);
-    Ok(())
-}
-
-/// A `dir` that was chosen must be writable. In any other the node runs without its files.
-fn check_dir(settings: &Settings) -> Result<(), StartError> {
-    if !settings.cluster.is_saved || !settings.cluster.configured.contains(&"dir") {
-        return Ok(());
-    }
-    rustix::fs::access(".", Access::WRITE_OK).map_err(|errno| StartError::Dir {
+/// Makes `dir` the working directory of the process. A `dir` that was chosen must be writable. In any other the node
+/// runs without its files.
+///
+/// # Errors
+/// The process may not.
+pub fn enter_dir(settings: &Settings) -> Result<(), StartError> {
+    let is_chosen = settings.cluster.configured.contains(&"dir");
+    let check = |()| if is_chosen { Ok(rustix::fs::access(".", Access::WRITE_OK)?) } else { Ok(()) };
+    std::env::set_current_dir(&settings.dir).and_then(check).map_err(|source| StartError::Dir {
         dir: settings.dir.clone(),
         user: rustix::process::getuid().as_raw(),
-        source: errno.into(),
+        source,
     })
+}
+
+/// Reads the files that the settings name, and checks that the settings fit together. Uses no network.
+///
+/// # Errors
+/// The first reason why no node can run with them.
+pub fn prepare(settings: &mut Settings) -> Result<(Vec<Seed>, Option<Loaded>), StartError> {
+    load_users(settings)?;
+    let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
+    if !seeds.is_empty() {
+        // With a password a node needs a cluster secret, even if all seeds are on its own machine.
+        settings.admits_node(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
+    } else if settings.cluster.nodes_expected > 1 {
+        return Err(StartError::NoSeeds);
+    }
+    if !["", "stdout"].contains(&settings.audit_log.as_str()) {
+        let path = Path::new(&settings.audit_log);
+        let folder = path.parent().filter(|folder| *folder != "").unwrap_or(Path::new("."));
+        rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
+            .map_err(|errno| StartError::AuditLog { path: path.to_owned(), source: errno.into() })?;
+    }
+    Ok((seeds, Loaded::load(settings)?))
+}
+
+/// Reads the ACL file, if there is one.
+fn load_users(settings: &mut Settings) -> Result<(), StartError> {
+    let is_configured = |name| settings.cluster.configured.contains(&name);
+    if !settings.acl_file.is_empty() {
+        if is_configured("user") && !settings.users.lines().is_empty() {
+            return Err(StartError::Users(
+                "'user' and 'aclfile' are both set, but only one of them can name the users".to_owned(),
+            ));
+        }
+        let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
+        settings.users = Arc::new(users.map_err(StartError::Users)?);
+    }
+    // ACL SAVE and CONFIG REWRITE store the passwords of their moment, which must not outlast a change of the file.
+    if !settings.password_file.path().is_empty() && !is_configured("requirepass") {
+        let set = Arc::make_mut(&mut settings.users).set_passwords(settings.password_file.lines());
+        set.map_err(|error| StartError::Users(error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free

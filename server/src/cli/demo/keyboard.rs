@@ -11,6 +11,8 @@ use rustix::{
     termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr},
 };
 
+const ESCAPE: u8 = 0x1b;
+
 /// Restores the terminal when it is dropped.
 pub(super) struct Keyboard(Option<Termios>);
 
@@ -28,7 +30,13 @@ impl Keyboard {
             // Otherwise the keys need Enter.
             let _ = tcsetattr(&input, OptionalActions::Now, &modes);
         }
-        thread::spawn(move || input.lock().bytes().map_while(Result::ok).try_for_each(|key| keys.send(key)));
+        thread::spawn(move || {
+            let mut bytes = [0; 64];
+            while let Ok(len @ 1..) = input.lock().read(&mut bytes) {
+                // Function keys send letters after an escape.
+                bytes[..len].iter().take_while(|key| **key != ESCAPE).for_each(|key| _ = keys.send(*key));
+            }
+        });
         Self(before)
     }
 }

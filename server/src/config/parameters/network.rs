@@ -112,13 +112,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, path| {
             if path != s.password_file.path() {
                 let file = SecretFile::read(path)?;
-                std::sync::Arc::make_mut(&mut s.users).set_passwords(file.secret().lines()).map_err(|error| error.to_string())?;
+                std::sync::Arc::make_mut(&mut s.users).set_passwords(file.lines()).map_err(|error| error.to_string())?;
                 s.password_file = file;
             }
             Ok(())
         },
         "A file that contains `requirepass`. Further lines are further passwords, for the time in which clients switch to a \
-         new one. It is read at the start and at a reload. `requirepass` outranks it.",
+         new one. It is read at the start and at a reload. It outranks the passwords that `user` and `aclfile` \
+         give to `default`.",
     )
     .fixed(),
     Parameter::text(

@@ -24,7 +24,11 @@ pub(super) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     let members =
         STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count()));
     out.gauges("cluster_members", "Members by their state.", "state", members)?;
-    out.gauge("cluster_quorum", "Whether the node sees more than half of the members.", u8::from(status.has_majority))?;
+    out.gauge(
+        "cluster_quorum",
+        "Whether the node sees more than half of the members.",
+        u8::from(status.has_majority && !status.is_searching()),
+    )?;
     out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u8::from(status.is_warm))?;
     out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch)?;
     out.gauge("cluster_slots_served", "Slots that a live node owns.", status.slots_served())?;

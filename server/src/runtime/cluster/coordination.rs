@@ -315,7 +315,7 @@ impl Coordination {
             self.node.cluster.problems.raise(
                 problems::PRESENT,
                 format!("this node's configuration differs from that of other members in: {differing}"),
-                "the cluster's values apply until all members have the same: reload or restart the others with it, or use CONFIG \
+                "the cluster's values apply until all members are alive and have the same: reload or restart the others with it, or use CONFIG \
                  SET, ACL SETUSER or SHIELD SET",
             );
         }
