@@ -31,7 +31,8 @@ class Api(unittest.TestCase):
         self.assertEqual((ended.returncode, ended.stderr), (0, ""))
 
     def test_pods_with_every_option_are_admitted_at_the_level_restricted(self):
-        kubectl("create", "secret", "tls", "certificate", f"--cert={FOLDER}/certificate", f"--key={FOLDER}/key")
+        files = [f"tls.crt={FOLDER}/certificate", f"tls.key={FOLDER}/key", f"ca.crt={FOLDER}/certificate"]
+        kubectl("create", "secret", "generic", "certificate", *(f"--from-file={file}" for file in files))
         self.deploy("all", *EVERYTHING)
         kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", input=run("helm", "get", "manifest", "all"))
         wait_until("the autoscaler has made three pods", lambda: len(get("pods", "--selector=team=shop")["items"]) == 3)

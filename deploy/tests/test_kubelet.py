@@ -14,7 +14,7 @@ from support import CHART, Client, Load, Refused, fetch, run, step, wait_until
 
 # An emulated machine stalls for seconds while it starts a container.
 VALUES = [
-    "image.repository=localhost/rondache", "memory=256Mi", "cpu=100m", "zone.lookUp=true",
+    "image.repository=localhost/rondache", "memory=256Mi", "cpu=100m", "zone.lookUp=true", "auth.users={shop on >word}",
     "config.suspicion-timeout=20s", "config.probe-interval=2s", "config.request-deadline=60s",
 ]
 WRITING_S = int(os.environ.get("TEST_SECONDS", 180))

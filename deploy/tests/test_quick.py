@@ -111,7 +111,7 @@ class Chart(Case):
         self.assertIn(f"image: rondache:{version}\n", (DEPLOY / "compose/compose.yaml").read_text())
 
     def test_node_reads_the_configuration_of_the_chart(self):
-        values = ["tls.secret=mine", "config.write-acks=1", "config.maxmemory=3000000000", "config.shield-rules=page: LOADS 20"]
+        values = ["config.write-acks=1", "config.maxmemory=3000000000", "config.shield-rules=page: LOADS 20"]
         config = block(render(*values, "config.audit-log-keys=true", only="config.yaml").stdout, "  rondache.toml: |")
         secret = self.file("cluster-secret", run(PROGRAM, "secret"))
         run(PROGRAM, "check", "--config", self.file("rondache.toml", config.replace("/secrets", str(secret.parent))))
@@ -126,7 +126,8 @@ class Chart(Case):
         for value, words in [
             ("memory=2GB", "memory"), ("memory=64Mi", "128Mi or more"), ("replicaCount=5", "replicaCount"),
             ("nodes=many", "nodes"), ("config.requirepass=word", "use auth.password"), ("config.port=1", "remove it"),
-            ("tls.authClients=true", "needs tls.secret"),
+            ("tls.authClients=true", "needs tls.secret"), ("config.maxmemory=2Gi", "write 2gb"),
+            ("fullnameOverride=1c", "begin with a letter"),
         ]:
             ended = render(value)
             self.assertNotEqual(ended.returncode, 0, value)

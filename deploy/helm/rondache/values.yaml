@@ -25,8 +25,7 @@ auth:
   # A secret of your own with the keys `password` and `cluster-secret`, and perhaps `second-password`. Tools that only
   # render the chart, such as Argo CD, need it: they would make new random values each time.
   existingSecret: ""
-  # Further users, such as "shop on >a-password ~shop:* +@all -@dangerous". A user that you remove here stays in the
-  # cluster: turn it `off` instead.
+  # Further users, such as "shop on >a-password ~shop:* +@all -@dangerous".
   users: []
   # Instead of `users`: a secret of your own with these lines in the key `users.acl`, each after the word `user`.
   usersSecret: ""
@@ -47,7 +46,8 @@ zone:
   # One zone for all pods.
   name: ""
 
-# A volume keeps users, rules and functions when all pods restart. It holds no keys.
+# A volume keeps users, rules and functions when all pods restart. It holds no keys. Kubernetes cannot add
+# one to a running release.
 persistence:
   enabled: false
   size: 1Gi

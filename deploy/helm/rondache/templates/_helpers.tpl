@@ -59,7 +59,12 @@ tls-replica: 9380
 {{- $_ := set $own "join" (printf "%s-nodes" (include "rondache.name" .)) -}}
 {{- $_ := set $own "cluster-secret-file" "/secrets/cluster-secret" -}}
 {{- $_ := set $own "unixsocket" "/run/rondache/socket" -}}
-{{- if or .Values.auth.users .Values.auth.usersSecret }}{{ $_ := set $own "aclfile" "/secrets/users.acl" }}{{ end -}}
+{{- if or .Values.auth.users .Values.auth.usersSecret -}}
+  {{- $_ := set $own "aclfile" "/secrets/users.acl" -}}
+{{- else -}}
+  {{- /* An empty list ends the users that the values had before. */ -}}
+  {{- $_ := set $own "user" list -}}
+{{- end -}}
 {{- if .Values.tls.secret -}}
   {{- $own = merge $own (dict "tls-port" 6380 "tls-cert-file" "/tls/tls.crt" "tls-key-file" "/tls/tls.key") -}}
   {{- $_ := set $own "tls-auth-clients" (ternary "yes" "no" .Values.tls.authClients) -}}

@@ -2,9 +2,15 @@
 {{- if lt (include "rondache.memoryMi" . | int) 128 }}
   {{- fail "memory must be 128Mi or more" }}
 {{- end }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]*$" (include "rondache.name" .)) }}
+  {{- fail "the name of a service must begin with a letter, and have no dot: set fullnameOverride" }}
+{{- end }}
 {{- $owned := dict "requirepass" "auth.password" "requirepass-file" "auth.existingSecret" "user" "auth.users" "aclfile" "auth.usersSecret" }}
 {{- $owned = merge $owned (dict "cluster-secret" "auth.existingSecret" "cluster-secret-file" "auth.existingSecret" "zone" "zone.name") }}
-{{- range $name, $_ := .Values.config }}
+{{- range $name, $value := .Values.config }}
+  {{- if regexMatch "^[0-9.]+[KMGT]i$" (toString $value) }}
+    {{- fail (printf "config.%s has the units of Redis: write 2gb for 2Gi" $name) }}
+  {{- end }}
   {{- with get $owned $name }}
     {{- fail (printf "config.%s is set by the chart: use %s instead" $name .) }}
   {{- end }}
@@ -26,11 +32,14 @@
 {{- if gt (int .Values.autoscaling.minNodes) (int .Values.autoscaling.maxNodes) }}
   {{- fail "autoscaling.minNodes must not be above autoscaling.maxNodes" }}
 {{- end }}
-{{- /* Without a connection to Kubernetes nothing can be looked up. Every namespace has this ConfigMap. */ -}}
+{{- /* Every namespace has this ConfigMap. Without it nothing can be looked up, and the pod's events name what is missing. */ -}}
 {{- if lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt" }}
   {{- $needs := list (list "auth.existingSecret" .Values.auth.existingSecret "password" "cluster-secret") }}
   {{- $needs = append $needs (list "auth.usersSecret" .Values.auth.usersSecret "users.acl") }}
   {{- $needs = append $needs (list "tls.secret" .Values.tls.secret "tls.crt" "tls.key") }}
+  {{- if .Values.tls.authClients }}
+    {{- $needs = append $needs (list "tls.authClients" .Values.tls.secret "tls.crt" "tls.key" "ca.crt") }}
+  {{- end }}
   {{- range $need := $needs }}
     {{- with $name := index $need 1 }}
       {{- $data := (lookup "v1" "Secret" $.Release.Namespace $name).data | default dict }}

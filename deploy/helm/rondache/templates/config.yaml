@@ -10,7 +10,7 @@ data:
     case $RONDACHE_ADVERTISE in *:*) any='[::]' RONDACHE_BIND=':: 0.0.0.0' ;; *) any=0.0.0.0 ;; esac
     export RONDACHE_ADMIN_LISTEN=$any:8379 RONDACHE_BUS_LISTEN=$any:16379
     if [ -s /run/rondache/zone ]; then RONDACHE_ZONE=$(cat /run/rondache/zone); fi
-    grep --no-filename . /secrets/*password >/run/rondache/passwords
+    { cat /secrets/password; echo; cat /secrets/second-password 2>/dev/null || true; } >/run/rondache/passwords
     exec rondache --config /config/rondache.toml --requirepass-file /run/rondache/passwords
 {{- if not .Values.auth.existingSecret }}
 ---

@@ -121,7 +121,13 @@ spec:
         - name: secrets
           projected:
             sources:
-              - secret: { name: {{ include "rondache.secretName" . }} }
+              - secret:
+                  name: {{ include "rondache.secretName" . }}
+                  items: [{ key: password, path: password }, { key: cluster-secret, path: cluster-secret }]
+              - secret:
+                  name: {{ include "rondache.secretName" . }}
+                  items: [{ key: second-password, path: second-password }]
+                  optional: true
               {{- if or .Values.auth.users .Values.auth.usersSecret }}
               - secret:
                   name: {{ .Values.auth.usersSecret | default (printf "%s-users" $name) }}
