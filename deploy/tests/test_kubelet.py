@@ -21,6 +21,15 @@ WRITING_S = int(os.environ.get("TEST_SECONDS", 180))
 
 
 class Kubelet(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq")
+        root = kubernetes.prepare_guest()
+        machine.isolate()
+        kubernetes.start_control_plane(cls.addClassCleanup)
+        kubernetes.start_guest(cls.addClassCleanup, root)
+        cls.endpoints = kubernetes.Endpoints(cls.addClassCleanup)
+
     def deploy(self, *values, nodes=3):
         run("helm", "upgrade", "--install", "rondache", CHART, *(f"--set={value}" for value in [*VALUES, *values]))
         self.settle(nodes)
@@ -37,6 +46,9 @@ class Kubelet(unittest.TestCase):
         is_whole = lambda: self.status()["live_members"] == nodes and all(fetch(f"http://{host}:8379/healthz") for host in self.hosts())
         wait_until("all slots have their replicas", lambda: len(self.hosts()) == nodes and is_whole(), 600, pause=2)
 
+    def password(self):
+        return base64.b64decode(get("secret", "rondache")["data"]["password"]).decode()
+
     def accepts(self, password):
         def at(host):
             try:
@@ -47,18 +59,14 @@ class Kubelet(unittest.TestCase):
 
         return {at(host) for host in self.hosts()}
 
-    def test_chart_is_installed_scaled_restarted_and_filled(self):
-        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq")
-        root = kubernetes.prepare_guest()
-        machine.isolate()
-        kubernetes.start_control_plane(self.addCleanup)
-        kubernetes.start_guest(self.addCleanup, root)
-        self.endpoints = kubernetes.Endpoints(self.addCleanup)
+    def setUp(self):
         step("installing")
         self.deploy()
         self.assertEqual({member["zone"] for member in self.status()["members"]}, {"north"})
+
+    def test_no_request_fails_while_the_cluster_changes(self):
         step(kubectl("exec", "rondache-0", "--container=rondache", "--", "rondache", "status", "--node=/run/rondache/socket"))
-        old = base64.b64decode(get("secret", "rondache")["data"]["password"]).decode()
+        old = self.password()
         load = Load(self.hosts, old)
         self.addCleanup(load.stop)
 
@@ -79,9 +87,9 @@ class Kubelet(unittest.TestCase):
         self.deploy("auth.password=new")
         wait_until("no node accepts the old password", lambda: self.accepts(old) == {False})
         load.check("password changed")
-        load.stop()
 
-        self.fill("new")
+    def test_writes_of_changing_sizes_get_no_pod_killed(self):
+        self.fill(self.password())
         states = [state for pod in get("pods")["items"] for state in pod["status"]["containerStatuses"]]
         self.assertEqual([(state["restartCount"], state["ready"]) for state in states], [(0, True)] * 3, states)
 

@@ -73,13 +73,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns pages to the system that have been free for a moment. The allocator itself would keep up to 4 MB in each
-/// arena.
+/// Returns pages to the system that have been free for a moment, or all free ones. The allocator itself would keep up to
+/// 4 MB in each arena.
 #[allow(unsafe_code, reason = "the allocator's own interface")]
-fn return_free_pages() {
+fn return_free_pages(returns_all: bool) {
+    let name = if returns_all { c"arena.4096.purge" } else { c"arena.4096.decay" };
     // SAFETY: the name is a C string, and what it names takes and returns no value. 4096 stands for all arenas.
     unsafe {
-        tikv_jemalloc_sys::mallctl(c"arena.4096.decay".as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0);
+        tikv_jemalloc_sys::mallctl(name.as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0);
     }
 }
 

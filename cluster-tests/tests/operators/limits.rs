@@ -86,6 +86,26 @@ fn node_evicts_below_the_memory_limit_of_its_container() {
 
 #[test]
 #[ignore = "needs optimised nodes"]
+fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container() {
+    let _alone = alone();
+    let cgroup = match Cgroup::with_memory(256 << 20) {
+        Ok(cgroup) => cgroup,
+        Err(error) => return say_skipped(format_args!("needs a cgroup with a memory limit: {error}")),
+    };
+    let node = start_after(&format!("echo $$ > {}/cgroup.procs", cgroup.0.display()));
+    let mut wire = node.wire();
+    fill(&mut wire, 0..150_000, 1000);
+    // Every tenth key is in use, so evictions leave no page empty.
+    let hot: Vec<String> = (0..150_000).step_by(10).map(|key| format!("key:{key}")).collect();
+    for round in 0..40 {
+        assert!(wire.text(&format!("TOUCH {}", hot.join(" "))).parse::<u32>().is_ok());
+        fill(&mut wire, 1_000_000 + round * 1000..1_001_000 + round * 1000, 20_000);
+    }
+    assert!(evicted(&node) > 100_000);
+}
+
+#[test]
+#[ignore = "needs optimised nodes"]
 fn small_node_that_joins_large_ones_costs_no_key() {
     let _alone = alone();
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "300mb"]);

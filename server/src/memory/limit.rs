@@ -43,6 +43,8 @@ pub(super) struct Limit {
     resident_bytes: u64,
     tolerated_bytes: u64,
     excess_bytes: u64,
+    /// What the container's limit allows: see `ceiling`.
+    cap_bytes: Option<u64>,
 }
 
 impl Limit {
@@ -71,8 +73,20 @@ impl Limit {
         self.excess_bytes = (self.excess_bytes * (LOOKS - 1) + excess) / LOOKS;
     }
 
+    pub(super) fn set_cap(&mut self, bytes: u64) {
+        self.cap_bytes = Some(bytes);
+    }
+
+    pub(super) fn is_capped(&self) -> bool {
+        self.bytes() < self.uncapped_bytes()
+    }
+
     /// The limit for the threads' allocated memory. 0: no limit.
     pub(super) fn bytes(&self) -> u64 {
+        self.uncapped_bytes().min(self.cap_bytes.unwrap_or(u64::MAX))
+    }
+
+    fn uncapped_bytes(&self) -> u64 {
         if self.maxmemory_bytes == 0 {
             return 0;
         }

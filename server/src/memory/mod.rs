@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `meters` | how much memory the node's threads have allocated |
 //! | `limit` | how much they may allocate |
+//! | `ceiling` | keeps the process below its container's limit |
 //! | `pressure` | divides eviction between the node's own keys and its replicas |
 //! | `freeing` | frees flushed keys and large collections in the background |
 //!
@@ -11,6 +12,7 @@
 //! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
 //! the control thread evicts keys (`runtime/evicting.rs`).
 
+mod ceiling;
 mod freeing;
 mod limit;
 mod meters;
@@ -33,7 +35,7 @@ use rondache_store::{
 };
 use tikv_jemalloc_ctl::{epoch, stats};
 
-use self::{freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
+use self::{ceiling::Ceiling, freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
 use crate::{
     config::settings::{EvictionPolicy, Settings},
     system::os,
@@ -41,6 +43,9 @@ use crate::{
 
 /// The number of keys that a sampled policy compares for each eviction.
 const SAMPLES: usize = 16;
+
+/// See [`Memory::long_evictions`].
+const LONG_EVICTION_KEYS: u64 = 1024;
 
 /// The largest step by which the limit in force falls.
 const PORTION_BYTES: u64 = 256 * 1024;
@@ -62,6 +67,7 @@ pub struct Memory {
     meters: Meters,
     freeing: Freeing,
     pressure: Pressure,
+    ceiling: Ceiling,
     limit: Mutex<Limit>,
     /// The limit in force. 0: no limit. Only written while `limit` is locked.
     limit_bytes: AtomicU64,
@@ -69,12 +75,14 @@ pub struct Memory {
     client_bytes_max: AtomicU64,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
+    /// Grows while a single write evicts very many keys, which is progress although no command ends.
+    pub(crate) long_evictions: AtomicU64,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
     /// Whether huge pages are to be enabled once the node uses enough memory.
     awaits_huge_pages: AtomicBool,
-    /// Returns free pages to the system.
-    return_free_pages: OnceLock<fn()>,
+    /// Returns free pages to the system: those that have been free for a moment, or with `true` all.
+    return_free_pages: OnceLock<fn(bool)>,
 }
 
 impl Memory {
@@ -163,7 +171,14 @@ impl Memory {
     /// Evicts keys until there is room. Returns `false` if the policy permits no further eviction. `ks` must not hold a
     /// shard.
     pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
-        while !self.has_room() {
+        if self.has_room() {
+            return true;
+        }
+        self.note_written(self.held().by_keys().saturating_sub(self.limit_bytes.load(Relaxed)));
+        for count in (1_u64..).take_while(|_| !self.has_room()) {
+            if count.is_multiple_of(LONG_EVICTION_KEYS) {
+                self.long_evictions.fetch_add(1, Relaxed);
+            }
             if self.freeing.await_progress() {
                 continue;
             }
@@ -192,7 +207,8 @@ impl Memory {
 
     /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
     /// huge pages are disabled, and are to be enabled when they are useful. `return_free_pages` is called every 100 ms.
-    pub fn own_process(&self, awaits_huge_pages: bool, return_free_pages: fn()) {
+    pub fn own_process(&self, awaits_huge_pages: bool, return_free_pages: fn(bool)) {
+        os::container_bytes().into_iter().for_each(|bytes| self.ceiling.fit(bytes));
         self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
         // It is always the same function, so a second call changes nothing.
         let _ = self.return_free_pages.set(return_free_pages);
@@ -207,8 +223,9 @@ impl Memory {
             os::allow_huge_pages(true);
         }
         if let Some(return_free_pages) = self.return_free_pages.get() {
-            return_free_pages();
+            return_free_pages(false);
         }
+        self.measure_ceiling();
         self.tick_pressure();
         if !self.is_limited() || epoch::advance().is_err() {
             return;

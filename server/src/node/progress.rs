@@ -78,13 +78,13 @@ pub(crate) struct StallWatch {
 
 impl StallWatch {
     /// Checks all workers. Must be called every [`BEAT_INTERVAL_MS`]. Returns whether one is stalled.
-    fn look(&mut self, progress: &Progress, suspicion_ms: u64) -> bool {
+    fn look(&mut self, progress: &Progress, evictions: u64, suspicion_ms: u64) -> bool {
         let workers = progress.workers.lock();
         self.seen.resize(workers.len(), ([0; 2], 0));
         let mut looks_max = 0;
         for (stats, (seen, looks)) in workers.iter().zip(&mut self.seen) {
             // Check the commands, too: under load, a runtime may execute many of them before it handles its timers.
-            let now = [stats.beats.get() + progress.script_beats.load(Relaxed), stats.executed.get()];
+            let now = [stats.beats.get() + progress.script_beats.load(Relaxed) + evictions, stats.executed.get()];
             *looks = if now == *seen { *looks + 1 } else { 0 };
             *seen = now;
             looks_max = looks_max.max(*looks);
@@ -100,7 +100,10 @@ impl StallWatch {
         let settings = node.settings.load();
         let suspicion_ms = settings.cluster.suspicion_ms;
         // Workers that have ended have no more beats.
-        let mut is_stalled = || !node.shutdown.is_cancelled() && self.look(&node.progress, suspicion_ms);
+        let mut is_stalled = || {
+            !node.shutdown.is_cancelled()
+                && self.look(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
+        };
         // Without replicas a failover would lose the node's keys, which is worse than a slow command.
         if !is_stalled() || settings.cluster.replicas == 0 {
             return;
@@ -131,7 +134,7 @@ mod tests {
         let mut watch = StallWatch::default();
         let mut look = |beating: &[usize]| {
             beating.iter().for_each(|worker| workers[*worker].beats.add(1));
-            watch.look(&progress, SUSPICION_MS)
+            watch.look(&progress, 0, SUSPICION_MS)
         };
         assert!(!look(&[0, 1]));
         for _ in 0..LOOKS_MAX {

@@ -167,6 +167,7 @@ impl Applier {
         acks: &mut Vec<u8>,
     ) -> Result<(), ReplicateError> {
         let node: &Node = &self.replication.node;
+        node.memory.note_written(records.len() as u64);
         let settings = node.settings.load();
         let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: true };
         let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
@@ -314,11 +315,12 @@ impl Frame<'_, '_, '_> {
         self.scratch.refused.push(slot);
         let is_owners = self.is_owners(slot);
         let routing = &self.replication.node.cluster.routing;
+        let lacks_memory = self.replication.node.memory.is_breached();
         let at = self.control(slot, |control| {
             if !is_owners && !control.follows(epoch) {
                 return control.position();
             }
-            let (at, was_replica) = control.abandon(reason == Refusal::Diverged);
+            let (at, was_replica) = control.abandon(reason == Refusal::Diverged || lacks_memory);
             if was_replica {
                 routing.forget_replica(slot);
             }
@@ -367,6 +369,9 @@ impl Frame<'_, '_, '_> {
         if !is_valid && !is_empty {
             return Err(Refusal::Diverged);
         }
+        if self.replication.node.memory.is_breached() && spec.flags.contains(Flags::DENYOOM) {
+            return Err(Refusal::NoCopy);
+        }
         let shard = usize::from(head.slot) % SHARDS;
         let ks = &mut *self.executor.ks;
         ks.hold_one(shard);
@@ -397,6 +402,9 @@ impl Frame<'_, '_, '_> {
         let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
         if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
             return Err(Refusal::Diverged);
+        }
+        if self.replication.node.memory.is_breached() {
+            return Err(Refusal::NoCopy);
         }
         let limits = &self.executor.settings.encoding;
         let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {

@@ -59,12 +59,19 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
             "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
         );
     }
+    if node.memory.is_capped() {
+        node.cluster.problems.raise(
+            problems::RECENT,
+            "this node holds less than maxmemory allows, because its process is near its container's limit".to_owned(),
+            "that passes if values have changed their size; otherwise raise the limit, or lower maxmemory-clients",
+        );
+    }
     let fits =
         |limit: u64| (1..=limit.saturating_sub(PROCESS_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes);
     if let Some(limit) = os::container_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
         raise(
             format!("maxmemory does not keep this node below its container's memory limit of {}", human_size(limit)),
-            "the kernel will kill it when it is full: lower maxmemory, or leave it unset",
+            "the kernel may kill it when it is full: lower maxmemory, or leave it unset",
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{ffi::CStr, fs, io, path::Path, sync::OnceLock, time::Duration};
 
-use rustix::{net::SendFlags, thread::disable_transparent_huge_pages, time::ClockId};
+use rustix::{net::SendFlags, param::page_size, thread::disable_transparent_huge_pages, time::ClockId};
 use socket2::Socket;
 
 /// A clock that cannot be set, and that also counts while the machine sleeps.
@@ -53,8 +53,19 @@ pub fn processor_time() -> [Duration; 2] {
 /// The resident memory of this process.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
-    let pages: u64 = fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    resident().map(|[all, _]| all)
+}
+
+/// The part of [`resident_bytes`] that is in no file, so that the kernel cannot drop it.
+#[must_use]
+pub fn private_bytes() -> Option<u64> {
+    resident().map(|[all, in_files]| all.saturating_sub(in_files))
+}
+
+fn resident() -> Option<[u64; 2]> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let mut bytes = statm.split(' ').skip(1).map(|pages| Some(pages.parse::<u64>().ok()? * page_size() as u64));
+    Some([bytes.next()??, bytes.next()??])
 }
 
 /// The memory of the machine.

@@ -44,6 +44,12 @@ pub fn resident_bytes() -> Option<u64> {
     tikv_jemalloc_ctl::stats::resident::read().ok().map(|bytes| bytes as u64)
 }
 
+/// The same as [`resident_bytes`].
+#[must_use]
+pub fn private_bytes() -> Option<u64> {
+    resident_bytes()
+}
+
 /// The memory of the machine is not known.
 #[must_use]
 pub fn machine_bytes() -> Option<u64> {
