@@ -162,6 +162,8 @@ struct Buffer {
     records_acked: u64,
     /// For each slot: the last frame with a record that the replica refused. At most one entry per slot.
     refused: BTreeMap<u16, u64>,
+    /// The last frame that an overflow has discarded. Later acknowledgements say nothing about it.
+    discarded: u64,
     /// Events that are reported when their position is acknowledged. At most two per slot.
     marks: VecDeque<(u64, StreamEvent)>,
     events: Vec<StreamEvent>,
@@ -199,6 +201,7 @@ impl Outgoing {
             records: 0,
             records_acked: 0,
             refused: BTreeMap::new(),
+            discarded: 0,
             marks: VecDeque::new(),
             events: Vec::new(),
             waiting: Vec::new(),
@@ -429,8 +432,12 @@ impl Outgoing {
     /// Whether the replica has the records of a slot up to `position`.
     #[must_use]
     pub fn is_applied(&self, slot: u16, position: u64) -> bool {
-        let is_refused = || self.buffer.lock().refused.get(&slot).is_some_and(|refused| *refused >= position);
-        self.acked() >= position && !is_refused()
+        let is_lost = || {
+            let buffer = self.buffer.lock();
+            (1..=buffer.discarded).contains(&position)
+                || buffer.refused.get(&slot).is_some_and(|refused| *refused >= position)
+        };
+        self.acked() >= position && !is_lost()
     }
 
     /// The last position that the replica has applied or refused.
@@ -578,7 +585,7 @@ impl Buffer {
         self.marks.clear();
         self.records_acked = self.records;
         // Skip the open frame's position, so that the replica notices a gap.
-        self.sent = self.next;
+        (self.sent, self.discarded) = (self.next, self.next);
         self.next += 1;
     }
 }

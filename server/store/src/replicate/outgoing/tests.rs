@@ -120,6 +120,17 @@ fn overflow_loses_the_replicas_and_leaves_a_gap() {
 }
 
 #[test]
+fn acknowledgement_after_an_overflow_confirms_no_discarded_record() {
+    let stream = stream(1 << 20);
+    let discarded = beat(&stream, 1).unwrap().position;
+    stream.break_off();
+    let later = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap().position;
+    taken(&stream);
+    stream.acknowledge(later);
+    assert_eq!([discarded, later].map(|position| stream.is_applied(0, position)), [false, true]);
+}
+
+#[test]
 fn replica_with_a_lower_position_than_before_is_lost() {
     let stream = stream(1 << 20);
     beat(&stream, 1).unwrap();
