@@ -88,18 +88,26 @@ fn node_evicts_below_the_memory_limit_of_its_container() {
 #[ignore = "needs optimised nodes"]
 fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container() {
     let _alone = alone();
-    let cgroup = match Cgroup::with_memory(256 << 20) {
+    let cgroup = match Cgroup::with_memory(200 << 20) {
         Ok(cgroup) => cgroup,
         Err(error) => return say_skipped(format_args!("needs a cgroup with a memory limit: {error}")),
     };
-    let node = start_after(&format!("echo $$ > {}/cgroup.procs", cgroup.0.display()));
+    let node =
+        start_after(&format!("echo $$ > {}/cgroup.procs && export RONDACHE_MAXMEMORY=150mb", cgroup.0.display()));
     let mut wire = node.wire();
-    fill(&mut wire, 0..150_000, 1000);
-    // Every tenth key is in use, so evictions leave no page empty.
-    let hot: Vec<String> = (0..150_000).step_by(10).map(|key| format!("key:{key}")).collect();
-    for round in 0..40 {
-        assert!(wire.text(&format!("TOUCH {}", hot.join(" "))).parse::<u32>().is_ok());
-        fill(&mut wire, 1_000_000 + round * 1000..1_001_000 + round * 1000, 20_000);
+    let touch = |keys: Vec<u32>| {
+        let keys: Vec<String> = keys.iter().map(|key| format!("key:{key}")).collect();
+        let reply = node.wire().query(&[&["TOUCH".to_owned()], &keys[..]].concat()).expect("the node lives");
+        assert!(reply.as_error().is_none(), "{reply:?}");
+    };
+    fill(&mut wire, 0..140_000, 900);
+    for first in (1_000_000..1_020_000).step_by(100) {
+        // Every fourth small value is in use, so evictions leave no page empty.
+        if first % 500 == 0 {
+            touch((0..140_000).step_by(4).collect());
+        }
+        fill(&mut wire, first..first + 100, 20_000);
+        touch((first..first + 100).collect());
     }
     assert!(evicted(&node) > 100_000);
 }
