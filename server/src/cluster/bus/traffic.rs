@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rondache_protocol::bus::identity::Identity;
 
 /// One counter for each connection. Bound: the open connections, and those that were closed since the last
-/// [`Traffic::take`].
+/// reading.
 #[derive(Debug, Default)]
 pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 
