@@ -157,7 +157,7 @@ impl Node {
     /// # Errors
     /// An address is in use or does not belong to this machine, or the system refuses a thread.
     pub fn start(mut settings: Settings) -> Result<RunningNode, StartError> {
-        let (seeds, tls) = prepare(&mut settings)?;
+        let seeds = prepare(&mut settings)?;
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
@@ -169,6 +169,8 @@ impl Node {
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
+        // Again, because it remembers the settings, which have their real ports now.
+        let tls = Loaded::load(&settings)?;
         limits::fit_files(&mut settings);
         log_differences_from_redis(&settings);
         let node = Self::new(settings);
@@ -289,11 +291,12 @@ pub fn enter_dir(settings: &Settings) -> Result<(), StartError> {
     })
 }
 
-/// Reads the files that the settings name, and checks that the settings fit together. Uses no network.
+/// Reads the files that the settings name, and checks that the settings fit together. Uses no network. Returns
+/// the seeds.
 ///
 /// # Errors
 /// The first reason why no node can run with them.
-pub fn prepare(settings: &mut Settings) -> Result<(Vec<Seed>, Option<Loaded>), StartError> {
+pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
     load_users(settings)?;
     let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
     if !seeds.is_empty() {
@@ -308,7 +311,8 @@ pub fn prepare(settings: &mut Settings) -> Result<(Vec<Seed>, Option<Loaded>), S
         rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
             .map_err(|errno| StartError::AuditLog { path: path.to_owned(), source: errno.into() })?;
     }
-    Ok((seeds, Loaded::load(settings)?))
+    Loaded::load(settings)?;
+    Ok(seeds)
 }
 
 /// Reads the ACL file, if there is one.
