@@ -25,14 +25,16 @@ impl Formed {
         Self::launch(1, change)
     }
 
-    /// Starts nodes with one replica per slot, and waits until every slot has it.
+    /// Starts nodes with one replica per slot, and waits until every slot has it and none moves any more.
     pub(crate) fn start(count: usize, change: impl Fn(&mut Settings)) -> Self {
         let formed = Self::launch(count, change);
         formed.wait_until("every node owns slots, and every slot has a copy", |formed| {
             let slots = || 0..SLOTS;
             let owns = |at| slots().filter(|slot| formed.owner(*slot) == Some(at)).count();
             let fair = usize::from(SLOTS) / count;
-            (0..count).all(|at| owns(at) * 2 > fair)
+            let statuses = || formed.nodes.iter().map(|running| running.node().cluster_status());
+            statuses().all(|status| status.is_settled && status.live_members as usize == count)
+                && (0..count).all(|at| owns(at) * 2 > fair)
                 && slots().all(|slot| formed.owner(slot).is_some() && formed.copy(slot).is_some())
         });
         formed

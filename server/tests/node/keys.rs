@@ -102,7 +102,7 @@ fn conditions_decide_whether_a_deadline_is_set() {
 }
 
 #[test]
-fn a_relative_ttl_is_shortened_and_an_absolute_deadline_is_not() {
+fn expire_and_absolute_deadlines_get_no_jitter() {
     let node = NodeProcess::alone(&[]);
     let connection = &mut node.connect();
     for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
@@ -111,7 +111,7 @@ fn a_relative_ttl_is_shortened_and_an_absolute_deadline_is_not() {
     }
     let ttls: BTreeSet<i64> =
         ["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| integer(connection, &format!("PTTL {key}"))).into();
-    assert!(ttls.len() > 1 && ttls.iter().all(|ttl_ms| (89_000_000..=100_000_000).contains(ttl_ms)), "{ttls:?}");
+    assert!(ttls.iter().all(|ttl_ms| (99_900_000..=100_000_000).contains(ttl_ms)), "{ttls:?}");
     call::<()>(connection, "PEXPIREAT a 4102444800123");
     assert_eq!(integer(connection, "PEXPIRETIME a"), 4_102_444_800_123);
 }
