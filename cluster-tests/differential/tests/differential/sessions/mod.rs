@@ -196,6 +196,7 @@ impl Pair {
         self.rondache.send(step);
         // A killed connection may track keys for a moment longer, which shows if it redirects.
         let may_invalidate_more = self.owner.is_some() || blocked.contains(&None);
+        let mut replies = Vec::new();
         // The sender is first: its barrier shows that the step has run.
         for at in (0..CONNECTIONS).map(|offset| (sender + offset) % CONNECTIONS) {
             if blocked[at] == Some(true) {
@@ -204,7 +205,11 @@ impl Pair {
             }
             let (expected, found) = self.compare_connection(step, at, blocked[at].is_none(), may_invalidate_more)?;
             if at == sender {
-                self.dropped[cache].retain(|key| !fills_cache(step, key, &expected.replies));
+                replies.clone_from(&expected.replies);
+            }
+            // Only after the comparison: the step may have written the key before it read it.
+            if at == cache {
+                self.dropped[at].retain(|key| !fills_cache(step, key, &replies));
             }
             self.dropped[at].retain(|key| !expected.invalidated.contains_key(key));
             let stays_dropped = |(key, replies_before): &(String, usize)| match step.last_read_of(key) {
@@ -213,7 +218,10 @@ impl Pair {
                 }
                 _ => !expected.invalidated.contains_key(key),
             };
-            self.dropped[at].extend(found.invalidated.clone().into_iter().filter(stays_dropped).map(|(key, _)| key));
+            // After a FLUSHDB each node invalidates all keys, and the last of them may do so some steps later.
+            let all = found.invalidated.get("*").into_iter().flat_map(|before| steps::keys().map(|key| (key, *before)));
+            let invalidated = found.invalidated.clone().into_iter().chain(all);
+            self.dropped[at].extend(invalidated.filter(stays_dropped).map(|(key, _)| key));
         }
         for at in (0..CONNECTIONS).filter(|at| blocked[*at].is_none()) {
             self.valkey.clients[at] = Client::connect(self.valkey.addr, PATIENCE);

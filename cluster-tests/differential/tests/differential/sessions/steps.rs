@@ -9,6 +9,11 @@ pub(super) const CONNECTIONS: usize = 4;
 pub(super) const TAG: &str = "{t}";
 const STEPS: usize = 40;
 
+/// Every key that a session can name.
+pub(super) fn keys() -> impl Iterator<Item = String> {
+    "slhezxp".chars().flat_map(|kind| [1, 2].map(|number| format!("{TAG}{kind}{number}")))
+}
+
 /// Runs before each session.
 pub(super) const SETUP: [&str; 3] = [
     "FLUSHALL",
