@@ -28,6 +28,11 @@ impl From<ClientError> for BackendError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token(pub Bytes);
 
+impl Token {
+    /// What a server without leases gives to every process. The value is then stored with [`Backend::set`].
+    pub const UNCHECKED: Self = Self(Bytes::new());
+}
+
 /// A key that a process wants to load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -79,7 +84,7 @@ pub trait Backend: Send + Sync + 'static {
 
 impl Backend for Client {
     async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, BackendError> {
-        // Under a rule of the shield GET may wait for a slow load, which would look like a cache that does not reply.
+        // A key of another type counts as missing for MGET, and is an error for GET.
         let mut values: Vec<Option<Bytes>> = self.query(Cmd::new("MGET").arg(&key[..])).await?;
         Ok(values.pop().flatten())
     }
@@ -98,8 +103,14 @@ impl Backend for Client {
 
     async fn fetch(&self, key: &Bytes, lease: Duration) -> Result<Fetched, BackendError> {
         let cmd = Cmd::new("FETCH").arg(&key[..]).arg("WAIT").arg(0).arg("RENEW").arg("LEASE").arg(px(lease));
-        let (value, token, _): (Option<Bytes>, Option<Bytes>, i64) = self.query(cmd).await?;
-        Ok(Fetched::new(value, token.map(Token)))
+        match self.query::<(Option<Bytes>, Option<Bytes>, i64)>(cmd).await {
+            Ok((value, token, _)) => Ok(Fetched::new(value, token.map(Token))),
+            // Valkey and Redis.
+            Err(ClientError::Server(error)) if error.text().contains("unknown command") => {
+                Ok(Fetched::new(None, Some(Token::UNCHECKED)))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn fill(&self, key: &Bytes, token: &Token, value: Vec<u8>, ttl: Duration) -> Result<bool, BackendError> {

@@ -8,7 +8,8 @@
 //! gives it to one process at a time, and it becomes void when the key is changed or deleted. So a value that was loaded
 //! before a change is never stored after it.
 //!
-//! A token is not a lock. If its holder has died or takes too long, another process gets the next one.
+//! A token is not a lock. If its holder has died or takes too long, another process gets the next one. The first value
+//! that arrives is stored.
 
 use std::{error::Error, future::Future, sync::Arc, time::Duration};
 
@@ -42,12 +43,18 @@ pub(super) struct Load {
 /// Whether and how the loaded value may be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// Store the value unconditionally, because leases are turned off.
+    /// Store the value unconditionally, because leases are turned off, or the server has none.
     Always,
     /// Store the value with this token, unless the key has changed.
     Token(Token),
     /// Do not store the value: the cache could not be read, or another process will store it.
     Nothing,
+}
+
+impl From<Token> for Claim {
+    fn from(token: Token) -> Self {
+        if token == Token::UNCHECKED { Self::Always } else { Self::Token(token) }
+    }
 }
 
 /// The outcome of a claim.
@@ -155,6 +162,11 @@ impl Load {
                     waiters.hand_out(value, Err(CacheError::Encode(error)));
                 }
             },
+            // This process may have taken the load over from one that was only slow.
+            Err(error @ CacheError::TimedOut(_)) => match self.read_again::<B, C, T>(shared, leader.key()).await {
+                Some(envelope) => waiters.share::<C>(envelope, &self.options),
+                None => waiters.fail(error),
+            },
             Err(error) => waiters.fail(error),
         }
         shared.store(leader, claim, to_store).await;
@@ -182,7 +194,7 @@ impl Load {
                 return Claimed::Filled(envelope);
             }
             match token {
-                Some(token) => return Claimed::Load(Claim::Token(token)),
+                Some(token) => return Claimed::Load(token.into()),
                 None if self.refreshes_ms.is_some() => return Claimed::Elsewhere,
                 None if Instant::now() >= patience => return Claimed::Load(Claim::Nothing),
                 None => {}

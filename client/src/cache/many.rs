@@ -286,7 +286,7 @@ impl<B: Backend, T: Send + 'static> Batch<B, T> {
                 return Claim::Nothing;
             }
             let fetched = self.shared.fetch(led.leader.key(), lease.wait).await;
-            fetched.ok().and_then(|fetched| fetched.token).map_or(Claim::Nothing, Claim::Token)
+            fetched.ok().and_then(|fetched| fetched.token).map_or(Claim::Nothing, Claim::from)
         });
         join_all(claims).await
     }

@@ -48,7 +48,8 @@ pub struct LoadOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseOptions {
-    /// How long a process has to load the value before another one may load it, too. Default 2 s.
+    /// How long a process has to load the value before another one may load it, too. The server's `LEASE` applies
+    /// if it is shorter. Default 5 s.
     pub wait: Duration,
     /// The interval at which the process checks whether the value is there. Default 20 ms.
     pub poll: Duration,
@@ -56,7 +57,7 @@ pub struct LeaseOptions {
 
 impl Default for LeaseOptions {
     fn default() -> Self {
-        Self { wait: Duration::from_secs(2), poll: Duration::from_millis(20) }
+        Self { wait: Duration::from_secs(5), poll: Duration::from_millis(20) }
     }
 }
 

@@ -40,6 +40,7 @@ const WITHOUT: &[(&str, &str)] = &[
     ("fetch", "Cache::get_or_load"),
     ("fill", "Cache::get_or_load"),
     ("release", "Cache::get_or_load"),
+    ("invalidate", "for operators and deployments"),
     ("scan", "Client::scan"),
     ("sscan", "Client::sscan"),
     ("zscan", "Client::zscan"),

@@ -83,7 +83,8 @@ fn greeting(link: &LinkConfig) -> Vec<(Cmd, bool)> {
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
         // Requests a push message when slots move. Other servers return an error, and only send redirections.
-        (Cmd::new("CLIENT").arg("CAPA").arg("topology"), false),
+        // Many callers share the connection, so no read must wait for another client's load.
+        (Cmd::new("CLIENT").arg("CAPA").arg("topology").arg("shared"), false),
     ];
     if link.db != 0 {
         commands.push((Cmd::new("SELECT").arg(link.db), true));

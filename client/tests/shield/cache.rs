@@ -154,9 +154,9 @@ async fn a_slow_load_of_another_process_does_not_look_like_a_failed_cache() {
 #[tokio::test]
 async fn a_value_that_the_node_finds_due_is_loaded_again() {
     let node = TestNode::start();
-    let cache = under_rule(&node, "EARLY 25s JITTER 0").await;
+    let cache = under_rule(&node, "EARLY 20s JITTER 0").await;
     assert!(cache.put("user:7", &1, &options()).await.is_ok());
-    assert!(cache.backend().query::<i64>(Cmd::new("EXPIRE").arg("user:7").arg(24)).await.is_ok());
+    assert!(cache.backend().query::<i64>(Cmd::new("EXPIRE").arg("user:7").arg(19)).await.is_ok());
     let load = || async { Ok::<_, io::Error>(2) };
     until("it is renewed", async || cache.get_or_load("user:7", &options(), load).await.ok() == Some(2)).await;
 }

@@ -46,7 +46,8 @@ pub enum Merge {
     Counts,
     /// The first reply that is not null (RANDOMKEY).
     First,
-    /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots.
+    /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots. A number of
+    /// keys may follow in eight bytes, which is added up (INVALIDATE).
     Flushed,
     /// The smallest number of replicas that have the connection's writes (WAIT). A part that failed counts as zero.
     Replicas,

@@ -65,9 +65,24 @@ pub struct Session {
     pub tracking: Option<Box<TrackingState>>,
     /// The client of a remote request, if its entry node must learn which keys the request reads.
     pub(crate) tracked_by: Option<Writer>,
+    /// The wait of the client's last reads for other clients' loads.
+    pub(crate) read_wait: ReadWait,
+    /// Whether the client has said that many callers share the connection, so that its reads must not wait.
+    pub(crate) is_shared: bool,
     /// Whether none of the special states applies, so that the common path checks only one flag: see
     /// [`Session::refresh_mode`].
     pub(crate) is_plain: bool,
+}
+
+/// The wait of the reads at the end of a pipeline, or of the keys of an MGET. They wait together, and only once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReadWait {
+    /// When the first of them began to wait (Unix time in ms).
+    pub(crate) since_ms: Option<u64>,
+    /// Whether none of them waits any more. The client has a lease, for which others may wait, or has sent more.
+    pub(crate) is_over: bool,
+    /// Whether the last batch has left received requests for the next one.
+    pub(crate) continues: bool,
 }
 
 /// The watched keys of a client.
@@ -128,6 +143,8 @@ impl Session {
             subscriptions: None,
             tracking: None,
             tracked_by: None,
+            read_wait: ReadWait::default(),
+            is_shared: false,
             is_plain: is_authenticated,
         }
     }

@@ -167,22 +167,6 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// Lets the client wait for a value that another client is loading. The command runs again when the key changes.
-    pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) {
-        // The entry node of a remote request gives up at the deadline.
-        let wait_ms = u64::from(wait_ms).min(self.settings.cluster.request_deadline_ms / 2);
-        let load = self.ks.begin_wait(key);
-        self.blocked = Some(BlockSpec {
-            keys: vec![key.bytes.into()],
-            timeout_ms: Some(wait_ms),
-            on_timeout,
-            needs_keys: true,
-            resolved: None,
-            load,
-            until: None,
-        });
-    }
-
     /// Whether only the owner of a key can reply, because the key is missing or due here, and this node has a replica.
     /// The handler must return right after, with any reply.
     pub(crate) fn ask_owner(&mut self, key: &Key<'_>) -> bool {
@@ -237,6 +221,9 @@ impl Ctx<'_, '_> {
             let db = self.ks.database();
             let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
             self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
+        }
+        if self.ks.is_shielding() && !self.spec.flags.contains(Flags::SHIELDED) {
+            self.tell_shield(args, changed);
         }
     }
 
@@ -320,5 +307,5 @@ pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, 
     let spec = named_subcommand(spec, args);
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
-    ks.expire_met(&keys);
+    ks.expire_met(&keys, !spec.flags.contains(Flags::WRITE) || spec.flags.contains(Flags::SHIELDED));
 }

@@ -7,10 +7,6 @@ use super::{
     expire_args::Expiry,
 };
 
-/// The largest jitter for a value that replaces a due one. Such keys were spread when they were first stored, so more
-/// would only cost loads.
-const RENEWAL_JITTER_PERCENT: u8 = 10;
-
 impl Ctx<'_, '_> {
     /// The deadline of an expiry time that a client gave (Unix time in ms). If it is not later than [`Ctx::now_ms`], it
     /// has passed. Negative times become 0.
@@ -50,9 +46,8 @@ impl Ctx<'_, '_> {
         };
         let settings = self.settings;
         let percent = match settings.shield.of(key.bytes).map(|rule| rule.options.jitter_percent) {
-            Some(percent) if percent > RENEWAL_JITTER_PERCENT && self.ks.is_being_renewed(key) => {
-                RENEWAL_JITTER_PERCENT
-            }
+            // The keys were spread when they were first stored. More jitter would only cost loads.
+            Some(_) if self.ks.is_being_renewed(key) => 0,
             of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
         };
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };

@@ -49,7 +49,9 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.read_with(&key, true) else {
-        ctx.note_if_past(&key, expiry);
+        if ctx.deadline_ms(expiry) <= ctx.now_ms() {
+            ctx.delete_as_past(&key);
+        }
         ctx.reply.integer(0);
         return Ok(());
     };

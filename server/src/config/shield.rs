@@ -16,30 +16,50 @@ const DAY_MS: u32 = 24 * 3600 * 1000;
 enum Unit {
     /// A duration in ms.
     Ms,
+    /// The same, or `auto`.
+    MsOrAuto,
     Count,
 }
 
-/// An option of a rule.
+/// An option of a rule. The value `None` is `auto`.
 struct Field {
     name: &'static str,
     unit: Unit,
     max: u32,
-    get: fn(&Options) -> u32,
-    set: fn(&mut Options, u32),
+    get: fn(&Options) -> Option<u32>,
+    set: fn(&mut Options, Option<u32>),
 }
 
 const FIELDS: [Field; 6] = [
-    Field { name: "EARLY", unit: Unit::Ms, max: DAY_MS, get: |o| o.early_ms, set: |o, ms| o.early_ms = ms },
-    Field { name: "WAIT", unit: Unit::Ms, max: LEASE_MS_MAX, get: |o| o.wait_ms, set: |o, ms| o.wait_ms = ms },
-    Field { name: "LEASE", unit: Unit::Ms, max: LEASE_MS_MAX, get: |o| o.lease_ms, set: |o, ms| o.lease_ms = ms },
-    Field { name: "DOUBT", unit: Unit::Ms, max: LEASE_MS_MAX, get: |o| o.doubt_ms, set: |o, ms| o.doubt_ms = ms },
-    Field { name: "LOADS", unit: Unit::Count, max: 1_000_000, get: |o| o.loads_max, set: |o, max| o.loads_max = max },
+    Field {
+        name: "EARLY",
+        unit: Unit::Ms,
+        max: DAY_MS,
+        get: |o| Some(o.early_ms),
+        set: |o, ms| o.early_ms = ms.unwrap_or(0),
+    },
+    Field { name: "WAIT", unit: Unit::MsOrAuto, max: LEASE_MS_MAX, get: |o| o.wait_ms, set: |o, ms| o.wait_ms = ms },
+    Field { name: "LEASE", unit: Unit::MsOrAuto, max: LEASE_MS_MAX, get: |o| o.lease_ms, set: |o, ms| o.lease_ms = ms },
+    Field {
+        name: "STALE",
+        unit: Unit::Ms,
+        max: DAY_MS,
+        get: |o| Some(o.stale_ms),
+        set: |o, ms| o.stale_ms = ms.unwrap_or(0),
+    },
+    Field {
+        name: "LOADS",
+        unit: Unit::Count,
+        max: 1_000_000,
+        get: |o| Some(o.loads_max),
+        set: |o, max| o.loads_max = max.unwrap_or(0),
+    },
     Field {
         name: "JITTER",
         unit: Unit::Count,
         max: 100,
-        get: |o| o.jitter_percent.into(),
-        set: |o, percent| o.jitter_percent = percent as u8,
+        get: |o| Some(o.jitter_percent.into()),
+        set: |o, percent| o.jitter_percent = percent.unwrap_or(0) as u8,
     },
 ];
 
@@ -56,15 +76,22 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
         format!("unknown option '{name}', must be one of {}", FIELDS.map(|field| field.name).join(", "))
     })?;
     let parsed = match field.unit {
-        Unit::Ms => sizes::parse_duration_ms(value),
+        Unit::MsOrAuto if value.eq_ignore_ascii_case("auto") => {
+            (field.set)(options, None);
+            return Ok(());
+        }
         Unit::Count => value.parse().ok(),
+        // Without a unit, one reader means seconds and another milliseconds.
+        _ => sizes::parse_duration_ms(value).filter(|ms| *ms == 0 || !value.ends_with(|c: char| c.is_ascii_digit())),
     };
     let parsed = parsed.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= field.max);
     let number = parsed.ok_or_else(|| match field.unit {
-        Unit::Ms => format!("{} must be a duration such as 500ms or 10s, up to {}s", field.name, field.max / 1000),
         Unit::Count => format!("{} must be a number from 0 to {}", field.name, field.max),
+        _ => {
+            format!("{} must be a duration with a unit, such as 500ms or 10s, up to {}s", field.name, field.max / 1000)
+        }
     })?;
-    (field.set)(options, number);
+    (field.set)(options, Some(number));
     Ok(())
 }
 
@@ -74,11 +101,23 @@ pub fn options_shown(options: &Options) -> impl Iterator<Item = (&'static str, S
     FIELDS.iter().map(move |field| (field.name, show(field, (field.get)(&options))))
 }
 
-fn show(field: &Field, number: u32) -> String {
-    match field.unit {
-        Unit::Ms if number > 0 && number.is_multiple_of(1000) => format!("{}s", number / 1000),
-        Unit::Ms => format!("{number}ms"),
-        Unit::Count => number.to_string(),
+fn show(field: &Field, number: Option<u32>) -> String {
+    match number {
+        None => "auto".to_owned(),
+        Some(number) if field.unit == Unit::Count => number.to_string(),
+        Some(ms) if ms > 0 && ms.is_multiple_of(1000) => format!("{}s", ms / 1000),
+        Some(ms) => format!("{ms}ms"),
+    }
+}
+
+/// Checks that a prefix was not meant as a pattern, which would match no key.
+///
+/// # Errors
+/// It contains `*`.
+pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
+    match prefix.iter().position(|byte| *byte == b'*') {
+        Some(at) => Err(format!("a prefix is not a pattern: write \"{}\", without the *", prefix[..at].escape_ascii())),
+        None => Ok(()),
     }
 }
 
@@ -113,6 +152,9 @@ pub(super) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
     let mut wanted: Vec<(Box<[u8]>, Options)> = Vec::new();
     let mut words = text.split_ascii_whitespace();
     while let Some(word) = words.next() {
+        if word == "DOUBT" {
+            return Err("there is no option DOUBT any more: LEASE says how long a value in doubt lives".to_owned());
+        }
         if field(word).is_none() {
             let prefix = read_prefix(word)?;
             check_prefix(&prefix)?;
@@ -151,6 +193,7 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
     if word == "*" {
         return Ok(Box::default());
     }
+    check_no_pattern(word.as_bytes())?;
     let (mut prefix, mut rest) = (Vec::new(), word);
     while let Some((plain, escaped)) = rest.split_once('\\') {
         prefix.extend_from_slice(plain.as_bytes());
@@ -168,11 +211,11 @@ pub fn show_prefix(prefix: &[u8]) -> String {
     if prefix.is_empty() {
         return "*".to_owned();
     }
-    let is_ambiguous = prefix == b"*" || std::str::from_utf8(prefix).is_ok_and(|word| field(word).is_some());
+    let is_ambiguous = std::str::from_utf8(prefix).is_ok_and(|word| field(word).is_some() || word == "DOUBT");
     let mut shown = String::new();
     for (index, byte) in prefix.iter().enumerate() {
         match byte {
-            b'!'..=b'~' if *byte != b'\\' && !(is_ambiguous && index == 0) => shown.push(char::from(*byte)),
+            b'!'..=b'~' if !b"\\*".contains(byte) && !(is_ambiguous && index == 0) => shown.push(char::from(*byte)),
             _ => shown.push_str(&format!("\\x{byte:02x}")),
         }
     }
@@ -193,7 +236,7 @@ mod tests {
     fn only_options_that_differ_from_the_defaults_are_shown() {
         let rules = read("user:  early 10s loads 20\npage: WAIT 1s jitter 0 * LEASE 0").unwrap();
         assert_eq!(show_rules(&rules), "* LEASE 0ms page: WAIT 1s JITTER 0 user: LOADS 20");
-        assert_eq!(rules.of(b"page:1").unwrap().options.wait_ms, 1000);
+        assert_eq!(rules.of(b"page:1").unwrap().options.wait_ms, Some(1000));
     }
 
     #[test]
@@ -202,6 +245,8 @@ mod tests {
             ("WAIT 1s", "a prefix must stand before 'WAIT'"),
             ("page: WAIT", "WAIT must be a duration"),
             ("page: LEASE 61s", "up to 60s"),
+            ("page: LEASE 5", "with a unit"),
+            ("user:*", "write \"user:\", without the *"),
             ("page: JITTER 101", "from 0 to 100"),
             (r"pa\ge:", "two hexadecimal digits"),
             (r"pa\x", "two hexadecimal digits"),

@@ -72,6 +72,13 @@ pub(crate) struct BlockedCommand {
     pub(crate) answer: Mutex<Option<oneshot::Sender<Answer>>>,
 }
 
+impl BlockedCommand {
+    fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
+        self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(Wait::count_nil);
+        self.on_timeout.write(reply);
+    }
+}
+
 /// All blocked commands of the node.
 ///
 /// Bound: one per connection. `maxclients` limits the connections.
@@ -174,7 +181,7 @@ impl BlockedCommands {
             if with_error {
                 reply.raw(UNBLOCKED);
             } else {
-                waiting.on_timeout.write(reply);
+                waiting.write_timeout(reply);
             }
         })
     }
@@ -280,7 +287,7 @@ impl Blocked {
     pub fn time_out(&self, node: &Node) {
         self.end(node, |reply| {
             node.stats.in_background(|stats| stats.count_call(self.waiting.command));
-            self.waiting.on_timeout.write(reply);
+            self.waiting.write_timeout(reply);
         });
     }
 

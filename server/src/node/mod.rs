@@ -12,6 +12,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64},
 };
 
+use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_protocol::{
     bus::identity::NodeId,
@@ -19,7 +20,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     Store,
-    keyspace::Keyspace,
+    keyspace::{Keyspace, invalidation::Invalidation},
     types::hashing::{self, HashKeys},
 };
 use tokio::sync::Notify;
@@ -63,6 +64,10 @@ pub struct Node {
     pub clients: Clients,
     /// All blocked commands.
     pub blocked: BlockedCommands,
+    /// The running INVALIDATEs by their requests, each with the time of its last step.
+    ///
+    /// Bound: one for each connection of the cluster, and those that were abandoned within a minute.
+    pub(crate) invalidations: DashMap<(u64, u64), (Invalidation, u64)>,
     /// Pub/sub, keyspace events and invalidations.
     pub hub: hub::Hub,
     /// CLIENT PAUSE
@@ -130,6 +135,7 @@ impl Node {
             tls: CurrentTls::default(),
             clients: Clients::default(),
             blocked: BlockedCommands::default(),
+            invalidations: DashMap::new(),
             hub,
             pause: pause::Pause::default(),
             stats: stats::Stats::default(),

@@ -10,7 +10,7 @@ use std::{
 
 use rondache_protocol::{
     bus::{
-        forward::{Manner, Status},
+        forward::{Manner, Patience, Status},
         identity::WriteId,
         replicate::SlotPosition,
     },
@@ -23,7 +23,7 @@ use rondache_protocol::{
 use rondache_store::keyspace::shielded::ReadingClient;
 
 use super::{
-    batch::{NO_SLOT, NewRequest, REPLIES_HELD_MAX, RemoteBatch, RemoteRequest, State, Target},
+    batch::{NO_SLOT, NewRequest, REPLIES_HELD_MAX, Reads, RemoteBatch, RemoteRequest, State, Target},
     first_ready::FirstReady,
     links::RemoteBatchKey,
     merge::Gather,
@@ -109,6 +109,9 @@ impl<'e> Entry<'e> {
             worker.links.give_back(remote);
             return (end, None);
         }
+        if self.session.read_wait.is_over {
+            remote.end_read_wait();
+        }
         remote.began = now();
         let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
         let wait = remote.wait.map(|wait| wait.deadline(remote.began, patience));
@@ -121,8 +124,15 @@ impl<'e> Entry<'e> {
     pub(crate) fn go_on(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
         let node = self.node;
         let routing = &node.cluster.routing;
+        let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         loop {
+            self.worker.links.pause_pending(key, now, patience);
             let Some(remote) = self.worker.links.remote(key) else { return Progress::Gone };
+            if let Some(reads) = remote.reads {
+                let wait = &mut self.session.read_wait;
+                wait.is_over |= reads.is_over;
+                wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
+            }
             if !remote.gathers.is_empty() {
                 remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
@@ -159,7 +169,6 @@ impl<'e> Entry<'e> {
                     continue;
                 }
             }
-            let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
             if remote.is_blocking() {
                 // While the command is blocked at its owner, the owner decides when that ends. Reaching an owner has a
                 // deadline, which starts again each time.
@@ -245,8 +254,8 @@ impl<'e> Entry<'e> {
             self.run_items(&mut remote, run, now);
             rest = behind;
         }
-        let is_refused =
-            here.iter().any(|index| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting));
+        let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
+        let is_refused = remote.pause.is_none() && here.iter().any(is_waiting);
         remote.here = here;
         self.worker.links.put_back(key, remote);
         if is_refused {
@@ -260,7 +269,6 @@ impl<'e> Entry<'e> {
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
         let range = first.request.start..last.request.end;
         let (manner, first_target) = (first.manner, first.target);
-        let age_ms = u32::try_from(now.saturating_duration_since(remote.began).as_millis()).unwrap_or(u32::MAX);
         let worker = &mut *self.worker;
         let mut served = Served {
             ends: std::mem::take(&mut worker.ends),
@@ -268,8 +276,12 @@ impl<'e> Entry<'e> {
             is_unit: manner.is_unit,
             is_retry: first.may_have_run,
             reads_copy: false,
-            reader: ReadingClient { id: self.session.client.id, may_wait: manner.may_wait },
-            age_ms,
+            reader: ReadingClient {
+                id: self.session.client.id,
+                patience: manner.patience,
+                waited_ms: remote.waited_ms(now),
+            },
+            age_ms: remote.age_ms(now),
             full_at: usize::MAX,
         };
         // Use a separate session, because the client's own may already have another database or an open transaction.
@@ -326,6 +338,11 @@ impl<'e> Entry<'e> {
         for (index, (status, end)) in indexes.iter().zip(&served.ends) {
             match status {
                 Status::Done => remote.resolve(*index, State::Done { from, len: end - from }),
+                Status::Leased => {
+                    remote.resolve(*index, State::Done { from, len: end - from });
+                    remote.end_read_wait();
+                }
+                Status::Pending => remote.put_off(*index, now),
                 Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewCopies => remote.note_lacking(*index, true),
                 Status::NotMine | Status::Moved => remote.note_lacking(*index, false),
@@ -415,7 +432,7 @@ impl Collector for RemoteBatch {
             at,
         };
         let new_request = match spec {
-            Some(spec) if executor.ks.is_shielding() => for_reader(executor, session, spec, planned, new_request, self),
+            Some(spec) if executor.ks.is_shielding() => for_reader(executor, spec, planned, new_request, self),
             _ => new_request,
         };
         match place {
@@ -464,11 +481,9 @@ impl Collector for RemoteBatch {
     }
 }
 
-/// Names the client that reads a protected key. If it has sent only this request, and no reply is pending, it can wait
-/// for another client's load.
+/// Names the client that reads, and says whether it can wait for another client's load.
 fn for_reader(
     executor: &Executor<'_, '_>,
-    session: &Session,
     spec: &CommandSpec,
     planned: &Planned<'_>,
     new_request: NewRequest,
@@ -477,10 +492,19 @@ fn for_reader(
     if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
         return new_request;
     }
-    let is_alone = executor.ks.reader.may_wait && new_request.at == 0 && remote.is_empty() && spec.single_key;
-    let may_wait = is_alone && executor.settings.shield.protecting(planned.args.get(1)).is_some();
-    remote.yields_to_input = may_wait;
-    NewRequest { manner: Manner { reader: session.client.id, may_wait, ..new_request.manner }, ..new_request }
+    let reader = executor.ks.reader;
+    let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
+    let patience = match reader.patience {
+        Patience::None => Patience::None,
+        _ if !keys.any(|key| executor.settings.shield.protecting(key).is_some()) => Patience::None,
+        // A blocked request must be the only one of its batch.
+        Patience::Blocks if new_request.at == 0 && remote.is_empty() => Patience::Blocks,
+        _ => Patience::Retries,
+    };
+    if patience != Patience::None {
+        remote.reads = Some(Reads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
+    }
+    NewRequest { manner: Manner { reader: reader.id, patience, ..new_request.manner }, ..new_request }
 }
 
 /// Sends a read to a replica, if that is allowed. If the batch has already sent a request for the same slot, the read

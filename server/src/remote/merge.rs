@@ -28,6 +28,15 @@ pub(crate) struct Gather {
     pub(crate) is_resp3: bool,
 }
 
+/// The result of FLUSHALL, FLUSHDB or INVALIDATE at several nodes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Flushed {
+    /// One bit for each slot that is done.
+    slots: Vec<u8>,
+    /// The number of deleted keys, if the command counts them.
+    keys: Option<i64>,
+}
+
 impl Gather {
     /// Appends the combined reply to `out`. `first` is the index of the first part. The first error among the parts
     /// becomes the error of the whole command.
@@ -43,6 +52,12 @@ impl Gather {
             self.has_gaps(remote, first) || matches!(replies.first(), Some(Err(ForwardFailure::Unreachable)));
         if self.merge == Merge::Flushed && is_cut_short {
             return self.write_parts(&[Err(ForwardFailure::OutcomeUnknown)], is_write, out);
+        }
+        if self.merge == Merge::Flushed
+            && replies.iter().all(|reply| reply.is_ok_and(is_done))
+            && let Some(keys) = self.flushed(remote, first).keys
+        {
+            return ReplyWriter::new(out, RespVersion::V2).integer(keys);
         }
         self.write_parts(&replies, is_write, out);
     }
@@ -84,16 +99,26 @@ impl Gather {
         if self.merge != Merge::Flushed {
             return false;
         }
-        let mut emptied = vec![0_u8; usize::from(SLOTS) / 8];
-        for index in first..first + self.parts {
-            // A part that failed decides the reply, so gaps do not matter.
-            let Some((_, slots)) = remote.reply(index).ok().filter(|reply| reply.starts_with(b"$")).and_then(header)
-            else {
-                return false;
-            };
-            emptied.iter_mut().zip(slots).for_each(|(all, of_node)| *all |= of_node);
+        // A part that failed decides the reply, so gaps do not matter.
+        let has_slots = |index| remote.reply(index).is_ok_and(|reply| reply.starts_with(b"$"));
+        (first..first + self.parts).all(has_slots)
+            && self.flushed(remote, first).slots.iter().any(|bits| *bits != u8::MAX)
+    }
+
+    /// What the parts of a flush have done, together with its earlier rounds.
+    pub(crate) fn flushed(&self, remote: &RemoteBatch, first: usize) -> Flushed {
+        let mut all = remote.flushed.clone();
+        all.slots.resize(usize::from(SLOTS) / 8, 0);
+        let parts = (first..first + self.parts).filter_map(|index| remote.reply(index).ok());
+        for (_, part) in
+            parts.filter(|reply| self.merge == Merge::Flushed && reply.starts_with(b"$")).filter_map(header)
+        {
+            all.slots.iter_mut().zip(part).for_each(|(all, of_node)| *all |= of_node);
+            if let Some(keys) = part.get(all.slots.len()..).and_then(<[u8]>::first_chunk) {
+                *all.keys.get_or_insert(0) += i64::from_le_bytes(*keys);
+            }
         }
-        emptied.iter().any(|bits| *bits != u8::MAX)
+        all
     }
 
     fn merge(&self, replies: &[&[u8]], reply: &mut ReplyWriter<'_>) {

@@ -43,6 +43,9 @@ pub enum CommandError {
     /// The reply would need too much memory.
     #[error("ERR the reply exceeds the maximum allowed size, and was dropped after the command had run")]
     ReplyTooLarge,
+    /// The command has no reply yet, and must run again a little later. No client gets this error.
+    #[error("TRYAGAIN the command has no reply yet")]
+    Pending,
     /// Any other error: the text with its code, such as `ERR …` or `BUSYKEY …`.
     #[error("{0}")]
     Other(Cow<'static, str>),

@@ -97,8 +97,9 @@ impl ExpiryRounds {
     fn slice(&mut self, node: &Node, slice_len: Duration) -> Slice {
         let started = Instant::now();
         let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
         let settings = node.settings.load();
+        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        ks.set_rules(&settings.shield);
         ks.frees_lazily = settings.frees_expired_lazily;
         ks.retention = settings.cluster.retention(clock::boot_ms());
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
@@ -113,6 +114,10 @@ impl ExpiryRounds {
             }
         }
         blocking::serve_removed(node, &mut ks);
+        for rule in settings.shield.iter() {
+            ks.offer_leases_of(rule);
+            blocking::serve_removed(node, &mut ks);
+        }
         self.stats.add_keyspace(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
         node.housekeeping.busy_us.fetch_add(us, Relaxed);

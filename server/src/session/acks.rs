@@ -110,25 +110,27 @@ impl Executor<'_, '_> {
         spec.is_flush() && slot_of_database(self.ks.database(), spec).is_none()
     }
 
-    /// Makes the reply of FLUSHALL or FLUSHDB wait for the acknowledgements of all slots.
+    /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. `invalidates`: also
+    /// with `write-acks 0`, for the slots that have a replica.
     #[cold]
-    pub(super) fn withhold_flush(&mut self, reply: Range<usize>) {
+    pub(super) fn withhold_flush(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.nth);
-        if wanted == 0 {
+        if wanted == 0 && !invalidates {
             return;
         }
         let mut slots = Vec::new();
         self.ks.for_each_slot(|shard, slot| {
             slots.push((Written { slot, at: shard.position(slot) }, shard.replica_places(slot)));
         });
-        self.withheld.append(&mut Withheld::grouped(slots.into_iter(), wanted, &reply, nth));
+        let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
+        self.withheld.append(&mut Withheld::grouped(slots, wanted.max(1), &reply, nth));
     }
 
     /// Whether the last command has deleted or replaced a key that the shield protects. Its reply waits for a replica
     /// then, if there is one, or a failover could revive the old value.
     #[inline]
     pub(super) fn invalidates(&mut self, out: &mut Vec<u8>) -> bool {
-        if !self.ks.is_shielding() || !self.ks.take_invalidating() || !self.is_clustered {
+        if !self.ks.take_invalidating() || !self.is_clustered {
             return false;
         }
         // The batch's replies wait together, apart from the strings that they refer to.

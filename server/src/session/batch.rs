@@ -9,13 +9,14 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use crossbeam_utils::CachePadded;
 use rondache_protocol::{
-    bus::forward::Status,
+    bus::forward::{Patience, Status},
     command::{CommandSpec, Flags},
-    resp::request::{ArgRange, ProtocolError, RequestParser, Step},
+    resp::request::{ArgRange, ProtocolError, RequestLimits, RequestParser, Step},
 };
 use rondache_store::{
     SHARDS,
@@ -28,8 +29,9 @@ use super::{
     place::Place,
 };
 use crate::{
-    clients::session::Session,
+    clients::session::{ReadWait, Session},
     command::{
+        ctx::Command,
         long_replies::LongReplies,
         registry,
         timing::{BatchTimer, SharedRuns},
@@ -71,8 +73,15 @@ pub enum BatchEnd {
     Blocked(Blocked),
     /// CLIENT PAUSE delays the next command.
     Paused,
+    /// The next command has no reply yet, and must run again after this time.
+    Pending(Duration),
     /// The connection must be closed after the replies.
     Close,
+}
+
+/// The pause before a pending request runs again, if it has waited for this time. A read is late by a quarter at most.
+pub(crate) fn pause_after(waited_ms: u32) -> Duration {
+    Duration::from_millis((waited_ms / 4).clamp(1, 100).into())
 }
 
 /// Received requests, and how far they are executed.
@@ -112,6 +121,8 @@ pub struct Batch {
     keys: Vec<HashedKey>,
     /// A long argument of the first request in the buffer. The buffer contains an empty string in its place.
     pub(crate) long: Option<LongArg>,
+    /// The offset in the buffer from which there are only reads. `None`: not determined yet.
+    reads_from: Option<usize>,
 }
 
 impl Batch {
@@ -121,13 +132,33 @@ impl Batch {
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
+        input: Input<'_>,
+        out: &mut Vec<u8>,
+        mode: &mut BatchMode<'_>,
+    ) -> BatchEnd {
+        if !session.read_wait.continues {
+            session.read_wait = ReadWait::default();
+        }
+        let end = self.run_all(executor, session, input, out, mode);
+        session.read_wait.continues = !matches!(end, BatchEnd::Drained);
+        end
+    }
+
+    fn run_all(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
         Input { parser, buf, from }: Input<'_>,
         out: &mut Vec<u8>,
         mode: &mut BatchMode<'_>,
     ) -> BatchEnd {
+        self.reads_from = None;
         loop {
             executor.ks.circumstances.db = session.db;
             let stop = self.parse(executor, parser, buf, *from);
+            if executor.ks.is_shielding() && !executor.caller.is_node() && self.reads_from.is_none() {
+                self.reads_from = self.find_last_reads(buf, *from, &stop);
+            }
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
                 return end;
@@ -136,7 +167,7 @@ impl Batch {
                 Stop::Full => {}
                 Stop::Incomplete => return BatchEnd::Drained,
                 Stop::Inline(args, end) => match run_inline(executor, session, &args, out, mode) {
-                    Some(held @ (BatchEnd::Paused | BatchEnd::Flush)) => {
+                    Some(held @ (BatchEnd::Paused | BatchEnd::Pending(_) | BatchEnd::Flush)) => {
                         parser.restart();
                         return held;
                     }
@@ -160,6 +191,38 @@ impl Batch {
             if executor.reply_bytes(out) >= mode.full_at() {
                 return BatchEnd::Flush;
             }
+        }
+    }
+
+    /// Finds the reads at the end of the buffer, which may wait for other clients' loads: they hold up nothing else.
+    /// `None`: none of the parsed requests is among them.
+    fn find_last_reads(&self, buf: &[u8], from: usize, stop: &Stop) -> Option<usize> {
+        let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
+        let other = self.requests.iter().rfind(|request| !is_read(request.command));
+        let mut reads_from = other.map_or(from, |other| other.end as usize);
+        if matches!(stop, Stop::Full) {
+            let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
+            while let Ok(Step::Request { end, .. }) = parser.next(buf, at, &mut args) {
+                let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
+                if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {
+                    reads_from = end;
+                }
+                at = end;
+                args.clear();
+            }
+        }
+        Some(if at == buf.len() { reads_from } else { buf.len() })
+    }
+
+    /// How a request that has these bytes of the buffer can wait.
+    fn patience(&self, request: &Parsed, begin: usize, buf_len: usize) -> Patience {
+        let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else { return Patience::None };
+        let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
+        let is_alone = begin == reads_from && request.end as usize == buf_len;
+        if is_alone && registry::by_index(request.command).is_some_and(blocks) {
+            Patience::Blocks
+        } else {
+            Patience::Retries
         }
     }
 
@@ -255,7 +318,7 @@ impl Batch {
                 planned.hashed = HashedKeys::default();
             }
             if executor.ks.is_shielding() && !executor.caller.is_node() {
-                executor.note_reader(session, request.end as usize == buf.len());
+                executor.note_reader(session, self.patience(request, begin, buf.len()));
             }
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
             let outcome = run_one(executor, session, &planned, raw, out, mode);
@@ -287,6 +350,13 @@ impl Batch {
     }
 }
 
+fn is_read(command: u16) -> bool {
+    registry::by_index(command).is_some_and(|command| {
+        let flags = command.spec.flags;
+        flags.intersects(Flags::READONLY | Flags::SHIELDED) && !flags.intersects(Flags::BLOCKING | Flags::RUNS_COMMANDS)
+    })
+}
+
 /// How a batch continues after a request.
 pub(crate) enum Ended {
     /// With the next request.
@@ -313,12 +383,25 @@ fn run_one(
     match executor.run(session, planned, out) {
         Outcome::Done => {
             if let BatchMode::Serve(served) = mode {
-                served.ends.push((Status::Done, out.len()));
+                let has_lease = std::mem::take(&mut session.read_wait.is_over);
+                let is_told = has_lease && served.reader.patience == Patience::Retries;
+                served.ends.push((if is_told { Status::Leased } else { Status::Done }, out.len()));
             }
             Ended::Next
         }
         Outcome::Blocked(blocked) => Ended::Batch(BatchEnd::Blocked(blocked)),
         Outcome::Paused => Ended::Before(BatchEnd::Paused),
+        Outcome::Pending => match mode {
+            BatchMode::Serve(served) => {
+                served.ends.push((Status::Pending, out.len()));
+                Ended::Next
+            }
+            _ if !planned.index.is_some_and(is_read) => Ended::Before(BatchEnd::Pending(pause_after(0))),
+            _ => {
+                session.read_wait.since_ms.get_or_insert(executor.ks.now_ms());
+                Ended::Before(BatchEnd::Pending(pause_after(executor.ks.reader.waited_ms)))
+            }
+        },
         Outcome::Remote(place) => match mode {
             BatchMode::Collect(remote) => join(executor, session, planned, place, raw, out, *remote),
             BatchMode::Serve(served) => {
@@ -442,6 +525,9 @@ fn run_inline(
     }
     let index = rondache_protocol::command::lookup(args.get(0));
     let planned = Planned { args, index, hashed: HashedKeys::default() };
+    if !executor.caller.is_node() {
+        executor.note_reader(session, Patience::None);
+    }
     let ended = run_one(executor, session, &planned, None, out, mode);
     if !matches!(ended, Ended::Before(_)) {
         let mut ran = Ran::default();

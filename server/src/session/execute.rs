@@ -4,7 +4,7 @@
 
 use rondache_protocol::{
     bus::{
-        forward::{Group, Status},
+        forward::{Group, Patience, Status},
         identity::WriteId,
     },
     command::{self, CommandSpec, ConnectionEffect, Flags, KeyAccess, for_each_key},
@@ -49,6 +49,9 @@ pub(crate) enum Outcome {
     Blocked(Blocked),
     /// It was not executed, because CLIENT PAUSE delays it.
     Paused,
+    /// It has no reply yet, and must run again a little later: another client is loading its value, or it has further
+    /// steps.
+    Pending,
     /// It was not executed, because it belongs to other nodes.
     Remote(Place),
     /// It is a retry of a write, and it is unknown whether the first attempt was executed.
@@ -108,7 +111,7 @@ impl<'e, 's> Executor<'e, 's> {
     #[inline(always)]
     pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
-        if !session.is_plain && !matches!(outcome, Outcome::Paused) {
+        if !session.is_plain && !matches!(outcome, Outcome::Paused | Outcome::Pending) {
             let goes_elsewhere = matches!(outcome, Outcome::Remote(_));
             if goes_elsewhere {
                 self.remember_elsewhere(session, planned);
@@ -162,6 +165,9 @@ impl<'e, 's> Executor<'e, 's> {
         if self.ks.needs_owner {
             self.ks.needs_owner = false;
             return self.send_to_owner(session, index, planned, reply_from, out);
+        }
+        if matches!(result, Err(CommandError::Pending)) {
+            return self.put_off(spec, planned, reply_from, out);
         }
         // A blocked command is counted when its wait ends.
         if blocked.is_none() {
@@ -268,6 +274,27 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
+    /// Discards the beginning of the reply of a command that will run again.
+    #[cold]
+    fn put_off(
+        &mut self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        from: usize,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        self.take_back(from, out);
+        if self.caller.is_node()
+            && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
+        {
+            self.refuse(Place::Owner(slot));
+        }
+        if self.ks.has_ready() {
+            blocking::serve_ready(self);
+        }
+        Outcome::Pending
+    }
+
     /// Discards what a read has found at this node's replica, and lets the owner execute it.
     #[cold]
     fn send_to_owner(
@@ -312,7 +339,7 @@ impl<'e, 's> Executor<'e, 's> {
                     self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
                 }
                 match self.empties_all_slots(spec) {
-                    true => self.withhold_flush(reply_from..out.len()),
+                    true => self.withhold_flush(reply_from..out.len(), invalidates),
                     false => self.withhold(reply_from..out.len(), invalidates),
                 }
             }
@@ -396,9 +423,14 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.reader = served.reader;
     }
 
-    /// Says who reads, for the shield. A client that has sent more requests does not wait.
-    pub(super) fn note_reader(&mut self, session: &mut Session, is_last: bool) {
-        self.ks.reader = ReadingClient { id: session.client.id, may_wait: is_last };
+    /// Says who reads, for the shield.
+    pub(super) fn note_reader(&mut self, session: &Session, patience: Patience) {
+        let wait = session.read_wait;
+        self.ks.reader = ReadingClient {
+            id: session.client.id,
+            patience: if wait.is_over || session.is_shared { Patience::None } else { patience },
+            waited_ms: wait.since_ms.map_or(0, |since_ms| self.ks.now_ms().saturating_sub(since_ms).max(1) as u32),
+        };
     }
 
     /// Records that a request belongs to another node. Later requests for its slots must wait, too.
@@ -712,7 +744,7 @@ impl Served {
             is_retry: manner.is_retry,
             age_ms: manner.age_ms,
             reads_copy: manner.reads_copy,
-            reader: ReadingClient { id, may_wait: manner.may_wait },
+            reader: ReadingClient { id, patience: manner.patience, waited_ms: manner.age_ms },
             full_at,
         }
     }

@@ -212,10 +212,12 @@ pub(crate) fn run_on(
         &mut out,
         &mut BatchMode::Alone,
     );
-    if matches!(end, BatchEnd::Blocked(_)) {
-        return b"(blocked)".to_vec();
+    session.read_wait.continues = false;
+    match end {
+        BatchEnd::Blocked(_) => b"(blocked)".to_vec(),
+        BatchEnd::Pending(_) => b"(pending)".to_vec(),
+        _ => out,
     }
-    out
 }
 
 /// Whether a line of a reply is only a length.

@@ -175,7 +175,7 @@ impl Keyspace<'_> {
                 return;
             }
             if let Some(loads) = &mut shard.loads {
-                loads.note_flush(Moment::at(now_ms));
+                loads.note_flush(|_| true, Moment::at(now_ms));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 raise_watchers(shard, |shard, of, key| {

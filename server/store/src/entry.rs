@@ -67,10 +67,12 @@ bitflags! {
     /// Marks of the [shield](crate::shield) that a value keeps for as long as it is stored. A SET replaces them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Marks: u8 {
-        /// The key is never due: its TTL is too short, or it is a lock.
+        /// The key is never due and never stale: it may be a lock.
         const NEVER_DUE = 1;
         /// The value may be outdated, so no command can lengthen its life.
         const IN_DOUBT = 1 << 1;
+        /// The TTL is too short for `EARLY`, so the key is not due before its end.
+        const BRIEF = 1 << 2;
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::{
     SHARDS,
     key::Key,
-    keyspace::{ExpiryRole, Keyspace},
+    keyspace::{ExpiryRole, Keyspace, shielded::end_ms},
     object::{Object, Typed},
     observer::EventClass,
     shard::Sweep,
@@ -108,7 +108,7 @@ impl Sweeper {
         let (due, due_lens) = &mut self.due;
         due.clear();
         due_lens.clear();
-        let owned = ks.shard(self.shard).owned_slots();
+        let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.rules);
         let database = ks.shard_mut(self.shard).db_mut(db);
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
@@ -126,7 +126,8 @@ impl Sweeper {
                 if !owned.has_key(database.database, entry.key()) {
                     return;
                 }
-                match entry.deadline_ms() {
+                let has_expired = entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+                match if has_expired { end_ms(rules, entry) } else { entry.deadline_ms() } {
                     Some(deadline_ms) if deadline_ms <= now_ms => {
                         due.extend_from_slice(entry.key());
                         due_lens.push(entry.key().len());

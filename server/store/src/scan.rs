@@ -213,7 +213,7 @@ impl Keyspace<'_> {
         if self.expiry_role == ExpiryRole::Owner {
             for bytes in due {
                 let key = self.key(bytes);
-                if self.decides_on(&key) {
+                if self.decides_on(&key) && self.live_or_stale(&key).is_none() {
                     self.locate(&key);
                 }
             }

@@ -92,6 +92,12 @@ impl Waiters {
             .unwrap_or_default()
     }
 
+    /// The number of clients that wait for the key.
+    #[must_use]
+    pub fn line_len(&self, db: usize, key: &[u8]) -> usize {
+        self.lines.get(&KeyOf(db, key)).map_or(0, |line| line.len())
+    }
+
     /// Whether any client waits for the key.
     #[must_use]
     pub fn has_line(&self, db: usize, key: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use super::{formed::Formed, support::Cluster};
 /// Protects the keys of these tests. Waits are much longer than the tests.
 fn protect(settings: &mut Settings) {
     let rules = parameters::lookup("shield-rules").expect("a setting");
-    rules.set(settings, "key: WAIT 30s JITTER 0").expect("valid rules");
+    rules.set(settings, "key: WAIT 30s LEASE 60s JITTER 0").expect("valid rules");
     settings.cluster.request_deadline_ms = 60_000;
 }
 
@@ -43,7 +43,7 @@ fn further_byte_ends_a_wait_at_another_node() {
 }
 
 #[test]
-fn pipelined_reads_of_another_nodes_keys_do_not_wait() {
+fn reads_before_another_command_do_not_wait_at_another_node() {
     let cluster = Cluster::start_with(2, protect);
     let key = cluster.key_of(1, 0);
     cluster.connect(0).call(&format!("GET {key}"), NIL);
@@ -51,6 +51,81 @@ fn pipelined_reads_of_another_nodes_keys_do_not_wait() {
     let mut client = cluster.connect(0);
     client.send_all(&[&get, &get, "PING"]);
     client.expect(&format!("{NIL}{NIL}+PONG\r\n"));
+}
+
+/// Requests that read two keys, with their replies if both have the value `v`, and if both are missing.
+fn reads_of(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
+    let (two, nils) = ("$1\r\nv\r\n".repeat(2), NIL.repeat(2));
+    [
+        (vec![format!("MGET {first} {second}")], format!("*2\r\n{two}"), format!("*2\r\n{nils}")),
+        (vec![format!("GET {first}"), format!("GET {second}")], two.clone(), nils.clone()),
+        (vec![format!("GETEX {first} EX 100"), format!("GETEX {second}")], two, nils),
+    ]
+}
+
+/// Calls `check` with two new keys, for each form of a read and for each way to place the keys.
+fn for_each_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])) {
+    let (cluster, mut number) = (Cluster::start_with(3, protect), 0);
+    for (owners, form) in
+        [[0, 0], [0, 1], [1, 0], [1, 1], [1, 2]].into_iter().flat_map(|at| [(at, 0), (at, 1), (at, 2)])
+    {
+        number += 2;
+        let (first, second) = (cluster.key_of(owners[0], number), cluster.key_of(owners[1], number + 1));
+        let (lines, values, nils) = &reads_of(&first, &second)[form];
+        check(&cluster, [&first, &second], &Vec::from_iter(lines.iter().map(String::as_str)), [values, nils]);
+    }
+}
+
+#[test]
+fn several_reads_wait_for_their_values_at_any_nodes() {
+    for_each_read(|cluster, [first, second], lines, [values, _]| {
+        let (mut loads, mut waits) = (cluster.connect(1), cluster.connect(0));
+        loads.call(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
+        waits.send_all(lines);
+        (0..20).for_each(|_| cluster.connect(0).call("PING", "+PONG\r\n"));
+        loads.call(&format!("MSET {first} v {second} v"), "+OK\r\n");
+        waits.expect(values);
+    });
+}
+
+#[test]
+fn reads_with_a_lease_among_them_do_not_wait() {
+    for_each_read(|cluster, [_, second], lines, [_, nils]| {
+        cluster.connect(1).call(&format!("GET {second}"), NIL);
+        let mut client = cluster.connect(0);
+        client.send_all(lines);
+        client.expect(nils);
+    });
+}
+
+#[test]
+fn further_byte_ends_the_wait_of_several_reads() {
+    for_each_read(|cluster, [first, second], lines, [_, nils]| {
+        cluster.connect(1).call(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
+        let mut waits = cluster.connect(0);
+        waits.send_all(lines);
+        (0..20).for_each(|_| cluster.connect(0).call("PING", "+PONG\r\n"));
+        waits.send_all(&["PING"]);
+        waits.expect(&format!("{nils}+PONG\r\n"));
+    });
+}
+
+#[test]
+fn invalidation_is_on_all_owners_and_replicas_when_the_client_has_its_reply() {
+    let formed = Formed::start(3, protect);
+    for (at, db) in [(0, 0), (1, 9), (2, 9), (0, 9)] {
+        let mut client = formed.connect(at);
+        let pairs = String::from_iter((0..3000).map(|number| format!(" gone:{number} v")));
+        client.call(&format!("SELECT {db}"), "+OK\r\n");
+        client.call(&format!("MSET kept v{pairs}"), "+OK\r\n");
+        client.call("INVALIDATE gone:", ":3000\r\n");
+        for key in (0..100).map(|number| format!("gone:{number}")).filter(|_| db == 0) {
+            let mut reader = formed.connect_redirecting(formed.copy(slot_of(key.as_bytes())).expect("a replica"));
+            reader.call("READONLY", "+OK\r\n");
+            reader.call(&format!("EXISTS {key}"), ":0\r\n");
+        }
+        client.call("DBSIZE", ":1\r\n");
+    }
 }
 
 #[test]

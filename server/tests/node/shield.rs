@@ -81,7 +81,7 @@ fn further_byte_ends_the_wait() {
 }
 
 #[test]
-fn pipelined_reads_never_wait() {
+fn reads_before_another_command_never_wait() {
     let (node, mut client) = shielded("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut pipeline = redis::pipe();
@@ -91,6 +91,37 @@ fn pipelined_reads_never_wait() {
     pipeline.cmd("PING");
     let replies: Vec<Value> = pipeline.query(&mut node.connect()).unwrap();
     assert_eq!(replies.iter().filter(|reply| **reply == Value::Nil).count(), 10);
+}
+
+#[test]
+fn client_with_tokens_gets_the_lease_that_another_releases() {
+    let (node, mut client) = shielded("LEASE 60s");
+    let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
+    let mut waiting = node.connect();
+    send_waiting(&node, &mut waiting, "FETCH page:1", 0);
+    call::<()>(&mut client, &format!("RELEASE page:1 {token}"));
+    assert!(receive_as::<(Value, Option<String>, i64)>(&mut waiting).1.is_some());
+}
+
+#[test]
+fn lease_of_a_key_that_is_never_filled_passes_to_a_key_that_waits() {
+    let (node, mut client) = shielded("LOADS 1");
+    assert_eq!(call::<Value>(&mut client, "GET page:absent"), Value::Nil);
+    assert_eq!(call::<Value>(&mut node.connect(), "GET page:real"), Value::Nil);
+    assert_eq!([counter(&mut client, "loads"), counter(&mut client, "nils_without_lease")], [2, 0]);
+}
+
+#[test]
+fn sweep_removes_a_value_only_when_it_is_no_longer_stale() {
+    let (node, mut client) = shielded("STALE 1h LEASE 60s");
+    call::<()>(&mut client, "SHIELD SET brief: STALE 50ms");
+    call_all(&mut client, &["SET page:1 old PX 1", "SET brief:1 old PX 1"]);
+    let began = Instant::now();
+    while call::<usize>(&mut client, "DBSIZE") > 1 {
+        assert!(began.elapsed() < Duration::from_secs(10), "the value stays");
+    }
+    assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+    assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
 }
 
 #[test]
@@ -117,14 +148,22 @@ fn lease_that_brings_nothing_passes_on() {
     assert!(began.elapsed() >= Duration::from_millis(45), "{:?}", began.elapsed());
 }
 
+/// A node that allows one load at a time, and on which one is under way. Also returns the FILL that ends it.
+fn with_one_load() -> (NodeProcess, Connection, String) {
+    let (node, mut client) = shielded("LOADS 1 LEASE 60s");
+    // The token says when its load began. A lease counts for as long as such loads have taken.
+    let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
+    let earlier = u64::from_str_radix(&token, 16).unwrap().wrapping_sub(30_000 << 32);
+    (node, client, format!("FILL page:1 {earlier:016x} v"))
+}
+
 #[test]
 fn limit_on_loads_lets_keys_wait_for_their_turn() {
-    let (node, mut client) = shielded("LOADS 1");
-    assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+    let (node, mut client, fill) = with_one_load();
     let (mut second, mut third) = (node.connect(), node.connect());
     send_waiting(&node, &mut second, "GET page:2", 0);
     send_waiting(&node, &mut third, "GET page:3", 1);
-    call::<()>(&mut client, "SET page:1 v");
+    call::<()>(&mut client, &fill);
     assert_eq!(receive(&mut second).unwrap(), Value::Nil);
     wait_until_blocked(&mut client, 1);
     call::<()>(&mut second, "SET page:2 v");
@@ -183,8 +222,7 @@ fn hits_are_counted_without_pipelines() {
 
 #[test]
 fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
-    let (node, mut client) = shielded("LOADS 1 LEASE 60s");
-    assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
+    let (node, mut client, fill) = with_one_load();
     let mut others = [(); 4].map(|()| node.connect());
     for (already, (other, key)) in others.iter_mut().zip([2, 2, 3, 4]).enumerate() {
         send_waiting(&node, other, &format!("GET page:{key}"), already);
@@ -192,7 +230,7 @@ fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
     let [mut loads, mut follows, leaves, mut last] = others;
     drop(leaves);
     wait_until_blocked(&mut client, 3);
-    call::<()>(&mut client, "SET page:1 v");
+    call::<()>(&mut client, &fill);
     assert_eq!(receive(&mut loads).unwrap(), Value::Nil);
     call::<()>(&mut loads, "SET page:2 v");
     assert_eq!(receive_as::<String>(&mut follows), "v");
@@ -231,16 +269,17 @@ fn large_jitter_spreads_keys_only_once() {
 fn value_that_is_added_after_two_changes_is_in_doubt() {
     let (_node, mut client) = shielded("");
     call_all(&mut client, &["GET page:1", "SET page:1 new", "DEL page:1", "SET page:1 old NX EX 1000"]);
-    assert!(call::<i64>(&mut client, "TTL page:1") <= 2);
+    assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
 /// Else two loads with different bytes, such as a time, would keep a hot key in doubt for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
-    let (_node, mut client) = shielded("LEASE 60s DOUBT 20s");
+    let (_node, mut client) = shielded("LEASE 1s");
     call_all(&mut client, &["GET page:1", "GET page:1", "SET page:1 a EX 1000", "SET page:1 b EX 1000"]);
-    let replies = call_all(&mut client, &["EXPIRE page:1 9", "GET page:1", "GET page:1"]);
-    assert_eq!(replies[1..], [Value::Nil, Value::BulkString(b"b".to_vec())]);
+    let read_twice = |_| call_all(&mut client, &["GET page:1", "GET page:1"]);
+    let replies = (0..10_000_000).map(read_twice).find(|replies| replies[0] == Value::Nil);
+    assert_eq!(replies, Some(vec![Value::Nil, Value::BulkString(b"b".to_vec())]));
 }
 
 #[test]
@@ -248,7 +287,7 @@ fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
     for tag in ["", "{one}"] {
         let (_node, mut client) = shielded("LEASE 60s");
         for_keys(&mut client, "MGET", 100_000, |number| format!("page:{tag}{number}"));
-        assert_eq!(counter(&mut client, "loading"), 100_000);
+        assert_eq!(counter(&mut client, "loads"), 100_000);
         for_keys(&mut client, "MSET", 100_000, |number| format!("page:{tag}{number} v"));
         assert_eq!([counter(&mut client, "loading"), counter(&mut client, "values_in_doubt")], [0, 0]);
     }
@@ -257,10 +296,11 @@ fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
 #[test]
 fn loaders_that_never_return_hold_others_up_for_their_wait_only() {
     let (node, mut client) = shielded("LOADS 2 LEASE 60s WAIT 50ms");
-    for number in 0..5 {
+    call_all(&mut client, &["FETCH page:a", "FETCH page:b"]);
+    for number in 0..3 {
         assert_eq!(call::<Value>(&mut node.connect(), &format!("GET page:{number}")), Value::Nil);
     }
-    assert_eq!(counter(&mut client, "loading"), 2);
+    assert_eq!([counter(&mut client, "loading"), counter(&mut client, "nils_without_lease")], [2, 3]);
     call::<()>(&mut client, "SHIELD SET page: LOADS 2 LEASE 50ms");
     assert_eq!([counter(&mut client, "loading"), counter(&mut client, "leases_without_value")], [0, 2]);
 }

@@ -13,7 +13,7 @@ use crate::proc::{Server, ServerSpec, guard};
 
 const NODES: usize = 3;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The default of `LEASE`.
+/// `LEASE` while loads are short.
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// The servers. They end when the value is dropped.

@@ -1,10 +1,14 @@
 //! `rondache-bench shield`: what PostgreSQL sees behind a cache, with an application that only knows GET and SET.
 //!
-//! Each scenario starts each server anew and gives it the same application. PostgreSQL is found by the variables of
+//! Each scenario starts each server anew and gives it the same application. `matrix` and `invalidate` need no database. For
+//! the others PostgreSQL is found by the variables of
 //! libpq (`PGHOST` …), and its table `rondache_bench` is replaced. Debian's `pg_virtualenv` provides a temporary one.
 
 mod application;
 mod cache;
+mod callers;
+mod invalidation;
+mod matrix;
 
 use std::path::PathBuf;
 
@@ -17,6 +21,7 @@ use crate::error::{BenchError, Context, Result};
 use crate::output::svg::{Plot, Series};
 use crate::output::{self, Cell, Format, Table, note};
 use crate::proc::ServerSpec;
+use crate::proc::server::Dialect;
 
 /// A TTL that does not end during a run.
 const DAY_S: u32 = 86_400;
@@ -41,6 +46,12 @@ pub struct ShieldArgs {
     /// How long `together` and `writers` run. `together` has this TTL, and 250 keys for each second of it
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(10..=3600))]
     seconds: u32,
+    /// The times that a load takes in `matrix`
+    #[arg(long, value_delimiter = ',', value_name = "MS", default_value = "5,300,1500,8000")]
+    loads: Vec<u64>,
+    /// The keys of `invalidate`. A hundredth of them has the prefix
+    #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(1..))]
+    keys: u64,
     /// Options of the rule, instead of the scenario's own
     #[arg(long)]
     rule: Option<String>,
@@ -64,6 +75,10 @@ enum Scenario {
     Restart,
     /// Rows change while they are loaded
     Writers,
+    /// Each kind of client meets each event, with an origin that is a timer
+    Matrix,
+    /// INVALIDATE runs while another client reads
+    Invalidate,
 }
 
 /// The result of a scenario for one server.
@@ -80,7 +95,18 @@ struct Outcome {
 pub fn run(args: &ShieldArgs) -> Result<()> {
     let servers = args.servers.choose()?;
     let scenarios = if args.scenarios.is_empty() { Scenario::value_variants() } else { &args.scenarios };
-    let tables = scenarios.iter().map(|scenario| scenario.compare(args, &servers)).collect::<Result<Vec<_>>>()?;
+    let mut tables = Vec::new();
+    for scenario in scenarios {
+        match scenario {
+            Scenario::Matrix => tables.extend(matrix::compare(&servers, &args.loads)?),
+            Scenario::Invalidate => {
+                for spec in servers.iter().filter(|spec| spec.dialect == Dialect::Rondache) {
+                    tables.push(invalidation::measure(spec, args.keys)?);
+                }
+            }
+            _ => tables.push(scenario.compare(args, &servers)?),
+        }
+    }
     output::print(&tables, args.format)
 }
 
@@ -118,18 +144,18 @@ impl Scenario {
 
     fn rule(self, args: &ShieldArgs) -> String {
         match self {
-            Self::Expiry | Self::Deletion | Self::Writers => String::new(),
             Self::Together => format!("JITTER 100 EARLY {}s LOADS 18", args.seconds / 5),
             Self::Restart => "LOADS 20 WAIT 2s".to_owned(),
+            _ => String::new(),
         }
     }
 
     fn measure(self, args: &ShieldArgs, mut cache: Cache) -> Result<Outcome> {
         let plan = match self {
-            Self::Expiry | Self::Deletion => Plan { keys: 1, ttl_s: DAY_S, writers: 0 },
             Self::Together => Plan { keys: 250 * args.seconds, ttl_s: args.seconds, writers: 0 },
             Self::Restart => Plan { keys: 5000, ttl_s: DAY_S, writers: 0 },
             Self::Writers => Plan { keys: 200, ttl_s: DAY_S, writers: 10 },
+            _ => Plan { keys: 1, ttl_s: DAY_S, writers: 0 },
         };
         application::create_rows(plan.keys)?;
         cache.fill(plan)?;
@@ -144,7 +170,7 @@ impl Scenario {
             Self::Deletion => hot_key(&cache, &mut application, &["DEL", "page:0"]),
             Self::Together => together(&mut application, plan),
             Self::Restart => restart(&mut cache, &mut application, plan),
-            Self::Writers => writers(&mut cache, &mut application, args.seconds),
+            _ => writers(&mut cache, &mut application, args.seconds),
         }?;
         let reads = sum(&application.samples, |sample| sample.hits + sample.loads);
         outcome.figures.push(("reads/s", Cell::Number(reads as f64 / application.now_s(), 0)));
@@ -217,7 +243,7 @@ fn restart(cache: &mut Cache, application: &mut Application, plan: Plan) -> Resu
     Ok(with_queue(figures, application))
 }
 
-/// In each round the writers work, a node dies, joins or leaves, and the writers pause. `LEASE` + 2 × `DOUBT` later the
+/// In each round the writers work, a node dies, joins or leaves, and the writers pause. Three `LEASE`s later the
 /// cache is compared with the database. The readers never pause.
 fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Result<Outcome> {
     let (mut wrong, mut rounds, mut points) = (0, 0, vec![(0.0, 0.0)]);
@@ -233,7 +259,7 @@ fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Re
                 return Err(failed("application", "a write has no end"));
             }
         }
-        application.watch(LEASE.as_secs_f64() + 2.0)?;
+        application.watch(3.0 * LEASE.as_secs_f64())?;
         wrong += cache.count_wrong(&application::versions()?)?;
         rounds += 1;
         points.push((application.now_s(), wrong as f64));
@@ -244,7 +270,7 @@ fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Re
         ("loads", sum(&application.samples, |sample| sample.loads).into()),
         ("wrong values", wrong.into()),
     ];
-    Ok(Outcome { figures, y_label: "wrong values 5 s after the last write, summed", points })
+    Ok(Outcome { figures, y_label: "wrong values 9 s after the last write, summed", points })
 }
 
 fn failed(name: &str, reason: &str) -> BenchError {

@@ -5,10 +5,11 @@
 //! | [`sessions`] | commands of several connections |
 //! | [`lua`] | calls of Lua's libraries |
 //!
-//! Each test runs for `TEST_SECONDS` (default 5), and begins with `TEST_SEED` (default 1). The tests are
-//! skipped if `valkey-server` is not on the search path.
+//! Each test runs for `TEST_SECONDS` (default 5), and begins with `TEST_SEED` (default 1). `TEST_SESSIONS` limits the
+//! number of sessions, so that a faster machine runs no other seeds. The tests are skipped if `valkey-server` is not on the search path.
 
 mod accepted;
+mod cache;
 mod lua;
 mod sessions;
 mod valkey;

@@ -62,7 +62,7 @@ fn wait_until_one_waits(admin: &mut Connection, prefix: &str) {
 
 /// Two processes read one page while it is missing, due, and changed.
 fn check(command: &mut Command, prefix: &str) {
-    let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s DOUBT 20s");
+    let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s");
     let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
     let (mut admin, key) = (cluster.nodes[0].connect(), format!("{prefix}7"));
     command.env("PORT", cluster.nodes[0].port().to_string());
@@ -80,7 +80,7 @@ fn check(command: &mut Command, prefix: &str) {
 
     assert_eq!([second.call("forget"), first.call("read")], ["forgotten", "loading"]);
     assert_eq!([second.call("forget"), first.call("outdated")], ["forgotten", "outdated"]);
-    assert!((0..=40).contains(&admin.ttl::<_, i64>(&key).unwrap()));
+    assert!((0..=180).contains(&admin.ttl::<_, i64>(&key).unwrap()));
 }
 
 /// An interpreter that can run the given arguments.
@@ -115,4 +115,26 @@ fn django_loads_once_and_keeps_no_outdated_value() {
 fn cache_manager_loads_once_and_keeps_no_outdated_value() {
     let Some(mut node) = node_js_with("cache-manager") else { return };
     check(node.args(["-e", include_str!("cache_manager.js")]), "page:");
+}
+
+/// Runs a recipe of docs/shield with its callers: on a cold key, on a stale one whose origin is down, and on an absent one.
+fn check_recipe(command: &mut Command, flag: &str, recipe: &str, callers: &str) {
+    assert!(recipe.lines().count() <= 40);
+    let cluster = ClusterProcess::start(1, &["--shield-rules", "page: STALE 5m LEASE 60s"]);
+    command.args([flag, &format!("{recipe}\n{callers}")]).env("PORT", cluster.nodes[0].port().to_string());
+    let mut program = Program::start(command);
+    assert_eq!([(); 3].map(|()| program.receive()), ["1 a", "1 a", "1 none"]);
+}
+
+#[test]
+fn recipe_for_node_js_loads_once() {
+    let Some(mut node) = node_js_with("ioredis") else { return };
+    check_recipe(&mut node, "-e", include_str!("../../../../docs/shield/recipe.js"), include_str!("recipe_callers.js"));
+}
+
+#[test]
+fn recipe_for_python_loads_once() {
+    let Some(python) = programs::python_with("redis") else { return };
+    let recipe = include_str!("../../../../docs/shield/recipe.py");
+    check_recipe(&mut Command::new(python), "-c", recipe, include_str!("recipe_callers.py"));
 }

@@ -22,7 +22,7 @@ mod tests;
 
 pub use self::{
     reply::{Reply, ReplyEncoder, Status, set_reply_status},
-    request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Manner},
+    request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Manner, Patience},
 };
 use super::replicate::SlotPosition;
 

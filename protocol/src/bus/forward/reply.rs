@@ -27,6 +27,10 @@ pub enum Status {
     /// The write was executed, but its slot moved before enough replicas acknowledged it, so it may be lost. Retry at
     /// the next owner with the same write id: the owner knows whether it has the write.
     Lost = 7,
+    /// The request has no reply yet: another client is loading its value, or it has further steps. Send it again soon.
+    Pending = 8,
+    /// As `Done`, and the client has got a lease. So its other reads must not wait.
+    Leased = 9,
 }
 
 impl Status {
@@ -40,6 +44,8 @@ impl Status {
             5 => Ok(Self::Unconfirmed),
             6 => Ok(Self::TooFewCopies),
             7 => Ok(Self::Lost),
+            8 => Ok(Self::Pending),
+            9 => Ok(Self::Leased),
             other => Err(ForwardError::UnknownStatus(other)),
         }
     }

@@ -8,6 +8,20 @@ pub const GROUP_LEN_MAX: usize = u16::MAX as usize;
 
 /// Bytes of a group before its requests.
 const GROUP_HEAD_LEN: usize = 1 + 1 + 2 + 4 + 8 + 8 + 4;
+
+/// Whether a read can wait for a value that another client is loading, and how.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Patience {
+    /// It cannot.
+    #[default]
+    None = 0,
+    /// It is blocked at the owner until the value arrives. It is its client's only request, and alone in its frame.
+    Blocks = 1,
+    /// It is one of several reads. The owner replies with [`Status::Pending`](super::Status::Pending), and the entry node
+    /// sends it again.
+    Retries = 2,
+}
+
 /// How the requests of a group are to be executed. Consecutive requests with the same values share a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Manner {
@@ -35,8 +49,8 @@ pub struct Manner {
     pub client: u64,
     /// If `client` is 0: the client that reads, or 0. It has no state at the peer.
     pub reader: u64,
-    /// Whether the reader can wait for a value that another client is loading. The request is alone in its frame then.
-    pub may_wait: bool,
+    /// Whether the reader can wait.
+    pub patience: Patience,
     /// The id of the client's user, whose permissions apply to the commands of scripts. 0: the default user, which may do
     /// everything.
     pub user: u64,
@@ -50,7 +64,7 @@ mod flag {
     pub(super) const WATCHED: u8 = 1 << 4;
     pub(super) const READS_COPY: u8 = 1 << 5;
     pub(super) const NOLOOP: u8 = 1 << 6;
-    /// The client has no state. Its field is twice its id, plus 1 if it can wait.
+    /// The client has no state. Its field is four times its id, plus its patience.
     pub(super) const READER: u8 = 1 << 7;
 
     /// The group begins with the id of a user. This bit is in the byte of the database, whose number needs only four bits.
@@ -103,7 +117,7 @@ impl ForwardEncoder {
         self.group_at = Some(buf.len());
         (self.manner, self.count) = (manner, 0);
         let has_reader = manner.client == 0 && manner.reader != 0;
-        let client = if has_reader { manner.reader << 1 | u64::from(manner.may_wait) } else { manner.client };
+        let client = if has_reader { manner.reader << 2 | manner.patience as u64 } else { manner.client };
         let flags = [
             (manner.is_resp3, flag::RESP3),
             (manner.no_touch, flag::NO_TOUCH),
@@ -213,8 +227,12 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
         is_tracked: db & flag::TRACKED != 0,
         age_ms,
         client: if has_reader { 0 } else { client },
-        reader: if has_reader { client >> 1 } else { 0 },
-        may_wait: has_reader && client & 1 != 0,
+        reader: if has_reader { client >> 2 } else { 0 },
+        patience: match client & 3 {
+            1 if has_reader => Patience::Blocks,
+            2 if has_reader => Patience::Retries,
+            _ => Patience::None,
+        },
         user,
     };
     Ok(Group { manner, count, first: WriteId { origin, number }, requests: body.0 })

@@ -23,8 +23,9 @@ fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
 
 #[test]
 fn reader_needs_no_state_at_the_peer() {
-    for (reader, may_wait) in [(5, true), (5, false), (0, false)] {
-        let manner = Manner { reader, may_wait, is_resp3: true, ..Manner::default() };
+    for (reader, patience) in [(5, Patience::Blocks), (5, Patience::Retries), (5, Patience::None), (0, Patience::None)]
+    {
+        let manner = Manner { reader, patience, is_resp3: true, ..Manner::default() };
         let mut buf = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
         encoder.request(&mut buf, manner, 1, b"a");

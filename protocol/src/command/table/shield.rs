@@ -24,6 +24,12 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::OW, A::UPDATE])])
         .docs("Stores a string that was loaded with a token, unless the key has changed since.", "O(1)"),
+    command("invalidate", 2, Group::Generic)
+        .syntax("prefix")
+        .flags(&[F::WRITE, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
+        .acl(&[C::KEYSPACE, C::DANGEROUS])
+        .spread(Spread::AllNodes(Merge::Flushed))
+        .docs("Deletes all keys that begin with a prefix, in small steps.", "O(N) for all N keys of the database"),
     command("release", -3, Group::String)
         .syntax("key token [ABSENT seconds]")
         .flags(&[F::WRITE, F::FAST])

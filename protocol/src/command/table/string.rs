@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Returns the string at a key and removes the key.", "O(1)"),
     command("getex", -2, "6.2.0")
         .syntax("key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]")
-        .flags(&[F::WRITE, F::FAST])
+        .flags(&[F::WRITE, F::FAST, F::SHIELDED])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE])])
         .docs("Returns the string at a key and sets or removes its deadline.", "O(1)"),

@@ -525,7 +525,7 @@ fn read(line: &str) -> Option<(usize, Counts)> {
 fn shield(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let now_ms = ctx.now_ms();
     let rules = &ctx.settings.shield;
-    let reports: Vec<_> = rules.iter().map(|rule| (rule, rule.tally.report(rule.options.lease_ms, now_ms))).collect();
+    let reports: Vec<_> = rules.iter().map(|rule| (rule, rule.report(now_ms))).collect();
     report.field("shield_rules", rules.len());
     report.field("shield_loads", reports.iter().map(|(_, report)| report.loads).sum::<u64>());
     report.field("shield_loads_saved", reports.iter().map(|(_, report)| report.saved).sum::<u64>());

@@ -4,16 +4,15 @@
 //! outdated, and the client learns if the key has changed meanwhile.
 
 use rondache_store::{
-    key::Key,
     keyspace::{Ttl, shielded::Fetch},
-    shield::load::Verdict,
+    shield::load::{Token, Verdict},
 };
 
 use crate::{
     command::{
-        ctx::{Ctx, Waiting},
+        ctx::Ctx,
         expire_args::{ExpireForm, Expiry},
-        string::protected::{reply_present, store_as},
+        string::protected::{note_verdict, reply_found, store_as},
     },
     request::{
         args::Args,
@@ -57,7 +56,7 @@ fn parse(args: &Args<'_>) -> Result<Fetch, CommandError> {
 ///
 /// | value | token | ms | meaning |
 /// |---|---|---|---|
-/// | yes | | the rest of its TTL; -1: it has none | use the value |
+/// | yes | | the rest of its TTL; 0: it is stale; -1: it has none | use the value |
 /// | yes | yes | the same | use it, but load a new one and FILL |
 /// | | yes | how long nobody else loads | load it and FILL |
 /// | | | more than 0 | the origin has no value, so it need not be asked for this time |
@@ -72,37 +71,23 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !ctx.waiting.is_atomic() && ctx.ask_owner(&key) {
         return Ok(());
     }
-    let verdict = if ctx.waiting.is_atomic() { None } else { ctx.ks.fetch(&key, fetch) };
-    if ctx.waiting == Waiting::Served && verdict.is_none() {
-        ctx.ks.count_saved(&key);
-    }
-    match verdict {
-        Some(Verdict::Wait(wait_ms)) => {
-            ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched);
-            return Ok(());
-        }
-        Some(Verdict::Absent(ms)) => reply(ctx, &key, None, ms.into())?,
-        Some(Verdict::Lease) => {
-            let token = ctx.ks.token(&key);
-            let lease_ms = ctx.settings.shield.of_fetched(key.bytes).options.lease_ms;
-            reply(ctx, &key, token, lease_ms.into())?;
-        }
-        Some(Verdict::Value | Verdict::Nil) | None => reply(ctx, &key, None, 0)?,
-    }
-    Ok(())
-}
-
-/// Writes the value, a token, and the rest of the value's TTL. If there is no value, `absent_ms` takes its place.
-fn reply(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, token: Option<u64>, absent_ms: i64) -> CommandResult {
-    let deadline_ms = ctx.ks.deadline_ms(key);
+    let verdict = if ctx.waiting.is_atomic() { None } else { ctx.ks.fetch(&key, ctx.reader(), fetch) };
+    note_verdict(ctx, &key, verdict);
+    let (token, missing_ms) = match verdict {
+        Some(Verdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
+        Some(Verdict::Absent(ms)) => (None, ms),
+        Some(Verdict::Lease) => (ctx.ks.token(&key), ctx.settings.shield.of_fetched(key.bytes).times().lease_ms),
+        Some(Verdict::Value | Verdict::Nil) | None => (None, 0),
+    };
+    let sees_stale = matches!(verdict, Some(Verdict::Value | Verdict::Lease));
     ctx.reply.array(3);
-    reply_present(ctx, key)?;
+    let deadline_ms = reply_found(ctx, &key, sees_stale)?;
     match token {
-        Some(token) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
+        Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
         None => ctx.reply.null(),
     }
     ctx.reply.integer(match deadline_ms {
-        None => absent_ms,
+        None => missing_ms.into(),
         Some(None) => -1,
         Some(Some(deadline_ms)) => deadline_ms.saturating_sub(ctx.now_ms()) as i64,
     });
@@ -111,8 +96,8 @@ fn reply(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, token: Option<u64>, absent_ms: i6
 
 /// `FILL key token value [EX s | PX ms]`
 ///
-/// Stores a value that was loaded with the token. Replies with nil if the token is void: the key was changed or deleted
-/// since, or given to another client.
+/// Stores a value that was loaded with the token. Replies with nil if the token is void: the key was written or deleted
+/// since, or has another owner. The token's lease may be over.
 pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let ttl = match args.len() {
@@ -149,18 +134,15 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let is_valid = token_of(args).is_some_and(|token| match absent_ms {
-        // At most an hour, so the cast is lossless.
-        Some(absent_ms) => ctx.ks.fill_absent(&key, token, absent_ms as u32),
-        None => ctx.ks.release_lease(&key, token),
-    });
+    // At most an hour, so the cast is lossless.
+    let is_valid = token_of(args).is_some_and(|token| ctx.ks.release_lease(&key, token, absent_ms.map(|ms| ms as u32)));
     ctx.reply.integer(i64::from(is_valid));
     Ok(())
 }
 
 /// The token in the second argument. `None`: no token looks like that.
-fn token_of(args: &Args<'_>) -> Option<u64> {
+fn token_of(args: &Args<'_>) -> Option<Token> {
     let text = args.get(2);
     let is_token = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
-    is_token.then(|| u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()).flatten()
+    is_token.then(|| u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()).flatten().map(Token)
 }

@@ -8,7 +8,7 @@ use rondache_store::shield::{
 use crate::{
     cluster::catalog::{Kind, SHIELD_RULES},
     command::{ctx::Ctx, help, subcommand},
-    config::shield::{check_prefix, options_shown, replaced, set_option},
+    config::shield::{check_no_pattern, check_prefix, options_shown, replaced, set_option},
     request::{
         args::Args,
         error::{CommandError, CommandResult},
@@ -28,7 +28,7 @@ pub(super) fn shield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             args,
             &[
                 (
-                    "SET <prefix> [EARLY <10s>] [WAIT <500ms>] [LEASE <3s>] [DOUBT <1s>] [LOADS <0>] [JITTER <10>]",
+                    "SET <prefix> [EARLY <10s>] [WAIT <auto>] [LEASE <auto>] [STALE <0>] [LOADS <0>] [JITTER <10>]",
                     "Protect the keys that begin with a prefix.",
                 ),
                 ("GET <key>", "Show the rule that applies to a key."),
@@ -47,7 +47,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let prefix = args.get(2);
-    check_prefix(prefix).map_err(CommandError::err)?;
+    check_prefix(prefix).and_then(|()| check_no_pattern(prefix)).map_err(CommandError::err)?;
     let mut options = Options::default();
     for at in (3..args.len()).step_by(2) {
         let [name, value] = [at, at + 1].map(|index| String::from_utf8_lossy(args.get(index)));
@@ -119,17 +119,16 @@ fn write_rule(ctx: &mut Ctx<'_, '_>, rule: &Rule) {
 fn stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     let settings = ctx.node.settings.load();
     let now_ms = ctx.now_ms();
-    let report = |rule: &Rule| rule.tally.report(rule.options.lease_ms, now_ms);
     if args.len() > 2 {
         return match settings.shield.of_prefix(args.get(2)) {
-            Some(rule) => write_report(ctx, &report(rule)),
+            Some(rule) => write_report(ctx, &rule.report(now_ms)),
             None => ctx.reply.null(),
         };
     }
     ctx.reply.map(settings.shield.len());
     for rule in settings.shield.iter() {
         ctx.reply.bulk(&rule.prefix);
-        write_report(ctx, &report(rule));
+        write_report(ctx, &rule.report(now_ms));
     }
 }
 
@@ -143,16 +142,19 @@ fn write_report(ctx: &mut Ctx<'_, '_>, report: &Report) {
 }
 
 /// The counters with their names, as INFO shows them, too.
-pub(crate) fn fields(report: &Report) -> [(&'static str, u64); 9] {
+pub(crate) fn fields(report: &Report) -> [(&'static str, u64); 12] {
     [
         ("hits", report.hits),
         ("loads", report.loads),
         ("loads_saved", report.saved),
+        ("nils_without_lease", report.unleased),
         ("leases_without_value", report.fruitless),
         ("values_in_doubt", report.in_doubt),
         ("clients_waiting", report.waiting),
         ("loading", report.loading),
         ("load_p50_ms", report.load_p50_ms),
         ("load_p99_ms", report.load_p99_ms),
+        ("lease_ms", report.lease_ms),
+        ("wait_ms", report.wait_ms),
     ]
 }

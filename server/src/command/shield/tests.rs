@@ -1,5 +1,7 @@
 //! Replies to clients of a protected key, with a clock that the tests set.
 
+use rondache_store::shield::load::PROBE_MS;
+
 use super::HANDLERS;
 use crate::{
     command::string,
@@ -8,6 +10,7 @@ use crate::{
 
 const NIL: &str = "$-1|";
 const WAITS: &str = "(blocked)";
+const PENDING: &str = "(pending)";
 
 /// A node that protects the keys of `page:`. `options` differ from the defaults.
 fn shielded(options: &str) -> Harness {
@@ -20,6 +23,11 @@ fn shielded(options: &str) -> Harness {
 fn as_other(harness: &mut Harness, line: &str) -> String {
     harness.switch_client();
     harness.run(line)
+}
+
+/// Runs a command until it has its reply.
+fn finish(harness: &mut Harness, line: &str) -> String {
+    (0..10_000).map(|_| harness.run(line)).find(|reply| reply != PENDING).expect("it ends")
 }
 
 /// The rest of the key's TTL in ms.
@@ -87,6 +95,8 @@ fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
     let mut harness = shielded("EARLY 10s");
     assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, NIL]);
     assert_eq!(harness.run("GET page:1"), WAITS);
+    harness.now_ms += u64::from(PROBE_MS);
+    assert_eq!(harness.run("GET page:1"), NIL, "it is alone, and would wait for itself");
     harness.run("SET page:2 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!([harness.run("GET page:2"), harness.run("GET page:2")], [NIL, NIL]);
@@ -95,21 +105,22 @@ fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
 
 #[test]
 fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
-    for deletion in ["DEL page:1", "UNLINK page:1", "GETDEL page:1"] {
-        let mut harness = shielded("DOUBT 1s");
+    for deletion in ["DEL page:1", "UNLINK page:1", "GETDEL page:1", "EXPIRE page:1 0", "INVALIDATE page:"] {
+        let mut harness = shielded("");
         harness.run("GET page:1");
         harness.now_ms += 500;
-        harness.run(deletion);
+        finish(&mut harness, deletion);
         harness.now_ms += 500;
         harness.run("SET page:1 old EX 100");
         let life_ms = ttl_ms(&mut harness, "page:1");
-        assert!((1500..=2000).contains(&life_ms), "{deletion}: {life_ms}");
+        assert_eq!(life_ms, 2000 + 2 * 3000, "{deletion}");
         for line in ["EXPIRE page:1 100", "PERSIST page:1", "GETEX page:1 EX 100", "GETEX page:1 PERSIST"] {
             harness.run(line);
             assert_eq!(ttl_ms(&mut harness, "page:1"), life_ms, "{line}");
         }
+        harness.now_ms += 1999;
         assert_eq!(harness.run("GET page:1"), "$3|old|");
-        harness.now_ms += life_ms as u64 - 500;
+        harness.now_ms += 1;
         assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, "$3|old|"]);
     }
 }
@@ -173,7 +184,6 @@ fn commands_that_change_a_key_return_its_value_although_it_is_due() {
     let mut harness = shielded("EARLY 10s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
-    assert_eq!(harness.run("GETEX page:1"), "$3|old|");
     assert_eq!(harness.run("SET page:1 new GET"), "$3|old|");
     assert_eq!(harness.run("GETDEL page:1"), "$3|new|");
     harness.run("RPUSH page:list a");
@@ -183,21 +193,21 @@ fn commands_that_change_a_key_return_its_value_although_it_is_due() {
 
 #[test]
 fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
-    let mut harness = shielded("DOUBT 1s");
+    let mut harness = shielded("");
     harness.run("GET page:1");
     harness.run("DEL page:1");
     harness.effects();
     harness.run("SET page:1 old EX 100");
     harness.run("SET page:lock 1 NX EX 100");
     let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
-    let mut copy = shielded("DOUBT 1s");
+    let mut copy = shielded("");
     harness.run("SET page:2 v EX 5");
     assert_eq!(
         harness.effects(),
         [
             format!("SET page:1 old PXAT {deadline_ms} MARKS 2"),
             format!("SET page:lock 1 PXAT {} MARKS 1", NOW_MS + 100_000),
-            format!("SET page:2 v PXAT {} MARKS 1", NOW_MS + 5000),
+            format!("SET page:2 v PXAT {} MARKS 4", NOW_MS + 5000),
         ]
     );
     harness.run("GET page:3");
@@ -268,18 +278,26 @@ fn client_with_tokens_ends_a_lease_that_lasts_too_long_for_it() {
     assert_eq!(harness.run("FETCH page:1 WAIT 0 LEASE 1001"), "*3|$-1|$-1|:0|");
     let reply = harness.run("FETCH page:1 WAIT 0 LEASE 1000");
     assert!(reply.starts_with("*3|$-1|$16|"), "{reply}");
-    assert_eq!(harness.run(&format!("FILL page:1 {first} v")), NIL);
+    harness.now_ms += 7000;
+    assert_eq!(harness.run(&format!("FILL page:1 {first} v")), "+OK|", "the key has not changed");
+    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
 }
 
 #[test]
 fn rules_are_shown_in_the_words_that_set_them() {
     let mut harness = shielded("WAIT 1s LOADS 20");
-    let rule = "page: EARLY 10s WAIT 1s LEASE 3s DOUBT 1s LOADS 20 JITTER 0";
+    let rule = "page: EARLY 10s WAIT 1s LEASE auto STALE 0ms LOADS 20 JITTER 0";
     assert_eq!(harness.call("SHIELD GET page:7"), rule);
     assert_eq!(harness.call("SHIELD LIST"), rule);
     assert_eq!(harness.run("SHIELD GET pag"), NIL);
     assert_eq!(harness.call("CONFIG GET shield-rules"), "shield-rules page: WAIT 1s LOADS 20 JITTER 0");
-    for line in ["SHIELD SET a: EARLY", "SHIELD SET a: EARLY x", "SHIELD SET a: LATE 1s", "SHIELD SET a: JITTER 101"] {
+    for line in [
+        "SHIELD SET a: EARLY",
+        "SHIELD SET a: EARLY x",
+        "SHIELD SET a: LATE 1s",
+        "SHIELD SET a: LEASE 5",
+        "SHIELD SET a:*",
+    ] {
         assert!(harness.run(line).starts_with("-ERR "), "{line}");
     }
     assert_eq!([harness.run("SHIELD DEL page:"), harness.run("SHIELD DEL page:")], [":1|", ":0|"]);
@@ -301,6 +319,159 @@ fn counters_show_what_the_shield_saves() {
     }
     let info = harness.run("INFO shield");
     assert!(info.contains("shield_loads_saved:5|") && info.contains("shield_rule0:prefix=page:,"), "{info}");
+}
+
+#[test]
+fn doubt_of_two_loaders_costs_one_load() {
+    let mut harness = shielded("WAIT 0");
+    assert_eq!([harness.run("MGET page:1"), as_other(&mut harness, "MGET page:1")], ["*1|$-1|"; 2]);
+    harness.now_ms += 1400;
+    harness.run("SET page:1 a EX 300");
+    harness.run("SET page:1 b EX 300");
+    harness.now_ms += 1600;
+    assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, "$1|b|"]);
+    harness.now_ms += 1400;
+    harness.run("SET page:1 c EX 300");
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
+    assert!(harness.call("SHIELD STATS page:").contains("nils_without_lease :1"));
+}
+
+#[test]
+fn writes_that_no_load_can_have_overtaken_keep_their_ttl() {
+    let replace = |write| vec!["MULTI", "DEL page:1", write, "EXPIRE page:1 300", "EXEC"];
+    for lines in [
+        vec!["DEL page:1", "SET page:1 v EX 300"],
+        vec!["SET page:1 a EX 300", "SET page:1 b EX 300", "SET page:1 c EX 300"],
+        [vec!["GET page:1"], replace("SET page:1 v")].concat(),
+        [vec!["HGETALL page:1"], replace("HSET page:1 f v")].concat(),
+        vec!["DEL page:1", "HGETALL page:1", "HSET page:1 a 1", "HSET page:1 b 2", "EXPIRE page:1 300"],
+    ] {
+        let mut harness = shielded("");
+        lines.iter().for_each(|line| drop(harness.run(line)));
+        assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000, "{lines:?}");
+    }
+}
+
+#[test]
+fn every_read_of_a_missing_key_may_begin_a_load() {
+    let strings = ["GETEX page:1 EX 300", "EXISTS page:1", "STRLEN page:1"].map(|read| (read, "SET page:1 old"));
+    let hashes = ["HMGET page:1 f", "HGETALL page:1", "EXISTS page:1"].map(|read| (read, "HSET page:1 f old"));
+    for (read, write) in strings.into_iter().chain(hashes) {
+        let (mut harness, mut replica) = (shielded(""), shielded(""));
+        [read, "DEL page:1", write, "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)));
+        harness.replicate_to(&mut replica);
+        assert_eq!([ttl_ms(&mut harness, "page:1"), ttl_ms(&mut replica, "page:1")], [9000; 2], "{read}");
+    }
+}
+
+#[test]
+fn lock_that_follows_exists_is_never_due() {
+    let mut harness = shielded("");
+    assert_eq!([harness.run("EXISTS page:1"), harness.run("SET page:1 me NX EX 100")], [":0|", "+OK|"]);
+    harness.now_ms += 99_000;
+    assert_eq!(harness.run("GET page:1"), "$2|me|");
+}
+
+#[test]
+fn getex_is_a_get_and_renews_no_value_that_it_hides() {
+    let mut harness = shielded("");
+    assert_eq!([harness.run("GETEX page:1 EX 100"), as_other(&mut harness, "GETEX page:1 EX 100")], [NIL, PENDING]);
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!((harness.run("GETEX page:1 EX 100").as_str(), ttl_ms(&mut harness, "page:1")), (NIL, 5000));
+    assert_eq!(as_other(&mut harness, "GETEX page:1"), "$3|old|");
+}
+
+#[test]
+fn mget_waits_unless_it_has_got_a_lease() {
+    let mut harness = shielded("");
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "MGET other page:1"), PENDING);
+    assert_eq!(as_other(&mut harness, "MGET page:2 page:1"), "*2|$-1|$-1|");
+    harness.switch_client();
+    assert_eq!([harness.run("CLIENT CAPA shared"), harness.run("GET page:1")], ["+OK|", NIL]);
+}
+
+#[test]
+fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
+    let mut harness = shielded("LOADS 1");
+    harness.run("GET page:real");
+    harness.now_ms += 5;
+    harness.run("SET page:real v");
+    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+    harness.now_ms += 110;
+    assert_eq!([as_other(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
+    harness.now_ms += 1000;
+    harness.run("DEL page:absent");
+    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+}
+
+/// A node whose key `page:1` has just become stale.
+fn with_stale_value() -> Harness {
+    let mut harness = shielded("STALE 5m");
+    harness.run("SET page:1 old EX 5");
+    harness.run("SET page:lock me NX EX 5");
+    harness.now_ms += 5000;
+    harness
+}
+
+#[test]
+fn stale_value_serves_all_but_one_client_for_each_lease() {
+    let mut harness = with_stale_value();
+    for _ in 0..100 {
+        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+        assert_eq!(as_other(&mut harness, "MGET page:1"), "*1|$3|old|");
+        assert_eq!([harness.run("GETEX page:1 EX 100"), harness.run("GET page:1")], ["$3|old|"; 2]);
+        for (line, reply) in
+            [("EXISTS page:1", ":0|"), ("TTL page:1", ":-2|"), ("STRLEN page:1", ":0|"), ("KEYS *", "*0|")]
+        {
+            assert_eq!(harness.run(line), reply);
+        }
+        assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), NIL);
+        harness.now_ms += 3000;
+    }
+    assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, NIL]);
+    assert_eq!(harness.run("DBSIZE"), ":0|");
+}
+
+#[test]
+fn any_write_ends_a_stale_value() {
+    for write in
+        ["DEL page:1", "GETDEL page:1", "SET page:1 v XX", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
+    {
+        let mut harness = with_stale_value();
+        finish(&mut harness, write);
+        assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, WAITS], "{write}");
+    }
+}
+
+#[test]
+fn locks_and_values_in_doubt_are_never_stale() {
+    let mut harness = with_stale_value();
+    ["GET page:2", "DEL page:2", "SET page:2 old EX 1"].iter().for_each(|line| drop(harness.run(line)));
+    harness.now_ms += 4000;
+    for line in ["GET page:2", "GET page:lock"] {
+        assert_eq!(harness.run(line), NIL);
+        assert!([NIL, WAITS].contains(&as_other(&mut harness, line).as_str()), "{line}");
+    }
+}
+
+#[test]
+fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
+    for db in [0, 9] {
+        let mut harness = shielded("");
+        harness.run(&format!("SELECT {db}"));
+        (0..3000).for_each(|number| drop(harness.run(&format!("MSET gone:{number} v"))));
+        ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
+        let token = token(&mut harness, "gone:new");
+        assert_eq!([harness.run("INVALIDATE gone:"), finish(&mut harness, "INVALIDATE gone:")], [PENDING, ":3001|"]);
+        assert_eq!(harness.run(&format!("FILL gone:new {token} old")), NIL);
+        harness.run("SET page:1 v EX 100");
+        assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "its load is under another rule");
+        assert_eq!(harness.effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
+        assert_eq!(harness.run("DBSIZE"), ":2|");
+        assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
+    }
 }
 
 #[test]

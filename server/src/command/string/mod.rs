@@ -85,16 +85,21 @@ pub(super) fn checked_len(settings: &Settings, offset: usize, len: usize) -> Res
 
 /// `GET key`
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let key = ctx.key(args, 1);
-    let found = ctx.ks.read(&key);
-    if ctx.ks.is_shield_concerned(&key, found) {
-        return protected::get(ctx, &key);
+    reply_string(ctx, &ctx.key(args, 1)).map(drop)
+}
+
+/// Replies as GET does. Returns whether the client has got a live value.
+#[inline(always)]
+fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
+    let found = ctx.ks.read(key);
+    if ctx.ks.is_shield_concerned(key, found) {
+        return protected::get(ctx, key);
     }
     match found.map(|entry| entry.value().as_string().ok_or(WrongType)).transpose()? {
         Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
         None => ctx.reply.null(),
     }
-    Ok(())
+    Ok(found.is_some())
 }
 
 /// Writes the string at a key, or nil, for a command that also changes the key. The shield is not concerned.
@@ -133,11 +138,13 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         TtlChange::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms())?),
         TtlChange::None | TtlChange::Persist => None,
     };
-    reply_old(ctx, &key)?;
-    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key) else {
-        expiry.into_iter().for_each(|expiry| ctx.note_if_past(&key, expiry));
+    if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
+        reply_old(ctx, &key)?;
+        ctx.delete_as_past(&key);
         return Ok(());
-    };
+    }
+    let has_value = reply_string(ctx, &key)?;
+    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
     if let Some(expiry) = expiry {
         let deadline_ms = ctx.deadline_ms(expiry);
         ctx.expire_at(&key, deadline_ms);
@@ -213,17 +220,16 @@ fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `MGET key [key …]`
 fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ctx.reply.array(args.len() - 1);
+    let mut hits = 0;
     for index in 1..args.len() {
-        let key = ctx.key(args, index);
-        let found = ctx.ks.read(&key);
-        if ctx.ks.is_shield_concerned(&key, found) {
-            protected::get_now(ctx, &key);
-            continue;
-        }
-        // A key of another type counts as missing.
-        match found.and_then(|entry| entry.value().as_string()) {
-            Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
-            None => ctx.reply.null(),
+        match reply_string(ctx, &ctx.key(args, index)) {
+            Ok(is_hit) => hits += u64::from(is_hit),
+            // A key of another type counts as missing.
+            Err(CommandError::WrongType(_)) => ctx.reply.null(),
+            Err(pending) => {
+                ctx.ks.forget_lookups(hits, index as u64 - 1 - hits);
+                return Err(pending);
+            }
         }
     }
     Ok(())

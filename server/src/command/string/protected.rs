@@ -1,69 +1,73 @@
 //! GET and SET of keys that a rule of the [shield](rondache_store::shield) protects.
 
 use rondache_store::{
-    entry::Marks,
+    entry::{EntryRef, Marks},
     key::Key,
     keyspace::{
         Ttl,
         shielded::{Protected, Writer},
     },
+    object::WrongType,
     observer::EventClass,
     shield::load::Verdict,
 };
 
-use super::{peek_string, set::put_argument};
+use super::set::put_argument;
 use crate::{
     command::ctx::{Ctx, Waiting},
-    request::{args::Args, error::CommandResult, timeout::TimeoutReply},
+    request::{args::Args, error::CommandError, timeout::TimeoutReply},
 };
 
-/// The reply to a GET of a key that is missing or near its end.
+/// Replies to a read of a key that is missing or near its end. Returns whether the client has got a live value.
 #[cold]
-pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
-    match decide(ctx, key, true) {
-        None | Some(Verdict::Value) => reply_present(ctx, key)?,
-        Some(Verdict::Wait(wait_ms)) => ctx.wait_for_load(key, wait_ms, TimeoutReply::Null),
+pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
+    match decide(ctx, key) {
+        None => return Ok(reply_found(ctx, key, false)?.is_some()),
+        Some(Verdict::Value) => return Ok(reply_found(ctx, key, true)?.is_some() && ctx.ks.exists(key)),
+        Some(Verdict::Wait(wait_ms)) => ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?,
         Some(Verdict::Lease | Verdict::Nil | Verdict::Absent(_)) => ctx.reply.null(),
     }
-    Ok(())
+    Ok(false)
 }
 
-/// Writes the string at a key, or nil. The read was already counted.
-pub(crate) fn reply_present(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
-    match peek_string(ctx.ks, key)? {
-        Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
+/// Writes the string at a key, or nil. The read was already counted. Returns the string's deadline, as
+/// [`Keyspace::deadline_ms`](rondache_store::keyspace::Keyspace::deadline_ms) does.
+pub(crate) fn reply_found(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    sees_stale: bool,
+) -> Result<Option<Option<u64>>, WrongType> {
+    let found = if sees_stale { ctx.ks.live_or_stale(key) } else { ctx.ks.peek(key) };
+    match found {
+        Some(entry) => ctx.strings.bulk(&mut ctx.reply, entry.value().as_string().ok_or(WrongType)?),
         None => ctx.reply.null(),
     }
-    Ok(())
-}
-
-/// One of MGET's replies. MGET never waits. A key of another type counts as missing.
-#[cold]
-pub(super) fn get_now(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) {
-    let is_hidden = matches!(decide(ctx, key, false), Some(Verdict::Lease | Verdict::Nil));
-    match peek_string(ctx.ks, key) {
-        Ok(Some(value)) if !is_hidden => ctx.strings.bulk(&mut ctx.reply, value),
-        _ => ctx.reply.null(),
-    }
+    Ok(found.map(EntryRef::deadline_ms))
 }
 
 /// Decides what a client gets. `None`: what is there.
-fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, may_wait: bool) -> Option<Verdict> {
+fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Option<Verdict> {
     ctx.settings.shield.protecting(key.bytes)?;
     if ctx.waiting.is_atomic() {
         if !ctx.ks.exists(key) {
-            ctx.ks.note_plain_nil(key);
+            ctx.ks.note_miss(key, true);
         }
         return None;
     }
     if ctx.ask_owner(key) {
         return None;
     }
-    let verdict = ctx.ks.read_protected(key, may_wait);
-    if ctx.waiting == Waiting::Served && verdict.is_none() {
+    let verdict = ctx.ks.read_protected(key, ctx.reader());
+    note_verdict(ctx, key, verdict);
+    verdict
+}
+
+/// Records what the shield has decided for a read. A client with a lease must not wait, because others wait for it.
+pub(crate) fn note_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<Verdict>) {
+    ctx.session.read_wait.is_over |= verdict == Some(Verdict::Lease);
+    if verdict.is_none() && ctx.has_waited() {
         ctx.ks.count_saved(key);
     }
-    verdict
 }
 
 /// Stores an argument as a string, if a rule protects the key. Returns `false` if there is none. `adds`: only because the

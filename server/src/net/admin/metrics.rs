@@ -99,24 +99,26 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
 
 fn shield(out: &mut Out, node: &Node) -> fmt::Result {
     type Of = fn(&Report) -> u64;
-    let counters: [(&str, &str, Of); 5] = [
+    let counters: [(&str, &str, Of); 6] = [
         ("shield_hits", "Reads that found a value, estimated from a sample.", |report| report.hits),
         ("shield_loads", "Loads that the shield let through.", |report| report.loads),
         ("shield_loads_saved", "Reads that got a value while one client loaded it.", |report| report.saved),
+        ("shield_nils_without_lease", "Loads that the shield could not prevent.", |report| report.unleased),
         ("shield_leases_without_value", "Loads that brought no value.", |report| report.fruitless),
         ("shield_values_in_doubt", "Values that may have been outdated.", |report| report.in_doubt),
     ];
     type Level = fn(&Report) -> f64;
-    let gauges: [(&str, &str, Level); 4] = [
+    let gauges: [(&str, &str, Level); 5] = [
         ("shield_clients_waiting", "Clients that wait for a value.", |report| report.waiting as f64),
         ("shield_loading", "Loads that are under way.", |report| report.loading as f64),
+        ("shield_lease_seconds", "LEASE at present.", |report| report.lease_ms as f64 / 1e3),
         ("shield_load_p50_seconds", "The median duration of loads.", |report| report.load_p50_ms as f64 / 1e3),
         ("shield_load_p99_seconds", "The 99th percentile of the duration of loads.", |report| {
             report.load_p99_ms as f64 / 1e3
         }),
     ];
     let (settings, now_ms) = (node.settings.load(), clock::unix_ms());
-    let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.tally.report(rule.options.lease_ms, now_ms));
+    let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.report(now_ms));
     let reports: Vec<(String, Report)> = settings.shield.iter().map(report).collect();
     for (name, help, of) in counters {
         out.counters(name, help, "prefix", reports.iter().map(|(prefix, report)| (prefix.as_str(), of(report))))?;

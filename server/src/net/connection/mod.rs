@@ -18,7 +18,7 @@ use std::{
     io,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::BufMut;
@@ -95,6 +95,8 @@ enum Turn {
     Block(Blocked),
     /// Wait, because CLIENT PAUSE delays the next command.
     Pause,
+    /// Wait for this time, and run the next command again.
+    Pending(Duration),
     /// Wait, because the process was frozen. The node must first find out whether it still owns its slots.
     Frozen,
     /// Wait for the replies of other nodes. Then do what [`Connection::after_remote`] says.
@@ -169,6 +171,12 @@ impl Connection {
                     if !self.write_unsent().await || !self.wait_paused().await {
                         break;
                     }
+                }
+                Turn::Pending(pause) => {
+                    if !self.write_unsent().await {
+                        break;
+                    }
+                    self.wait_pending(pause).await;
                 }
                 Turn::Frozen => self.node.cluster.guard.wait_open().await,
                 Turn::End => {
@@ -338,11 +346,12 @@ impl Connection {
     }
 
     fn turn_after(&mut self, end: Option<BatchEnd>) -> Turn {
-        self.has_more = matches!(end, Some(BatchEnd::Flush | BatchEnd::Blocked(_) | BatchEnd::Paused));
+        self.has_more = !matches!(end, Some(BatchEnd::Drained | BatchEnd::Close) | None);
         match end {
             Some(BatchEnd::Drained | BatchEnd::Flush) => Turn::Wait,
             Some(BatchEnd::Blocked(blocked)) => Turn::Block(blocked),
             Some(BatchEnd::Paused) => Turn::Pause,
+            Some(BatchEnd::Pending(pause)) => Turn::Pending(pause),
             Some(BatchEnd::Close) | None => Turn::End,
         }
     }
@@ -509,7 +518,7 @@ enum Event {
 #[derive(Default)]
 struct RemoteWait {
     is_blocking: bool,
-    /// See [`RemoteBatch::yields_to_input`].
+    /// See [`RemoteBatch::reads`].
     yields_to_input: bool,
     /// Whether the owner was told that the client is killed.
     is_killed: bool,
@@ -517,7 +526,7 @@ struct RemoteWait {
 
 impl RemoteWait {
     fn of(remote: &RemoteBatch) -> Self {
-        Self { is_blocking: remote.may_take_long(), yields_to_input: remote.yields_to_input, is_killed: false }
+        Self { is_blocking: remote.may_take_long(), yields_to_input: remote.reads.is_some(), is_killed: false }
     }
 }
 
@@ -609,6 +618,7 @@ impl Connection {
         if wait.yields_to_input && self.transport.poll_more(cx).is_ready() {
             wait.yields_to_input = false;
             worker.links.hurry(key, self.session.client.id);
+            cx.waker().wake_by_ref();
         }
         if !wait.is_blocking {
             return Poll::Pending;

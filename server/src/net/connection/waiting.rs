@@ -1,7 +1,7 @@
 //! Waits for a blocked command, or for the end of CLIENT PAUSE. During the wait the client gets messages, and a closed
 //! connection is noticed.
 
-use std::{future::poll_fn, io, task::Poll};
+use std::{future::poll_fn, io, task::Poll, time::Duration};
 
 use tokio::time::Instant;
 
@@ -74,6 +74,15 @@ impl Connection {
             self.unsent.extend(&reply);
         }
         self.write_unsent().await
+    }
+
+    /// Waits before a pending command runs again. Anything that the client sends ends the wait of its reads.
+    pub(super) async fn wait_pending(&mut self, pause: Duration) {
+        let wait = &mut self.session.read_wait;
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = poll_fn(|cx| self.transport.poll_more(cx)), if !wait.is_over => wait.is_over = true,
+        }
     }
 
     /// Waits until CLIENT PAUSE allows the next command. Returns `false` if the connection is closed, or must be.

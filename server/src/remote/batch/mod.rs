@@ -17,14 +17,14 @@ use std::{
 };
 
 use rondache_protocol::{
-    bus::forward::Manner,
+    bus::forward::{Manner, Patience},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_store::keyspace::Written;
 
 use super::{
     first_ready::FirstReady,
-    merge::Gather,
+    merge::{Flushed, Gather},
     units::{Units, is_complete},
     wait::WaitFor,
 };
@@ -33,6 +33,7 @@ use crate::{
     config::cluster::LOSS_NOTICED_MS,
     node::withheld::Withheld,
     request::failure::ForwardFailure,
+    session::batch::pause_after,
     system::clock,
 };
 
@@ -93,14 +94,29 @@ pub(crate) struct RemoteBatch {
     pub(crate) units: Option<Box<Units>>,
     /// The database that the connection uses from now on, if this is a transaction and is executed.
     pub(crate) selects: Option<usize>,
-    /// Whether it is a read that may wait for another client's load. Anything that the client sends ends that wait.
-    pub(crate) yields_to_input: bool,
+    /// Set if it has reads that may wait for other clients' loads. Anything that the client sends ends that wait.
+    pub(crate) reads: Option<Reads>,
+    /// Set if an item is pending: the pause before it is sent again.
+    pub(crate) pause: Option<Duration>,
+    /// What the earlier rounds of a flush have done.
+    pub(crate) flushed: Flushed,
     /// Whether it is a transaction whose watched keys the session still observes until it has run.
     pub(crate) keeps_watch: bool,
     /// Whether it has a WATCH of a client that watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
     /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
     pub(crate) replies_len_max: Option<usize>,
+}
+
+/// The wait of a batch's reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reads {
+    /// How long the client had waited before the batch began (ms).
+    pub(crate) waited_before_ms: u32,
+    /// Whether an owner has let one of them wait.
+    pub(crate) has_waited: bool,
+    /// Whether they wait no longer.
+    pub(crate) is_over: bool,
 }
 
 impl Default for RemoteBatch {
@@ -133,7 +149,9 @@ impl Default for RemoteBatch {
             is_extended: false,
             units: None,
             selects: None,
-            yields_to_input: false,
+            reads: None,
+            pause: None,
+            flushed: Flushed::default(),
             keeps_watch: false,
             begins_watch: false,
             replies_len_max: None,
@@ -188,6 +206,32 @@ impl RemoteBatch {
                 self.unresolved -= 1;
             }
         }
+    }
+
+    /// Records that an item has no reply yet, and must be sent again.
+    pub(crate) fn put_off(&mut self, index: usize, now: Instant) {
+        self.resolve(index, State::Waiting);
+        let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
+        self.reads.iter_mut().for_each(|reads| reads.has_waited |= is_read);
+        self.pause = Some(pause_after(if is_read { self.waited_ms(now) } else { 0 }));
+    }
+
+    /// How long the reads have waited for other clients' loads (ms).
+    pub(crate) fn waited_ms(&self, now: Instant) -> u32 {
+        self.reads
+            .map_or(0, |reads| reads.waited_before_ms + if reads.has_waited { self.age_ms(now).max(1) } else { 0 })
+    }
+
+    /// The time since the requests arrived (ms).
+    pub(crate) fn age_ms(&self, now: Instant) -> u32 {
+        u32::try_from(now.saturating_duration_since(self.began).as_millis()).unwrap_or(u32::MAX)
+    }
+
+    /// Ends the wait of the reads: the client has got a lease, or has sent more.
+    pub(crate) fn end_read_wait(&mut self) {
+        let Some(reads) = self.reads.as_mut().filter(|reads| !reads.is_over) else { return };
+        (reads.is_over, self.retry_at) = (true, None);
+        self.items.iter_mut().for_each(|item| item.manner.patience = Patience::None);
     }
 
     /// Marks the items of a lost frame as waiting again. `was_sent`: the peer may have executed them.
@@ -310,7 +354,7 @@ impl RemoteBatch {
         (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
         (self.parked_bytes, self.has_left_out) = (0, false);
         (self.is_extended, self.keeps_watch, self.begins_watch) = (false, false, false);
-        self.yields_to_input = false;
+        (self.reads, self.pause, self.flushed) = (None, None, Flushed::default());
         (self.deadline, self.retry_at, self.waker) = (None, None, None);
         (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
         (self.units, self.selects, self.replies_len_max) = (None, None, None);
@@ -570,6 +614,7 @@ impl RemoteBatch {
         if is_late || !self.has_left_out && !gather.has_gaps(self, 0) {
             return false;
         }
+        self.flushed = gather.flushed(self, 0);
         self.has_left_out = false;
         self.items.retain(|item| !matches!((item.state, item.target), (State::Failed(_), Target::Node(_))));
         for owner in owners() {

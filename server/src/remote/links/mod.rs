@@ -15,7 +15,7 @@ use std::{
 use hashbrown::HashMap;
 use rondache_protocol::{
     bus::{
-        forward::{self, ForwardEncoder, Reply, Status, kind},
+        forward::{self, ForwardEncoder, Patience, Reply, Status, kind},
         frame::{self, Begun},
         identity::WriteId,
     },
@@ -123,15 +123,15 @@ impl Links {
         }
     }
 
-    /// Ends the wait of a client's read for another client's load, if it waits.
+    /// Ends the wait of a client's reads for other clients' loads.
     pub(crate) fn hurry(&mut self, key: RemoteBatchKey, client: u64) {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(0);
-        let sent_to = self.remote(key).and_then(|remote| match remote.items.first()?.state {
-            State::Sent { peer, .. } => Some(peer),
-            _ => None,
-        });
-        if let Some(peer) = sent_to {
+        let Some(remote) = self.remote(key) else { return };
+        let blocked =
+            remote.items.first().filter(|item| item.manner.patience == Patience::Blocks).map(|item| item.state);
+        remote.end_read_wait();
+        if let Some(State::Sent { peer, .. }) = blocked {
             self.tell_holder(peer, kind::UNBLOCK, &payload);
         }
     }
@@ -585,7 +585,7 @@ impl Links {
                 frames.len() - 1
             }
         };
-        let frame = &mut frames[at];
+        let (frame, age_ms, waited_ms) = (&mut frames[at], remote.age_ms(now), remote.waited_ms(now));
         let item = &mut remote.items[index];
         if item.number == 0 {
             item.number = frame.next;
@@ -598,9 +598,8 @@ impl Links {
             }
         }
         item.manner.is_retry = item.may_have_run;
-        if item.may_have_run || item.manner.may_wait {
-            let age_ms = now.saturating_duration_since(remote.began).as_millis();
-            item.manner.age_ms = u32::try_from(age_ms).unwrap_or(u32::MAX);
+        if item.may_have_run || item.manner.reader != 0 {
+            item.manner.age_ms = if item.may_have_run { age_ms } else { waited_ms };
         }
         item.state = State::Sent { peer, frame: frame.number };
         self.links[usize::from(peer.0)].silent_since.get_or_insert(now);
@@ -676,6 +675,7 @@ fn take_items(
     reply: &Reply<'_>,
     peer: PeerIndex,
     frame: u16,
+    now: Instant,
 ) -> Result<Option<Answered>, BadReply> {
     let mut from = remote.replies.len();
     remote.replies.extend_from_slice(reply.bytes());
@@ -690,11 +690,15 @@ fn take_items(
         has_any = true;
         match status {
             // It ran after a lost write of the same slot and saw its effect, so it is lost as well.
-            Status::Done | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
-            Status::Done => {
+            Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
+            Status::Done | Status::Leased => {
                 answered.has_progress = true;
                 remote.resolve(index, State::Done { from, len });
+                if status == Status::Leased {
+                    remote.end_read_wait();
+                }
             }
+            Status::Pending => remote.put_off(index, now),
             Status::Unknown => remote.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown)),
             Status::Unconfirmed => remote.resolve(index, State::Failed(ForwardFailure::Unconfirmed)),
             Status::Lost => {
@@ -741,12 +745,14 @@ impl Links {
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
         remote.open = remote.open.saturating_sub(1);
-        let Some(answered) = take_items(remote, &reply, peer, frame)? else { return Ok(()) };
+        let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let Answered { has_progress, is_refused, lacks_copies } = answered;
         if lacks_copies {
             // This may take as long as a full copy of the slot. So the batch's bytes are counted as waiting.
             self.pause(key, now);
             self.remote(key).into_iter().for_each(RemoteBatch::wake);
+        } else if remote.pause.is_some() {
+            remote.wake();
         } else if remote.has_waiting() {
             if is_refused || !has_progress {
                 let at = schedule_retry(remote, now);
@@ -839,6 +845,18 @@ impl Links {
         if let Some(mut remote) = self.borrow(key) {
             self.hold_up(&mut remote, now);
             self.put_back(key, remote);
+        }
+    }
+
+    /// Lets the pending items of a batch pause, if there are new ones. An owner that says so is working, so the deadline
+    /// starts again. The wait of a read is limited by its owner.
+    pub(crate) fn pause_pending(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
+        let Some(remote) = self.remote(key) else { return };
+        let Some(pause) = remote.pause.take() else { return };
+        remote.deadline = Some(now + patience);
+        if remote.reads.is_none_or(|reads| !reads.is_over) {
+            let at = *remote.retry_at.get_or_insert(now + pause);
+            self.tick_by(at);
         }
     }
 

@@ -44,7 +44,7 @@ const ON_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, pexpireat K
                            persist K, copy K K replace, copy K K, rename K K, renamenx K K, unlink K K, del K";
 
 /// Writes that need a token, a payload or another database.
-const LEFT_OUT: [&str; 7] = ["fill", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
+const LEFT_OUT: [&str; 8] = ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
 
 fn fill_in(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
     let word = |letter| match letter {

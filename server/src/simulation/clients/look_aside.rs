@@ -1,12 +1,12 @@
-//! An application in front of an origin, under a rule of the shield with its defaults.
+//! An application in front of an origin, under a rule of the shield with fixed times.
 //!
 //! Readers GET a key; after nil they read the origin, and SET the value some time later. Writers change the origin, and then
 //! DEL or SET the key. Each reply is checked:
 //!
 //! - It is no error, and a GET takes no longer than its bound.
 //! - While loads are shorter than `WAIT`, a key has one load at a time, and one more when its owner changes.
-//! - `LEASE` + 2 × `DOUBT` after a key's last write, its value is the origin's. If a failover delays the SET of a load
-//!   beyond `LEASE`, the time counts from that SET: 2 × `DOUBT`.
+//! - Three `LEASE`s after a key's last write, its value is the origin's. If a failover delays the SET of a load beyond
+//!   `LEASE`, the time counts from that SET.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,8 @@ use super::{
 };
 
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
-pub(in crate::simulation) const CONVERGED_MS: u64 = LEASE_MS + 2 * DOUBT_MS;
+pub(in crate::simulation) const CONVERGED_MS: u64 = 3 * LEASE_MS;
 const LEASE_MS: u64 = 3000;
-const DOUBT_MS: u64 = 1000;
 /// One key in each of these slots.
 const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
 /// The first clients write. Each has its own keys.
@@ -95,7 +94,7 @@ impl Application for LookAside {
             }
             Value::Bulk(text) => {
                 if row.written_ms.is_some_and(|written_ms| {
-                    call.called_ms > (written_ms + LEASE_MS).max(row.outdated_ms) + 2 * DOUBT_MS
+                    call.called_ms > (written_ms + LEASE_MS).max(row.outdated_ms) + 2 * LEASE_MS
                 }) {
                     assert_eq!(number_of(text), row.version, "written at {:?}: {}", row.written_ms, told());
                     self.compared += 1;

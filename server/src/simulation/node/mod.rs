@@ -151,7 +151,8 @@ impl SimNode {
             node_name: format!("host-{host}"),
             ..ClusterSettings::default()
         };
-        let rule = options.is_shielded.then(|| (Box::default(), rules::Options::default()));
+        let fixed = rules::Options { wait_ms: Some(500), lease_ms: Some(3000), ..rules::Options::default() };
+        let rule = options.is_shielded.then(|| (Box::default(), fixed));
         let shield = Rules::new(rule, &Rules::default());
         let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
         let policy = coordination::policy_of(&settings);

@@ -209,6 +209,9 @@ impl<'s> Keyspace<'s> {
 
     /// Removes a key, and returns its value and deadline (RENAME). Strings are returned as shared bytes.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Taken, Option<u64>)> {
+        if self.is_shielding() {
+            self.note_removal(key);
+        }
         let place = self.locate(key)?;
         let (deadline_ms, payload) = self.take_at(key, place).take_payload();
         let taken = match payload {

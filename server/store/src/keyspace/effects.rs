@@ -118,6 +118,7 @@ impl<'s> Keyspace<'s> {
     /// Ends a transaction, and appends its effects. `reply` is stored for retries.
     pub fn end_transaction(&mut self, reply: &[u8]) {
         self.is_transaction = false;
+        self.replaced.clear();
         self.flush_effects(reply);
     }
 
@@ -130,6 +131,9 @@ impl<'s> Keyspace<'s> {
     /// ends, which has none of its own.
     pub fn end_nested(&mut self, was_transaction: bool) {
         self.is_transaction = was_transaction;
+        if !was_transaction {
+            self.replaced.clear();
+        }
         self.pending.is_explicit = true;
     }
 
@@ -186,6 +190,19 @@ impl<'s> Keyspace<'s> {
         let forwarded = self.forwarded.take();
         self.pend(slot, std::iter::once(EMPTY_EFFECT));
         self.flush_effects(&[]);
+        self.forwarded = forwarded;
+    }
+
+    /// Appends an effect that follows the running command's, and that no retry of the command must find.
+    pub(super) fn append_own_effect(&mut self, slot: u16, words: &[&[u8]]) {
+        if !self.records_effects() {
+            return;
+        }
+        let forwarded = self.forwarded.take();
+        self.pend(slot, words.iter().copied());
+        if !self.is_transaction {
+            self.flush_effects(&[]);
+        }
         self.forwarded = forwarded;
     }
 

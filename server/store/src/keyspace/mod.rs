@@ -11,6 +11,7 @@
 
 mod changing;
 mod effects;
+pub mod invalidation;
 mod locks;
 pub mod shielded;
 mod string;
@@ -36,7 +37,7 @@ use crate::{
         recent::{Retention, Retried},
     },
     shard::{Db, Shard, ShardGuard},
-    shield::rules::Rules,
+    shield::{load::Load, rules::Rules},
     string::{LongString, SharedString, StringRef},
     table::Place,
     waiters,
@@ -156,6 +157,8 @@ pub struct Keyspace<'s> {
     pub counts: KeyspaceCounts,
     hits: Cell<u64>,
     misses: Cell<u64>,
+    /// See [`Keyspace::take_missed`].
+    has_missed: Cell<bool>,
     /// Whether a read has found an expired key, which a read cannot delete.
     met_expired: Cell<bool>,
     /// Changed keys that blocked clients wait for.
@@ -177,8 +180,10 @@ pub struct Keyspace<'s> {
     /// Whether large collections go to the store's disposer instead.
     pub frees_lazily: bool,
     /// The rules of the shield, if there are any.
-    rules: Option<&'s Rules>,
-    /// A key that lives longer than this is neither due nor in doubt. 0: there are no rules.
+    pub(crate) rules: Option<&'s Rules>,
+    /// The protected keys that the running transaction has deleted, with their memory from before.
+    replaced: Vec<(u64, Load)>,
+    /// A key that lives longer than this is not near its end. 0: there are no rules.
     near_end_ms: u64,
     /// The client that runs the command, for the shield.
     pub reader: ReadingClient,
@@ -213,6 +218,7 @@ impl<'s> Keyspace<'s> {
             counts: KeyspaceCounts::default(),
             hits: Cell::new(0),
             misses: Cell::new(0),
+            has_missed: Cell::new(false),
             met_expired: Cell::new(false),
             ready: Vec::new(),
             pending: PendingEffects::default(),
@@ -224,6 +230,7 @@ impl<'s> Keyspace<'s> {
             garbage: Vec::new(),
             frees_lazily: true,
             rules: None,
+            replaced: Vec::new(),
             near_end_ms: 0,
             reader: ReadingClient::default(),
             needs_owner: false,
@@ -391,12 +398,16 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let found = self.look(key, touch);
-        let count = if found.is_some() { &self.hits } else { &self.misses };
-        count.set(count.get() + 1);
-        if found.is_none() && self.interest.events().contains(EventClass::KEY_MISS) {
+        if found.is_some() {
+            self.hits.set(self.hits.get() + 1);
+            return found;
+        }
+        self.misses.set(self.misses.get() + 1);
+        self.has_missed.set(true);
+        if self.interest.events().contains(EventClass::KEY_MISS) {
             self.observer.event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
         }
-        found
+        None
     }
 
     /// As [`Keyspace::read`], but counts neither as an access nor as a hit or a miss (OBJECT, TTL, SCAN …).
@@ -542,12 +553,13 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
-    pub fn expire_met(&mut self, keys: &[Key<'_>]) -> bool {
+    /// `keeps_stale`: the command is no write, so the shield's stale values stay.
+    pub fn expire_met(&mut self, keys: &[Key<'_>], keeps_stale: bool) -> bool {
         if !self.met_expired.replace(false) || self.expiry_role == ExpiryRole::Copy {
             return false;
         }
         for key in keys {
-            if self.decides_on(key) {
+            if self.decides_on(key) && !(keeps_stale && self.live_or_stale(key).is_some()) {
                 self.locate(key);
             }
         }

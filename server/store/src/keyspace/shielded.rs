@@ -7,13 +7,21 @@
 
 use std::sync::atomic::Ordering;
 
+use rondache_protocol::bus::forward::Patience;
+
 use super::*;
 use crate::shield::{
-    load::{Found, Load, Moment, Reader, Verdict},
-    loads::{Loads, token_of},
-    rules::{Options, Rule, Rules},
+    load::{Fill, Found, Lease, Load, Moment, Reader, Token, Verdict},
+    loads::{Loads, name_of},
+    rules::{Options, Rule, Rules, Times},
     tally::{HITS_SAMPLED, LoadEnd, Wait},
 };
+
+/// The largest number of clients that are blocked on one key. Further ones get nil at once.
+const WAITERS_MAX: usize = 4096;
+
+/// The largest number of deletions that a transaction can turn into replacements: see [`Keyspace::note_removal`].
+const REPLACED_MAX: usize = 256;
 
 /// The client that stores a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +39,10 @@ pub enum Writer {
 pub struct ReadingClient {
     /// Names its connection. 0: unknown.
     pub id: u64,
-    /// Whether it can wait: it has sent nothing more, so that a wait holds up no other request.
-    pub may_wait: bool,
+    /// Whether it can wait for another client's load, and how.
+    pub patience: Patience,
+    /// How long its request has already waited (ms).
+    pub waited_ms: u32,
 }
 
 /// How to store a value of a protected key.
@@ -82,7 +92,9 @@ impl<'s> Keyspace<'s> {
         if self.hits.get().wrapping_add(self.random.get()).is_multiple_of(HITS_SAMPLED) {
             self.count_sampled_hit(key);
         }
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms + self.near_end_ms)
+        entry.deadline_ms().is_some_and(|deadline_ms| {
+            deadline_ms <= self.circumstances.now_ms + self.near_end_ms || entry.marks().contains(Marks::IN_DOUBT)
+        })
     }
 
     #[cold]
@@ -101,7 +113,7 @@ impl<'s> Keyspace<'s> {
         Some(self.rules?.of_fetched(key.bytes))
     }
 
-    fn moment(&self) -> Moment {
+    pub(super) fn moment(&self) -> Moment {
         Moment::at(self.circumstances.now_ms)
     }
 
@@ -112,79 +124,124 @@ impl<'s> Keyspace<'s> {
         loads
     }
 
-    /// Whether a key is near its end, so that one client should load it again.
-    fn is_key_due(&self, entry: EntryRef<'_>, options: &Options) -> bool {
-        let (marks, Some(deadline_ms)) = (entry.marks(), entry.deadline_ms()) else { return false };
-        let due_ms = options.due_ms(marks.contains(Marks::IN_DOUBT));
-        !marks.contains(Marks::NEVER_DUE) && deadline_ms <= self.circumstances.now_ms + due_ms
+    /// The memory of a key, if there is one.
+    fn load_of(&mut self, key: &Key<'_>) -> Option<&mut Load> {
+        let name = name_of(self.circumstances.db, key);
+        self.shard_mut(key.shard()).loads.as_mut()?.get(name)
     }
 
-    /// Decides what a client gets that reads a protected key. `None`: what was found. `may_wait`: the client waits as long
-    /// as the rule says, if its connection allows it.
-    pub fn read_protected(&mut self, key: &Key<'_>, may_wait: bool) -> Option<Verdict> {
+    /// The memory of a key, which is created if there is none. `None`: there is no room.
+    fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut Load> {
+        let (name, now) = (name_of(self.circumstances.db, key), self.moment());
+        let random = (self.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        self.loads_mut(key).get_or_add(name, rule, random as u32, now)
+    }
+
+    /// The string that GET may return for a protected key: the live one, or a stale one.
+    #[must_use]
+    pub fn live_or_stale(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
+        self.stored(key).filter(|entry| end_ms(self.rules, *entry).is_none_or(|end_ms| end_ms > self.now_ms()))
+    }
+
+    /// What a read of a protected key finds. `None`: a fresh value, or one of another type.
+    fn find(&self, key: &Key<'_>, options: &Options) -> Option<Found> {
+        let Some(entry) = self.live_or_stale(key) else { return Some(Found::Nothing) };
+        entry.value().as_string()?;
+        let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(self.now_ms()));
+        if marks.contains(Marks::IN_DOUBT) {
+            return Some(Found::InDoubt);
+        }
+        let early_ms = if marks.is_empty() { options.early_ms.into() } else { 0 };
+        (left_ms <= early_ms).then_some(Found::Due)
+    }
+
+    /// Decides what a client gets that reads a protected key. `None`: what was found.
+    pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<Verdict> {
         let rule = self.rule_of(key)?;
-        let wait_ms = if may_wait && self.reader.may_wait { rule.options.wait_ms } else { 0 };
-        self.read_under(rule, &rule.options, key, wait_ms, None)
+        let found = self.find(key, &rule.options)?;
+        self.read_under(rule, key, found, client, None)
     }
 
     /// As [`Keyspace::read_protected`], for a client that uses tokens. The key need not have a rule.
-    pub fn fetch(&mut self, key: &Key<'_>, fetch: Fetch) -> Option<Verdict> {
+    pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: Fetch) -> Option<Verdict> {
         self.store.has_tokens.store(true, Ordering::Relaxed);
         let rule = self.rule_of_fetched(key)?;
-        let lease_ms = fetch.lease_ms.map_or(rule.options.lease_ms, |lease_ms| lease_ms.min(rule.options.lease_ms));
-        let options = Options { lease_ms, ..rule.options };
-        let wait_ms = if self.reader.may_wait { fetch.wait_ms.unwrap_or(options.wait_ms) } else { 0 };
-        self.read_under(rule, &options, key, wait_ms, Some(fetch))
+        let found = match self.find(key, &rule.options) {
+            Some(Found::Nothing) => Found::Nothing,
+            _ if fetch.renews && self.live_or_stale(key)?.value().as_string().is_some() => Found::Due,
+            found => found?,
+        };
+        self.read_under(rule, key, found, client, Some(fetch))
     }
 
     /// `fetch`: set if the client uses tokens.
     fn read_under(
         &mut self,
         rule: &Rule,
-        options: &Options,
         key: &Key<'_>,
-        wait_ms: u32,
+        found: Found,
+        client: ReadingClient,
         fetch: Option<Fetch>,
     ) -> Option<Verdict> {
-        let (now, db) = (self.moment(), self.circumstances.db);
-        let found = match self.peek(key) {
-            None => Found::Nothing,
-            Some(entry) if entry.value().as_string().is_none() => return None,
-            Some(entry) if fetch.is_some_and(|fetch| fetch.renews) || self.is_key_due(entry, options) => Found::Due,
-            Some(_) => return None,
-        };
-        let share = self.store.share_of(options.loads_max);
+        let (now, db, tally) = (self.moment(), self.circumstances.db, &rule.tally);
+        let (share, Times { lease_ms, wait_ms }) = (self.store.share_of(rule.options.loads_max), rule.times());
+        if found == Found::InDoubt && self.loads_mut(key).gap_ms(lease_ms, now) > 0 {
+            return None;
+        }
+        let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.line_len(db, key.bytes));
+        let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.turn_ms());
         let reader = Reader {
             // 32 bits are enough to tell the clients of one key apart.
-            id: (self.reader.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
-            wait_ms,
+            id: (client.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
+            wait_ms: match client.patience {
+                Patience::None => 0,
+                _ if waiters >= WAITERS_MAX && client.waited_ms == 0 => 0,
+                _ => limit_ms.saturating_sub(client.waited_ms),
+            },
+            blocks: client.patience == Patience::Blocks,
             has_token: fetch.is_some(),
         };
-        // Leases are always counted with the rule's own length.
-        let lease_ms = rule.options.lease_ms;
-        let load = self.loads_mut(key).get_or_add(db, key, &rule.options, now)?;
+        let times =
+            Times { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), wait_ms };
+        let load = self.load_or_new(key, rule)?;
         if reader.has_token
-            && let Some(leased) = load.take_plain_lease()
+            && let Some(lease) = load.take_plain_lease()
         {
-            rule.tally.end_load(leased, LoadEnd::Exchanged, lease_ms, now);
+            tally.end_load(lease, LoadEnd::Exchanged, lease_ms, now);
         }
-        let verdict = load.read(found, reader, options, now, || rule.tally.begin_load(share, lease_ms, now));
+        let verdict = load.read(found, reader, times, now, || tally.begin_load(share, reader.has_token, lease_ms, now));
+        let is_leased = load.is_leased(times.lease_ms, now);
         match verdict {
-            Verdict::Value => rule.tally.count_saved(),
-            Verdict::Wait(wait_ms) if !load.is_leased(options.lease_ms, now) => {
-                rule.tally.queue(db, key.bytes, now.after_ms(wait_ms), now);
+            Verdict::Value if is_leased || found == Found::Due => tally.count_saved(),
+            Verdict::Nil if !reader.has_token => tally.count_unleased(),
+            Verdict::Wait(wait_ms) if reader.blocks && !is_leased => {
+                tally.queue(db, key.bytes, now.after_ms(wait_ms), now);
             }
             _ => {}
         }
         Some(verdict)
     }
 
-    /// Records that a client read a missing key without the shield, in a transaction or a script. It may load the value
-    /// and SET it all the same.
-    pub fn note_plain_nil(&mut self, key: &Key<'_>) {
-        let (Some(rule), now, db) = (self.rule_of(key), self.moment(), self.circumstances.db) else { return };
-        if let Some(load) = self.loads_mut(key).get_or_add(db, key, &rule.options, now) {
-            load.note_nil(now, now);
+    /// Takes back the count of lookups of a read that will run again.
+    pub fn forget_lookups(&self, hits: u64, misses: u64) {
+        self.hits.set(self.hits.get().saturating_sub(hits));
+        self.misses.set(self.misses.get().saturating_sub(misses));
+    }
+
+    /// Whether a read has missed since the last call.
+    #[inline]
+    pub fn take_missed(&self) -> bool {
+        self.has_missed.take()
+    }
+
+    /// Records that a client found a key missing, without a lease. It may load the value and store it all the same.
+    /// `is_get`: by a GET in a transaction or a script.
+    pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
+        match self.load_or_new(key, rule) {
+            Some(load) if is_get => load.note_nil(now, now),
+            Some(load) => load.note_miss(now, now),
+            None => {}
         }
     }
 
@@ -201,25 +258,30 @@ impl<'s> Keyspace<'s> {
         }
     }
 
+    /// What a read would find, if a client is loading a value to replace it.
+    fn being_replaced(&mut self, key: &Key<'_>) -> Option<Found> {
+        let (rule, now) = (self.rule_of(key)?, self.moment());
+        let found = self.find(key, &rule.options).filter(|found| *found != Found::Nothing)?;
+        self.load_of(key)?.is_leased(rule.times().lease_ms, now).then_some(found)
+    }
+
     /// Whether SET NX may replace the present value: the key is due, and a client is loading it.
     #[must_use]
     pub fn is_being_replaced(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now, db) = (self.rule_of(key), self.moment(), self.circumstances.db) else { return false };
-        self.peek(key).is_some_and(|entry| self.is_key_due(entry, &rule.options))
-            && self.loads_mut(key).get(db, key).is_some_and(|load| load.is_leased(rule.options.lease_ms, now))
+        self.being_replaced(key).is_some()
     }
 
     /// As [`Keyspace::is_being_replaced`], if the present value has lived for its whole TTL.
     #[must_use]
     pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
-        self.is_being_replaced(key) && self.peek(key).is_some_and(|entry| !entry.marks().contains(Marks::IN_DOUBT))
+        self.being_replaced(key) == Some(Found::Due)
     }
 
     /// Whether a client may be loading a protected key. Then SET NX stores its value, and is no lock.
     #[must_use]
     pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now, db) = (self.rule_of(key), self.moment(), self.circumstances.db) else { return false };
-        self.loads_mut(key).get(db, key).is_some_and(|load| load.may_be_loading(rule.options.lease_ms, now))
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
+        self.load_of(key).is_some_and(|load| load.may_be_loading_string(rule.times().lease_ms, now))
     }
 
     /// Decides how to store a value of a protected key, just before that happens. `None`: the key has no rule.
@@ -232,27 +294,29 @@ impl<'s> Keyspace<'s> {
         writer: Writer,
     ) -> Option<Protected> {
         let Some(rule) = self.rule_of(key) else {
-            self.void_token(key);
+            self.note_unprotected_change(key);
             return None;
         };
-        let (options, now, db) = (&rule.options, self.moment(), self.circumstances.db);
-        let old_deadline_ms = self.deadline_ms(key);
-        self.is_invalidating |= old_deadline_ms.is_some();
-        let is_expected = self.loads_mut(key).get(db, key).is_some_and(|load| load.is_expected(options.lease_ms, now));
+        self.undo_removal(key);
+        let (lease_ms, now) = (rule.times().lease_ms, self.moment());
+        self.is_invalidating |= self.live_or_stale(key).is_some();
+        let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(lease_ms, now));
         let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
         let is_lock = writer == Writer::Adding && !self.may_be_loading(key);
-        let loads = self.loads_mut(key);
-        let gap_ms = loads.gap_ms(options, now);
-        let fill = loads.get_or_add(db, key, options, now).map(|load| load.fill(is_same, options, now));
-        if let Some(leased) = fill.and_then(|fill| fill.lease) {
-            self.end_load(rule, leased, LoadEnd::Loaded);
-        }
+        let fill = self.load_or_new(key, rule).map(|load| load.fill(is_same, lease_ms, now)).unwrap_or_default();
+        self.end_fill(rule, fill);
         if writer == Writer::Script || is_lock {
             return Some(Protected { ttl, marks: Marks::NEVER_DUE });
         }
-        let deadline_ms = if ttl == Ttl::Keep { old_deadline_ms.flatten() } else { ttl.deadline_ms() };
-        let doubt_ms = fill.map_or(options.lease_ms, |fill| fill.doubt_ms.max(gap_ms));
-        Some(self.protect(rule, ttl, deadline_ms, doubt_ms))
+        let doubt_ms = fill.doubt_ms.max(self.loads_mut(key).gap_ms(lease_ms, now));
+        Some(self.protect(rule, key, ttl, doubt_ms))
+    }
+
+    fn end_fill(&mut self, rule: &'s Rule, fill: Fill) {
+        if let Some(load_ms) = fill.load_ms {
+            rule.tally.record_load(load_ms, self.moment());
+        }
+        self.end_load(rule, fill.lease, LoadEnd::Loaded);
     }
 
     fn holds_string(&self, key: &Key<'_>, value: &[u8]) -> bool {
@@ -260,16 +324,32 @@ impl<'s> Keyspace<'s> {
         old.is_some_and(|old| old.len() == value.len() && *old.joined() == *value)
     }
 
-    /// Shortens the life of a value that may be outdated. `doubt_ms`: see [`Fill`](crate::shield::load::Fill).
-    fn protect(&self, rule: &Rule, ttl: Ttl, deadline_ms: Option<u64>, doubt_ms: u32) -> Protected {
-        let (options, now_ms) = (&rule.options, self.circumstances.now_ms);
-        let doubt_ends_ms = now_ms + options.life_in_doubt_ms(doubt_ms);
-        if doubt_ms > 0 && options.doubt_ms > 0 && deadline_ms.is_none_or(|deadline_ms| deadline_ms > doubt_ends_ms) {
+    /// Shortens the life of a value that may be outdated. `doubt_ms`: see [`Fill`].
+    fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> Protected {
+        let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
+        if doubt_ms > 0 {
             rule.tally.count_in_doubt();
-            return Protected { ttl: Ttl::At(doubt_ends_ms), marks: Marks::IN_DOUBT };
+            let end_ms = self.now_ms() + rule.times().life_in_doubt_ms(doubt_ms);
+            return Protected { ttl: Ttl::At(end_ms.min(deadline_ms.unwrap_or(end_ms))), marks: Marks::IN_DOUBT };
         }
-        let is_short = deadline_ms.is_some_and(|deadline_ms| deadline_ms < now_ms + options.ttl_ms_min());
-        Protected { ttl, marks: if is_short { Marks::NEVER_DUE } else { Marks::empty() } }
+        let is_brief = deadline_ms.is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.ttl_ms_min());
+        Protected { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
+    }
+
+    /// Called when a command has written a hash, and its effects are recorded. Shortens the life of the whole hash if the
+    /// write may come from a load that a deletion has overtaken.
+    pub fn protect_hash(&mut self, key: &Key<'_>) {
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
+        self.undo_removal(key);
+        let doubt_ms = self.load_of(key).map_or(0, |load| load.doubt_of_hash_ms(rule.times().lease_ms, now));
+        if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
+            return;
+        }
+        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
+        self.set_deadline(key, ttl.deadline_ms());
+        self.mark(key, marks);
+        let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
+        self.append_own_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
     /// Sets the marks of a key that was just stored.
@@ -291,25 +371,38 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Records that a client deletes a key, whether it exists or not: another client may be loading it.
+    ///
+    /// A transaction that deletes a key and then writes it only replaces the value. Many clients store what they have
+    /// loaded in this way, and would put each of their own loads in doubt.
     #[cold]
-    pub(super) fn note_removal(&mut self, key: &Key<'_>) {
-        let (Some(rule), now, db) = (self.rule_of(key), self.moment(), self.circumstances.db) else {
-            return self.void_token(key);
-        };
+    pub fn note_removal(&mut self, key: &Key<'_>) {
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return self.note_unprotected_change(key) };
         self.is_invalidating = true;
-        if let Some(load) = self.loads_mut(key).get_or_add(db, key, &rule.options, now) {
-            load.note_change(now);
+        let times = rule.times();
+        let Some(load) = self.load_or_new(key, rule) else { return };
+        let overdue = load.take_overdue_lease(times, now);
+        load.void_tokens();
+        let before = *load;
+        load.note_change(times.lease_ms, now);
+        self.end_load(rule, overdue, LoadEnd::Fruitless);
+        if self.is_transaction && self.replaced.len() < REPLACED_MAX {
+            self.replaced.push((name_of(self.circumstances.db, key), before));
+        }
+    }
+
+    /// Forgets that the running transaction has deleted the key.
+    fn undo_removal(&mut self, key: &Key<'_>) {
+        let name = name_of(self.circumstances.db, key);
+        if let Some(at) = self.replaced.iter().position(|(deleted, _)| *deleted == name) {
+            let (_, before) = self.replaced.swap_remove(at);
+            self.load_of(key).into_iter().for_each(|load| *load = before);
         }
     }
 
     /// Makes the token void that a client may have for a key without a rule.
-    fn void_token(&mut self, key: &Key<'_>) {
-        let (now, db) = (self.moment(), self.circumstances.db);
-        if let Some(loads) = &mut self.shard_mut(key.shard()).loads
-            && let Some(load) = loads.get(db, key)
-        {
-            load.note_change(now);
-        }
+    fn note_unprotected_change(&mut self, key: &Key<'_>) {
+        let now = self.moment();
+        self.load_of(key).into_iter().for_each(|load| load.note_change(0, now));
     }
 
     /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should have
@@ -320,10 +413,16 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Ends a lease. If clients wait because of the limit on loads, the first of them is served after the command.
-    fn end_load(&mut self, rule: &'s Rule, leased: Moment, end: LoadEnd) {
-        let (options, now) = (&rule.options, self.moment());
-        rule.tally.end_load(leased, end, options.lease_ms, now);
-        if options.loads_max > 0 {
+    fn end_load(&mut self, rule: &'s Rule, lease: Option<Lease>, end: LoadEnd) {
+        if let Some(lease) = lease {
+            rule.tally.end_load(lease, end, rule.times().lease_ms, self.moment());
+            self.offer_leases_of(rule);
+        }
+    }
+
+    /// As [`Keyspace::offer_free_lease`], for this rule from now on. Leases also become free by time, so call it regularly.
+    pub fn offer_leases_of(&mut self, rule: &'s Rule) {
+        if rule.options.loads_max > 0 {
             self.offering = Some(rule);
             self.offer_free_lease();
         }
@@ -332,70 +431,51 @@ impl<'s> Keyspace<'s> {
     /// Makes the key ready that has waited longest for a lease, if one has become free. Call it again after serving that
     /// key: its clients may be gone or may have their value, and then the lease is still free.
     pub fn offer_free_lease(&mut self) {
-        let Some(Rule { options, tally, .. }) = self.offering else { return };
-        let next = tally.next_queued(self.store.share_of(options.loads_max), options.lease_ms, self.moment());
-        self.ready.extend(next);
+        let Some(rule) = self.offering else { return };
+        let share = self.store.share_of(rule.options.loads_max);
+        self.ready.extend(rule.tally.next_queued(share, rule.times().lease_ms, self.moment()));
     }
 
     /// The token of the lease that [`Keyspace::fetch`] has just given.
     #[must_use]
-    pub fn token(&mut self, key: &Key<'_>) -> Option<u64> {
-        let (db, secret) = (self.circumstances.db, self.store.seed());
-        token_of(self.loads_mut(key).get(db, key)?, db, key, secret)
+    pub fn token(&mut self, key: &Key<'_>) -> Option<Token> {
+        self.load_of(key).map(|load| load.token())
     }
 
-    /// Whether a client may store what it has loaded with a token. If not, its lease ends.
-    fn accepts_token(&mut self, key: &Key<'_>, token: u64) -> bool {
-        let db = self.circumstances.db;
-        let is_valid =
-            self.token(key) == Some(token) && self.loads_mut(key).get(db, key).is_some_and(|load| !load.is_void());
-        if !is_valid {
-            self.release_lease(key, token);
-        }
-        is_valid
-    }
-
-    /// Decides how to store a value that was loaded with a token. `None`: the token is void.
-    pub fn fill_with_token(&mut self, key: &Key<'_>, token: u64, ttl: Ttl) -> Option<Protected> {
-        if !self.accepts_token(key, token) {
+    /// Decides how to store a value that was loaded with a token. `None`: the token is void, and its lease ends.
+    pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<Protected> {
+        let (rule, now) = (self.rule_of_fetched(key)?, self.moment());
+        let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times().lease_ms, now) else {
+            self.release_lease(key, token, None);
             return None;
-        }
-        let (rule, now, db) = (self.rule_of_fetched(key)?, self.moment(), self.circumstances.db);
-        let fill = self.loads_mut(key).get(db, key)?.fill_with_token(&rule.options, now);
-        if let Some(leased) = fill.lease {
-            self.end_load(rule, leased, LoadEnd::Loaded);
-        }
-        Some(self.protect(rule, ttl, ttl.deadline_ms(), fill.doubt_ms))
+        };
+        self.end_fill(rule, fill);
+        Some(self.protect(rule, key, ttl, fill.doubt_ms))
     }
 
-    /// Remembers for `absent_ms` that the origin has no value for the key. Returns `false` if the token is void.
-    pub fn fill_absent(&mut self, key: &Key<'_>, token: u64, absent_ms: u32) -> bool {
-        if !self.accepts_token(key, token) {
-            return false;
-        }
+    /// Ends a load without a value, so that another client can load. `absent_ms`: remembers for this time that the origin
+    /// has no value. Returns `false` if the token is void for that, or otherwise if it is not that of the present lease.
+    pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
         let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
             return false;
         };
-        let lease = self.loads_mut(key).get(db, key).and_then(|load| load.note_absent(now.after_ms(absent_ms)));
-        if let Some(leased) = lease {
-            self.end_load(rule, leased, LoadEnd::Loaded);
+        let Some(load) = self.load_of(key) else { return false };
+        let lease = load.release(token);
+        let absent_until = absent_ms.filter(|_| load.accepts(token)).map(|ms| now.after_ms(ms));
+        absent_until.into_iter().for_each(|until| load.note_absent(until));
+        self.end_load(rule, lease, if absent_until.is_some() { LoadEnd::Loaded } else { LoadEnd::Fruitless });
+        if self.shard(key.shard()).waiters.as_ref().is_some_and(|waiters| waiters.has_line(db, key.bytes)) {
+            self.ready.push((db, key.bytes.into()));
         }
-        self.mark_ready_if_awaited(key);
-        true
+        if absent_ms.is_some() { absent_until.is_some() } else { lease.is_some() }
     }
+}
 
-    /// Ends a lease without a value, so that another client can load. Returns `false` if the token is not that of the
-    /// present lease.
-    pub fn release_lease(&mut self, key: &Key<'_>, token: u64) -> bool {
-        let db = self.circumstances.db;
-        if self.token(key) != Some(token) {
-            return false;
-        }
-        let lease = self.loads_mut(key).get(db, key).and_then(Load::end_lease);
-        if let (Some(leased), Some(rule)) = (lease, self.rule_of_fetched(key)) {
-            self.end_load(rule, leased, LoadEnd::Fruitless);
-        }
-        self.mark_ready_if_awaited(key);
-        true
-    }
+/// When an entry is removed (Unix time in ms): at its deadline, or `STALE` later. `None`: never.
+pub(crate) fn end_ms(rules: Option<&Rules>, entry: EntryRef<'_>) -> Option<u64> {
+    let deadline_ms = entry.deadline_ms()?;
+    let may_be_stale =
+        !entry.marks().intersects(Marks::NEVER_DUE | Marks::IN_DOUBT) && entry.value().as_string().is_some();
+    let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting(entry.key()));
+    Some(deadline_ms.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
 }

@@ -15,11 +15,15 @@
 
 use bitflags::bitflags;
 
-use super::rules::Options;
+use super::rules::Times;
 
 /// Writers that delete a key shortly before they commit: a load that begins this long after the deletion may still read
 /// the old value.
 pub const SKEW_MS: u32 = 100;
+
+/// How long the holder of a lease waits if no other connection has asked for the key (ms). A client that is alone would
+/// wait for itself. A pool shows itself in this time, because its next caller needs another connection.
+pub const PROBE_MS: u32 = 25;
 
 /// The low 32 bits of a Unix time in ms. A [`Load`] is forgotten long before they repeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,27 +84,27 @@ bitflags! {
         const LEASED = 1;
         /// The lease has a token, and only FILL ends it as a load.
         const TOKEN = 1 << 1;
-        /// The key has changed since, so the token is void.
-        const VOID = 1 << 2;
+        /// Another connection than the holder's has asked for the key during the lease.
+        const CONTENDED = 1 << 2;
         /// The holder of the lease has asked a second time.
         const ASKED_TWICE = 1 << 3;
-        /// The lease before brought no value.
-        const FRUITLESS = 1 << 4;
         /// A SET has arrived since the last nil. A further one is not the end of that load.
-        const SPENT = 1 << 5;
+        const SPENT = 1 << 4;
         /// The origin has no value. `holder` is the moment until which this holds.
-        const ABSENT = 1 << 6;
-        /// A second look was another load: the clients share their connection. There are no second looks any more.
-        const SHARED = 1 << 7;
+        const ABSENT = 1 << 5;
+        /// The last change happened while a load may have been under way.
+        const OVERTAKEN = 1 << 6;
+        /// The last nil was that of a GET, and not of EXISTS or a read of a hash.
+        const WANTS_STRING = 1 << 7;
     }
 }
 
-/// The memory of one key: 24 bytes.
+/// The memory of one key: 32 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     /// When the last lease was given.
     leased: Moment,
-    /// When nil was last returned to a client that may load and SET. For a client that waits: the end of its wait.
+    /// When nil was last returned to a client that may load and SET. For a blocked client: the end of its wait.
     nil: Moment,
     /// The last nil whose load may have read a value from before the last change.
     old_nil: Moment,
@@ -108,9 +112,29 @@ pub struct Load {
     changed: Moment,
     /// The client that holds the lease: see [`Reader::id`].
     holder: u32,
+    /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
+    version: u32,
+    /// The time from the first to the last of the leases that followed each other without a value (ms).
+    fruitless_ms: u16,
+    /// The end of the holder's own wait, in ms after `leased`. 0: it has not waited.
+    probe_ends_ms: u16,
+    /// Stands for the key's rule: see [`Rule::tag`](super::rules::Rule::tag).
+    pub(super) rule: u16,
     marks: Marks,
-    /// Tells leases of the same key apart.
-    serial: u8,
+}
+
+/// The proof that a load began after the last write of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Token(pub u64);
+
+impl Token {
+    fn leased(self) -> Moment {
+        Moment((self.0 >> 32) as u32)
+    }
+
+    fn version(self) -> u32 {
+        self.0 as u32
+    }
 }
 
 /// The value that a read has found.
@@ -118,8 +142,10 @@ pub struct Load {
 pub enum Found {
     /// None.
     Nothing,
-    /// One that is near its end.
+    /// One that is near its end, or stale.
     Due,
+    /// One in doubt. It is due when no outdated load can be under way any more.
+    InDoubt,
 }
 
 /// The client that reads a key.
@@ -127,8 +153,10 @@ pub enum Found {
 pub struct Reader {
     /// The client's connection. 0: unknown.
     pub id: u32,
-    /// How long the client waits for the value (ms). 0: not at all.
+    /// How long the client may still wait for the value (ms). 0: not at all.
     pub wait_ms: u32,
+    /// Whether it gets nil at the end of its wait. Otherwise it asks again.
+    pub blocks: bool,
     /// Whether the client uses FETCH, and so proves with a token that its load is recent.
     pub has_token: bool,
 }
@@ -136,7 +164,7 @@ pub struct Reader {
 /// The reply to a read of a key that is missing or due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The value, which is still valid.
+    /// The value that is there.
     Value,
     /// Nil, and the lease: this client is the one that loads.
     Lease,
@@ -148,16 +176,33 @@ pub enum Verdict {
     Absent(u32),
 }
 
+/// A lease that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// When it was given.
+    pub given: Moment,
+    /// Whether it had a token.
+    pub has_token: bool,
+}
+
 /// The meaning of a SET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fill {
-    /// For how long a load may still bring an outdated value. 0: the new value is certain.
+    /// For how long a load may still bring an outdated value (ms). 0: the new value is certain.
     pub doubt_ms: u32,
     /// The lease that it ends.
-    pub lease: Option<Moment>,
+    pub lease: Option<Lease>,
+    /// The least time that its load has taken (ms). `None`: unknown.
+    pub load_ms: Option<u32>,
 }
 
 impl Load {
+    /// The memory of a key that had none. `random` keeps tokens of an earlier memory, or of another node, invalid.
+    #[must_use]
+    pub fn new(random: u32) -> Self {
+        Self { version: random, ..Self::default() }
+    }
+
     /// Whether a client is loading the key.
     #[must_use]
     pub fn is_leased(&self, lease_ms: u32, now: Moment) -> bool {
@@ -167,13 +212,13 @@ impl Load {
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
     pub fn is_expected(&self, lease_ms: u32, now: Moment) -> bool {
-        !self.marks.contains(Marks::SPENT) && self.may_be_loading(lease_ms, now)
+        !self.marks.contains(Marks::SPENT) && self.nil.is_within(lease_ms, now)
     }
 
-    /// Whether a client has got nil so recently that its SET may still come.
+    /// Whether a GET has returned nil so recently that its client's SET may still come.
     #[must_use]
-    pub fn may_be_loading(&self, lease_ms: u32, now: Moment) -> bool {
-        self.nil.is_within(lease_ms, now)
+    pub fn may_be_loading_string(&self, lease_ms: u32, now: Moment) -> bool {
+        self.marks.contains(Marks::WANTS_STRING) && self.nil.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
@@ -188,146 +233,212 @@ impl Load {
         &mut self,
         found: Found,
         reader: Reader,
-        options: &Options,
+        times: Times,
         now: Moment,
         may_load: impl FnOnce() -> bool,
     ) -> Verdict {
         if reader.has_token && self.is_absent(now) {
             return Verdict::Absent(self.holder.wrapping_sub(now.0));
         }
-        if self.is_leased(options.lease_ms, now) {
-            if self.is_second_look(reader) {
-                self.marks |= Marks::ASKED_TWICE;
-                self.note_nil(now, now);
-                return Verdict::Nil;
-            }
-        } else if may_load() {
-            self.give_lease(reader, options.lease_ms, now);
-            return Verdict::Lease;
-        }
-        if found == Found::Due {
+        if found == Found::InDoubt && self.old_nil.is_within(times.lease_ms, now) {
             return Verdict::Value;
         }
-        let wait_ms = match reader.wait_ms {
-            _ if self.marks.contains(Marks::FRUITLESS) => 0,
-            // It will ask again, and gets the lease then if that has brought nothing.
-            wait_ms if reader.has_token && self.is_leased(options.lease_ms, now) => {
-                wait_ms.min(self.leased.left_ms(options.lease_ms, now))
-            }
-            wait_ms => wait_ms,
-        };
-        if !reader.has_token {
+        let is_leased = self.is_leased(times.lease_ms, now);
+        if !is_leased && may_load() {
+            self.give_lease(reader, times.lease_ms, now);
+            return Verdict::Lease;
+        }
+        if is_leased && self.is_second_look(found, reader) {
+            self.marks |= Marks::ASKED_TWICE;
+            self.note_nil(now, now);
+            return Verdict::Lease;
+        }
+        if found != Found::Nothing {
+            return Verdict::Value;
+        }
+        let wait_ms = reader.wait_ms.min(self.useful_wait_ms(reader, times, now));
+        if !reader.has_token && (wait_ms == 0 || reader.blocks) {
             self.note_nil(now.after_ms(wait_ms), now);
         }
         if wait_ms == 0 { Verdict::Nil } else { Verdict::Wait(wait_ms) }
     }
 
-    /// Some libraries look twice before they load (Spring). So the holder of a lease gets nil once more.
-    fn is_second_look(&self, reader: Reader) -> bool {
-        reader.id != 0
-            && reader.id == self.holder
-            && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN | Marks::SHARED)
+    /// Some libraries look twice before they load (Spring). So the holder of a lease gets nil once more. On a shared
+    /// connection that is a second load, which must neither renew a doubt nor double the load of an origin that is down.
+    fn is_second_look(&self, found: Found, reader: Reader) -> bool {
+        self.is_held_by(reader)
+            && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN)
+            && found != Found::InDoubt
+            && self.fruitless_ms == 0
+    }
+
+    fn is_held_by(&self, reader: Reader) -> bool {
+        reader.id != 0 && reader.id == self.holder
+    }
+
+    /// Whether the last lease has passed without a value, a moment ago.
+    fn has_lapsed(&self, lease_ms: u32, now: Moment) -> bool {
+        self.is_leased(lease_ms.saturating_mul(2), now) && !self.is_leased(lease_ms, now)
+    }
+
+    /// How long a missing key is worth waiting for (ms). The origin may have no value, and nobody says so. Therefore all
+    /// waits for a load end `WAIT` after its lease, and there are none after a lease that has brought nothing.
+    fn useful_wait_ms(&mut self, reader: Reader, times: Times, now: Moment) -> u32 {
+        if !self.is_leased(times.lease_ms, now) {
+            // The client waits for its turn under the limit on loads.
+            return if self.has_lapsed(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
+        }
+        if reader.has_token {
+            return self.leased.left_ms(times.lease_ms, now);
+        }
+        if self.fruitless_ms > 0 {
+            return 0;
+        }
+        self.marks.set(Marks::CONTENDED, self.marks.contains(Marks::CONTENDED) || !self.is_held_by(reader));
+        if self.marks.contains(Marks::CONTENDED) {
+            return self.leased.left_ms(times.wait_ms, now);
+        }
+        if self.probe_ends_ms == 0 {
+            self.probe_ends_ms = saturated(now.since_ms(self.leased) + PROBE_MS);
+        }
+        self.leased.left_ms(times.wait_ms.min(self.probe_ends_ms.into()), now)
     }
 
     fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: Moment) {
-        // As long as a key is read without ever being filled, nobody waits for it.
-        let is_fruitless = self.marks.contains(Marks::LEASED) && self.leased.is_within(lease_ms.saturating_mul(2), now);
-        self.marks = (self.marks & (Marks::SPENT | Marks::SHARED)) | Marks::LEASED;
-        if is_fruitless {
-            // The holder may have needed its second look after all.
-            self.marks = (self.marks - Marks::SHARED) | Marks::FRUITLESS;
-        }
+        let since_first_ms = u32::from(self.fruitless_ms) + now.since_ms(self.leased);
+        self.fruitless_ms = if self.has_lapsed(lease_ms, now) { saturated(since_first_ms) } else { 0 };
+        self.marks -= Marks::CONTENDED | Marks::ASKED_TWICE | Marks::ABSENT;
+        self.marks |= Marks::LEASED;
         self.marks.set(Marks::TOKEN, reader.has_token);
-        self.leased = now;
-        self.holder = reader.id;
-        self.serial = self.serial.wrapping_add(1);
+        // Each lease has a moment of its own, so that its token differs from the one before.
+        self.leased = if now.is_after(self.leased) { now } else { self.leased.after_ms(1) };
+        (self.holder, self.probe_ends_ms) = (reader.id, 0);
         if !reader.has_token {
             self.note_nil(now, now);
         }
     }
 
-    /// Ends the lease of a client without a token. Returns when it was given. A client that uses tokens may have read the
-    /// key before, and then it has this lease itself.
-    pub fn take_plain_lease(&mut self) -> Option<Moment> {
-        let is_plain = self.marks.contains(Marks::LEASED) && !self.marks.contains(Marks::TOKEN);
-        is_plain.then(|| {
-            self.marks -= Marks::LEASED;
-            self.leased
-        })
+    /// Ends the lease of a client without a token. A client that uses tokens may have read the key before, and then it
+    /// has this lease itself.
+    pub fn take_plain_lease(&mut self) -> Option<Lease> {
+        let lease = self.lease().filter(|lease| !lease.has_token)?;
+        self.marks -= Marks::LEASED;
+        Some(lease)
     }
 
-    /// Records a nil, after which the client may load the key and SET it. `until` is the end of the client's wait.
+    /// Ends a lease for which no client waits any more. After a deletion the origin may have a value that it lacked.
+    pub fn take_overdue_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
+        let is_overdue = self.fruitless_ms > 0 || !self.leased.is_within(times.wait_ms, now);
+        if is_overdue { self.take_plain_lease() } else { None }
+    }
+
+    /// Records the nil of a GET, after which the client may load the key and SET it. `until` is the end of its wait.
     pub fn note_nil(&mut self, until: Moment, now: Moment) {
+        self.note_miss(until, now);
+        self.marks |= Marks::WANTS_STRING;
+    }
+
+    /// Records that another kind of read has found nothing.
+    pub fn note_miss(&mut self, until: Moment, now: Moment) {
+        if self.marks.contains(Marks::SPENT) {
+            self.marks -= Marks::SPENT | Marks::WANTS_STRING;
+        }
         self.nil = self.nil.later(until);
-        self.marks -= Marks::SPENT;
         if self.changed.is_within(SKEW_MS, now) {
             self.old_nil = self.old_nil.later(until);
         }
     }
 
     /// Records that the key was deleted or changed. Loads that are under way may carry the old value.
-    pub fn note_change(&mut self, now: Moment) {
+    pub fn note_change(&mut self, lease_ms: u32, now: Moment) {
         self.old_nil = self.nil;
         self.changed = now;
         self.marks -= Marks::ABSENT;
-        self.marks |= Marks::VOID;
+        self.marks.set(Marks::OVERTAKEN, self.nil.is_within(lease_ms, now));
+        self.void_tokens();
+    }
+
+    /// Makes all tokens invalid that were given so far.
+    pub fn void_tokens(&mut self) {
+        self.version = self.version.wrapping_add(1);
     }
 
     /// Records a SET. `is_same`: the key had this value before.
-    pub fn fill(&mut self, is_same: bool, options: &Options, now: Moment) -> Fill {
-        let lease_ms = options.lease_ms;
+    pub fn fill(&mut self, is_same: bool, lease_ms: u32, now: Moment) -> Fill {
         // Clients that were waiting get the value. They do not load.
         self.nil = self.nil.earlier(now);
         self.old_nil = self.old_nil.earlier(now);
-        let is_expected = self.is_expected(lease_ms, now);
-        let mut doubt_ms = self.old_nil.left_ms(lease_ms, now).max(self.changed.left_ms(SKEW_MS, now));
-        if self.marks.contains(Marks::SPENT) && !is_same {
-            // One load, two SETs: one of them may be a change, and nothing says which.
-            doubt_ms = doubt_ms.max(self.nil.left_ms(lease_ms, now));
+        let load_ms = match self.lease() {
+            Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
+            // After several leases, the first SET may belong to the first of them. The later SETs show that.
+            None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil).min(self.fruitless_ms.into())),
+        };
+        if !self.is_expected(lease_ms, now) && !is_same {
+            // After one load and two SETs, one of them may be a change, and nothing says which.
+            self.note_change(lease_ms, now);
         }
-        if self.marks.contains(Marks::SPENT | Marks::ASKED_TWICE) && self.may_be_loading(lease_ms, now) {
-            self.marks |= Marks::SHARED;
-        }
-        if !is_expected && !is_same {
-            self.note_change(now);
-        }
-        Fill { doubt_ms, lease: self.end_lease() }
+        self.void_tokens();
+        let doubt_ms = if self.nil.is_within(lease_ms, now) { self.old_nil.left_ms(lease_ms, now) } else { 0 };
+        Fill { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
-    /// Records a FILL with a valid token. The load began after the last change, so only a writer that deletes before it
-    /// commits can have outrun it.
-    pub fn fill_with_token(&mut self, options: &Options, now: Moment) -> Fill {
-        let is_early = self.changed.is_within(SKEW_MS, self.leased);
-        let doubt_ms = if is_early { self.leased.left_ms(options.lease_ms, now).max(1) } else { 0 };
-        Fill { doubt_ms, lease: self.end_lease() }
+    /// For how long a hash may still be written by a load that a deletion has overtaken (ms). A hash is loaded by any
+    /// number of commands, so their count says nothing.
+    #[must_use]
+    pub fn doubt_of_hash_ms(&self, lease_ms: u32, now: Moment) -> u32 {
+        if self.marks.contains(Marks::OVERTAKEN) { self.old_nil.left_ms(lease_ms, now) } else { 0 }
+    }
+
+    /// Records a FILL. `None`: the key was written since the token was given. Otherwise only a writer that deletes
+    /// before it commits can have outrun the load.
+    pub fn fill_with_token(&mut self, token: Token, lease_ms: u32, now: Moment) -> Option<Fill> {
+        if !self.accepts(token) {
+            return None;
+        }
+        let (leased, mut doubt_ms) = (token.leased(), 0);
+        if self.changed.is_within(SKEW_MS, leased) {
+            self.old_nil = self.old_nil.later(leased);
+            doubt_ms = leased.left_ms(lease_ms, now).max(1);
+        }
+        self.void_tokens();
+        Some(Fill { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased)) })
+    }
+
+    /// Whether the key has not been written since the token was given. Its lease may be over.
+    #[must_use]
+    pub fn accepts(&self, token: Token) -> bool {
+        token.version() == self.version && !token.leased().is_after(self.leased)
     }
 
     /// Records until when the origin has no value for the key.
-    pub fn note_absent(&mut self, until: Moment) -> Option<Moment> {
-        let lease = self.end_lease();
+    pub fn note_absent(&mut self, until: Moment) {
         self.marks |= Marks::ABSENT;
         self.holder = until.0;
+    }
+
+    /// Ends the present lease if the token belongs to it, also if the token is invalid by now.
+    pub fn release(&mut self, token: Token) -> Option<Lease> {
+        self.lease().filter(|lease| lease.has_token && lease.given == token.leased())?;
+        self.end_lease()
+    }
+
+    /// The lease that has not brought a value yet.
+    #[must_use]
+    pub fn lease(&self) -> Option<Lease> {
+        let has_token = self.marks.contains(Marks::TOKEN);
+        self.marks.contains(Marks::LEASED).then_some(Lease { given: self.leased, has_token })
+    }
+
+    fn end_lease(&mut self) -> Option<Lease> {
+        let lease = self.lease();
+        self.marks = (self.marks - (Marks::LEASED | Marks::TOKEN | Marks::ABSENT)) | Marks::SPENT;
         lease
     }
 
-    /// Ends the lease, because its load has ended. Returns when it was given.
-    pub fn end_lease(&mut self) -> Option<Moment> {
-        let lease = self.marks.contains(Marks::LEASED).then_some(self.leased);
-        self.marks = (self.marks - (Marks::LEASED | Marks::TOKEN | Marks::FRUITLESS | Marks::ABSENT)) | Marks::SPENT;
-        lease
-    }
-
-    /// The lease that a token belongs to. `None`: the present lease has none.
+    /// The token for the lease that was just given.
     #[must_use]
-    pub fn ticket(&self) -> Option<[u8; 5]> {
-        let [a, b, c, d] = self.leased.0.to_le_bytes();
-        self.marks.contains(Marks::LEASED | Marks::TOKEN).then_some([a, b, c, d, self.serial])
-    }
-
-    /// Whether the key has changed since the lease was given.
-    #[must_use]
-    pub fn is_void(&self) -> bool {
-        self.marks.contains(Marks::VOID)
+    pub fn token(&self) -> Token {
+        Token(u64::from(self.leased.0) << 32 | u64::from(self.version))
     }
 
     /// Whether the state still matters. Loads that it knows of end within `kept_ms`.
@@ -337,12 +448,16 @@ impl Load {
     }
 }
 
+fn saturated(ms: u32) -> u16 {
+    u16::try_from(ms).unwrap_or(u16::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OPTIONS: Options =
-        Options { early_ms: 10_000, wait_ms: 500, lease_ms: 3000, doubt_ms: 1000, loads_max: 0, jitter_percent: 0 };
+    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 500 };
+    const READER: Reader = Reader { id: 1, wait_ms: 500, blocks: true, has_token: false };
 
     fn at(ms: u64) -> Moment {
         Moment::at(1_700_000_000_000 + ms)
@@ -350,11 +465,22 @@ mod tests {
 
     /// A client reads the missing key.
     fn read(load: &mut Load, id: u32, ms: u64) -> Verdict {
-        load.read(Found::Nothing, Reader { id, wait_ms: 500, has_token: false }, &OPTIONS, at(ms), || true)
+        load.read(Found::Nothing, Reader { id, ..READER }, TIMES, at(ms), || true)
     }
 
-    fn set(load: &mut Load, ms: u64) -> u32 {
-        load.fill(false, &OPTIONS, at(ms)).doubt_ms
+    fn fetch(load: &mut Load, ms: u64) -> Token {
+        let reader = Reader { has_token: true, ..READER };
+        assert_eq!(load.read(Found::Nothing, reader, TIMES, at(ms), || true), Verdict::Lease);
+        load.token()
+    }
+
+    fn set(load: &mut Load, ms: u64) -> Fill {
+        load.fill(false, TIMES.lease_ms, at(ms))
+    }
+
+    #[test]
+    fn state_has_32_bytes() {
+        assert_eq!(size_of::<Load>(), 32);
     }
 
     #[test]
@@ -368,10 +494,9 @@ mod tests {
     #[test]
     fn limit_on_loads_lets_a_client_wait_without_a_lease() {
         let mut load = Load::default();
-        let reader = Reader { id: 1, wait_ms: 500, has_token: false };
-        assert_eq!(load.read(Found::Nothing, reader, &OPTIONS, at(0), || false), Verdict::Wait(500));
-        assert_eq!(load.read(Found::Due, reader, &OPTIONS, at(0), || false), Verdict::Value);
-        assert!(!load.is_leased(OPTIONS.lease_ms, at(0)));
+        assert_eq!(load.read(Found::Nothing, READER, TIMES, at(0), || false), Verdict::Wait(500));
+        assert_eq!(load.read(Found::Due, READER, TIMES, at(0), || false), Verdict::Value);
+        assert!(!load.is_leased(TIMES.lease_ms, at(0)));
         assert_eq!(read(&mut load, 1, 1), Verdict::Lease);
     }
 
@@ -379,26 +504,26 @@ mod tests {
     fn one_load_makes_one_set_certain() {
         let mut load = Load::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
-        assert_eq!(set(&mut load, 50), 0);
-        assert_eq!(set(&mut load, 1000), 2000, "either is from a client that has changed the origin");
-        assert_eq!(set(&mut load, 3000), 0);
+        assert_eq!(set(&mut load, 50).doubt_ms, 0);
+        assert_eq!(set(&mut load, 1000).doubt_ms, 2000, "either is from a client that has changed the origin");
+        assert_eq!(set(&mut load, 3000).doubt_ms, 0);
     }
 
     #[test]
     fn set_of_the_same_value_is_no_change() {
         let mut load = Load::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
-        assert_eq!(set(&mut load, 50), 0);
-        assert_eq!(load.fill(true, &OPTIONS, at(60)).doubt_ms, 0);
+        assert_eq!(set(&mut load, 50).doubt_ms, 0);
+        assert_eq!(load.fill(true, TIMES.lease_ms, at(60)).doubt_ms, 0);
     }
 
     #[test]
     fn load_that_begins_right_after_a_deletion_may_be_too_early() {
         for (begins_ms, is_certain) in [(SKEW_MS - 1, false), (SKEW_MS, true)] {
             let mut load = Load::default();
-            load.note_change(at(0));
+            load.note_change(TIMES.lease_ms, at(0));
             assert_eq!(read(&mut load, 1, begins_ms.into()), Verdict::Lease);
-            assert_eq!(set(&mut load, 500) == 0, is_certain, "{begins_ms}");
+            assert_eq!(set(&mut load, 500).doubt_ms == 0, is_certain, "{begins_ms}");
         }
     }
 
@@ -406,8 +531,47 @@ mod tests {
     fn client_that_waited_in_vain_counts_as_loading_from_then_on() {
         let mut load = Load::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
-        assert_eq!(read(&mut load, 2, 2400), Verdict::Wait(500));
-        load.note_change(at(2800));
-        assert!(set(&mut load, 5800) > 0, "the second client loads since 2900 at the latest");
+        assert_eq!(read(&mut load, 2, 100), Verdict::Wait(400));
+        load.note_change(TIMES.lease_ms, at(800));
+        assert!(set(&mut load, 3400).doubt_ms > 0, "the second client loads since 500 at the latest");
+    }
+
+    #[test]
+    fn holder_waits_in_earnest_only_if_another_connection_asks_too() {
+        for (is_pool, verdict) in [(false, Verdict::Nil), (true, Verdict::Wait(450))] {
+            let mut load = Load::default();
+            assert_eq!([read(&mut load, 1, 0), read(&mut load, 1, 1)], [Verdict::Lease; 2]);
+            assert_eq!(read(&mut load, 1, 2), Verdict::Wait(PROBE_MS));
+            if is_pool {
+                assert_eq!(read(&mut load, 2, 5), Verdict::Wait(495));
+            }
+            assert_eq!(read(&mut load, 1, 50), verdict);
+        }
+    }
+
+    #[test]
+    fn late_sets_show_how_long_loads_take() {
+        let mut load = Load::default();
+        for ms in [0, 3000, 6000] {
+            assert_eq!(read(&mut load, 1, ms), Verdict::Lease);
+        }
+        assert_eq!([8000, 11_000, 14_000].map(|ms| set(&mut load, ms).load_ms), [2000, 5000, 6000].map(Some));
+    }
+
+    #[test]
+    fn set_of_a_writer_is_no_sample() {
+        let mut load = Load::default();
+        assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
+        assert_eq!([5, 2500].map(|ms| set(&mut load, ms).load_ms), [Some(5), None]);
+    }
+
+    #[test]
+    fn token_outlasts_its_lease_but_no_write() {
+        let mut load = Load::new(7);
+        let (first, second) = (fetch(&mut load, 0), fetch(&mut load, 3000));
+        assert!(!Load::new(8).accepts(first) && load.release(first).is_none());
+        let fill = load.fill_with_token(first, TIMES.lease_ms, at(4000)).unwrap();
+        assert_eq!((fill.doubt_ms, fill.load_ms), (0, Some(4000)));
+        assert!(!load.accepts(first) && !load.accepts(second));
     }
 }

@@ -6,18 +6,17 @@ use std::{
 };
 
 use hashbrown::{HashMap, hash_map::Entry};
-use siphasher::sip::SipHasher13;
 
 use super::{
     load::{Load, Moment, SKEW_MS},
-    rules::{LEASE_MS_MAX, Options},
+    rules::{LEASE_MS_MAX, Rule},
 };
 use crate::key::Key;
 
-/// The largest number of keys. 1 million for the whole store, with 32 to 40 MB.
+/// The largest number of keys. 1 million for the whole store, with 40 to 80 MB.
 const KEYS_MAX: usize = 1024;
 
-/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 4 MB.
+/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 5 MB.
 const WIDE_KEYS_MAX: usize = 7 << 14;
 const WIDE_SHARDS_MAX: usize = 16;
 
@@ -61,7 +60,7 @@ impl Hasher for HashedKey {
 /// The names of these keys: their hashes, and their database. If two keys have the same, the shield confuses them for a
 /// few seconds. That costs a load at most.
 #[must_use]
-fn name_of(db: usize, key: &Key<'_>) -> u64 {
+pub(crate) fn name_of(db: usize, key: &Key<'_>) -> u64 {
     key.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -71,8 +70,8 @@ fn name_of(db: usize, key: &Key<'_>) -> u64 {
 #[derive(Debug, Default)]
 pub struct Loads {
     by_key: HashMap<u64, Load, Hashed>,
-    /// How long a state is kept (ms): until no load can be under way that it knows of.
-    kept_ms: u32,
+    /// The longest `LEASE` of the keys (ms). After this time no load can be under way that a state knows of.
+    lease_ms: u32,
     /// The number of keys at which states are removed.
     clean_at: usize,
     /// When states were last removed.
@@ -97,55 +96,60 @@ impl Loads {
     }
 
     /// The state of a key, for a change. Creates it if there is none. `None`: there is no room.
-    pub fn get_or_add(&mut self, db: usize, key: &Key<'_>, options: &Options, now: Moment) -> Option<&mut Load> {
-        self.kept_ms = self.kept_ms.max(options.lease_ms.saturating_mul(2)).max(SKEW_MS);
+    pub fn get_or_add(&mut self, name: u64, rule: &Rule, random: u32, now: Moment) -> Option<&mut Load> {
+        self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
         if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
             self.clean(now);
         }
         let is_full = self.by_key.len() >= self.keys_max();
-        match self.by_key.entry(name_of(db, key)) {
-            Entry::Occupied(known) => Some(known.into_mut()),
+        let load = match self.by_key.entry(name) {
+            Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(_) if is_full => {
                 self.gap = Some(now);
-                None
+                return None;
             }
-            Entry::Vacant(place) => Some(place.insert(Load::default())),
-        }
+            Entry::Vacant(place) => place.insert(Load::new(random)),
+        };
+        load.rule = rule.tag();
+        Some(load)
     }
 
     /// The state of a key.
-    pub fn get(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Load> {
-        self.by_key.get_mut(&name_of(db, key))
+    pub fn get(&mut self, name: u64) -> Option<&mut Load> {
+        self.by_key.get_mut(&name)
     }
 
     /// Whether nothing is known of some loads that may be under way. Then each SET is in doubt for this time in ms.
     #[must_use]
-    pub fn gap_ms(&self, options: &Options, now: Moment) -> u32 {
-        self.gap.map_or(0, |gap| gap.left_ms(options.lease_ms, now))
+    pub fn gap_ms(&self, lease_ms: u32, now: Moment) -> u32 {
+        self.gap.map_or(0, |gap| gap.left_ms(lease_ms, now))
     }
 
-    /// Records that loads may be under way of which nothing is known.
+    /// Records that another node has served some of the keys. Nothing is known of its loads and its writes.
     pub fn note_gap(&mut self, now: Moment) {
         self.gap = Some(now);
+        self.by_key.values_mut().for_each(Load::void_tokens);
     }
 
-    /// Records that all keys were deleted.
-    pub fn note_flush(&mut self, now: Moment) {
-        self.by_key.values_mut().for_each(|load| load.note_change(now));
+    /// Records that the keys of some rules were deleted. `is_of` gets the tag of a rule.
+    pub fn note_flush(&mut self, is_of: impl Fn(u16) -> bool, now: Moment) {
+        let deleted = self.by_key.values_mut().filter(|load| is_of(load.rule));
+        deleted.for_each(|load| load.note_change(self.lease_ms, now));
     }
 
     /// As [`Loads::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
     /// [`Moment`] repeats after some weeks.
     pub fn clean_sometimes(&mut self, now: Moment) -> bool {
-        !self.cleaned.is_within(self.kept_ms, now) && self.clean(now)
+        !self.cleaned.is_within(self.lease_ms, now) && self.clean(now)
     }
 
     /// Removes the states whose time is over. Returns whether nothing is left.
     pub fn clean(&mut self, now: Moment) -> bool {
-        let kept_ms = self.kept_ms;
-        // Keys without a value in the origin are remembered for up to an hour. They must not crowd loads out.
-        let has_room = self.by_key.len() < self.keys_max();
-        self.by_key.retain(|_, load| load.is_recent(kept_ms, now) || has_room && load.is_absent(now));
+        // Late values, and keys without a value in the origin, need older states. These must not crowd loads out.
+        let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
+        let is_useful =
+            |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_leased(LEASE_MS_MAX, now) || load.is_absent(now);
+        self.by_key.retain(|_, load| load.is_recent(lease_ms, now) || has_room && is_useful(load));
         if self.by_key.len() < KEYS_MAX {
             self.wide = None;
         }
@@ -157,44 +161,27 @@ impl Loads {
     }
 }
 
-/// The token of a key's present lease. Clients cannot compute it, because they do not know the `secret`.
-#[must_use]
-pub fn token_of(load: &Load, db: usize, key: &Key<'_>, secret: u64) -> Option<u64> {
-    let ticket = load.ticket()?;
-    let mut hasher = SipHasher13::new_with_keys(secret, !secret);
-    hasher.write(&ticket);
-    hasher.write_u64(db as u64);
-    hasher.write(key.bytes);
-    Some(hasher.finish())
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::load::{Found, Reader, Verdict},
-        *,
-    };
+    use super::{super::rules::Rules, *};
 
-    const OPTIONS: Options =
-        Options { early_ms: 10_000, wait_ms: 500, lease_ms: 3000, doubt_ms: 1000, loads_max: 0, jitter_percent: 0 };
-
-    fn key(name: &str) -> Key<'_> {
-        Key::new(Default::default(), name.as_bytes(), 7)
+    fn add<'l>(loads: &'l mut Loads, name: &str, ms: u64) -> Option<&'l mut Load> {
+        let name = name_of(0, &Key::new(Default::default(), name.as_bytes(), 7));
+        loads.get_or_add(name, Rules::default().of_fetched(b""), 0, Moment::at(ms))
     }
 
     #[test]
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
         let mut loads = Loads::default();
         let add = |loads: &mut Loads, name: String, ms| {
-            let state = loads.get_or_add(0, &key(&name), &OPTIONS, Moment::at(ms))?;
-            state.note_nil(Moment::at(ms), Moment::at(ms));
+            add(loads, &name, ms)?.note_nil(Moment::at(ms), Moment::at(ms));
             Some(())
         };
         for index in 0..KEYS_MAX {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
-        assert_eq!((loads.gap_ms(&OPTIONS, Moment::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
-        assert_eq!(loads.gap_ms(&OPTIONS, Moment::at(2500)), 2500);
+        assert_eq!((loads.gap_ms(3000, Moment::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
+        assert_eq!(loads.gap_ms(3000, Moment::at(2500)), 2500);
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
         assert!(!loads.clean(Moment::at(7000)) && loads.by_key.len() == 1);
         assert!(loads.clean(Moment::at(70_000)));
@@ -204,15 +191,14 @@ mod tests {
     fn full_of_absent_keys() -> Loads {
         let mut loads = Loads::default();
         for index in 0..KEYS_MAX {
-            let load = loads.get_or_add(0, &key(&index.to_string()), &OPTIONS, Moment::at(1000)).unwrap();
-            load.note_absent(Moment::at(3_600_000));
+            add(&mut loads, &index.to_string(), 1000).unwrap().note_absent(Moment::at(3_600_000));
         }
         loads
     }
 
     #[test]
     fn absent_keys_make_room_for_loads() {
-        assert!(full_of_absent_keys().get_or_add(0, &key("new"), &OPTIONS, Moment::at(10_000)).is_some());
+        assert!(add(&mut full_of_absent_keys(), "new", 10_000).is_some());
     }
 
     #[test]
@@ -224,22 +210,5 @@ mod tests {
         all[0].clean(Moment::at(4_000_000));
         all[WIDE_SHARDS_MAX].widen_if_full(&shards);
         assert_eq!(all[WIDE_SHARDS_MAX].keys_max(), WIDE_KEYS_MAX);
-    }
-
-    #[test]
-    fn token_belongs_to_one_lease_of_one_key() {
-        let (mut load, now) = (Load::default(), Moment::at(1000));
-        let reader = Reader { id: 1, wait_ms: 0, has_token: true };
-        let token = |load: &mut Load, name: &str, db| {
-            load.end_lease();
-            assert_eq!(load.read(Found::Nothing, reader, &OPTIONS, now, || true), Verdict::Lease);
-            token_of(load, db, &key(name), 99).unwrap()
-        };
-        let tokens = [token(&mut load, "a", 0), token(&mut load, "a", 0), token(&mut load, "b", 0)];
-        let distinct: std::collections::HashSet<u64> = tokens.into_iter().collect();
-        assert_eq!(distinct.len(), 3);
-        assert_ne!(token_of(&load, 0, &key("b"), 99), token_of(&load, 1, &key("b"), 99));
-        load.end_lease();
-        assert_eq!(token_of(&load, 0, &key("b"), 99), None);
     }
 }

@@ -7,11 +7,13 @@
 //! |---|---|---|
 //! | fresh | the value | the value |
 //! | due: in the last `EARLY` of its TTL | nil, and the lease: this client loads | the value |
+//! | stale: up to `STALE` beyond its TTL | as due | as due |
 //! | missing | nil, and the lease | wait for the SET, up to `WAIT`, then nil |
-//! | in doubt: its load may have begun before a change | as due, in the second half of its short life | as due |
+//! | in doubt: its load may have begun before a change | as due, once all such loads have had their `LEASE` | as due |
 //!
 //! [`load`] is the state of one key, with all decisions. [`loads`] has the states of a shard's keys, [`tally`] the
-//! leases and counters of a rule. `keyspace::shielded` connects them with the keys.
+//! leases and counters of a rule. `keyspace::shielded` connects them with the keys, and `keyspace::invalidation`
+//! deletes the keys of a prefix.
 
 pub mod load;
 pub mod loads;

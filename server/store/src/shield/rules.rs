@@ -2,23 +2,35 @@
 
 use std::sync::Arc;
 
-use super::tally::Tally;
+use super::{
+    load::Moment,
+    tally::{Report, Tally},
+};
 
 /// The longest `LEASE`.
 pub const LEASE_MS_MAX: u32 = 60_000;
+
+/// The shortest `LEASE auto`.
+const AUTO_LEASE_MS_MIN: u32 = 3000;
+
+/// The longest `WAIT auto`. Many clients time out after a second.
+const AUTO_WAIT_MS_MAX: u32 = 800;
+
+/// What `WAIT auto` adds to twice the slowest load (ms), for the network and for the scheduler.
+const AUTO_WAIT_SLACK_MS: u32 = 100;
 
 /// How the keys of one prefix are protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// `EARLY`: a key is due in this last part of its TTL (ms). 0: never.
     pub early_ms: u32,
-    /// `WAIT`: the longest time that a GET waits for another client's load (ms).
-    pub wait_ms: u32,
-    /// `LEASE`: the time in which a client should load a value and SET it (ms). 0: the shield is off, and only the
-    /// jitter applies.
-    pub lease_ms: u32,
-    /// `DOUBT`: half of the longest life of a value that may be outdated (ms).
-    pub doubt_ms: u32,
+    /// `WAIT`: the longest time that a read waits for another client's load (ms). `None`: it follows the loads.
+    pub wait_ms: Option<u32>,
+    /// `LEASE`: the time in which a client should load a value and SET it (ms). `None`: it follows the loads. 0: the
+    /// shield is off, and only the jitter applies.
+    pub lease_ms: Option<u32>,
+    /// `STALE`: how long a value is kept beyond its TTL, as due (ms).
+    pub stale_ms: u32,
     /// `LOADS`: how many clients of the whole cluster may load at once. 0: no limit.
     pub loads_max: u32,
     /// `JITTER`: the largest share, in percent, by which a relative TTL is shortened.
@@ -27,30 +39,50 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { early_ms: 10_000, wait_ms: 500, lease_ms: 3000, doubt_ms: 1000, loads_max: 0, jitter_percent: 10 }
+        Self { early_ms: 10_000, wait_ms: None, lease_ms: None, stale_ms: 0, loads_max: 0, jitter_percent: 10 }
     }
 }
 
 impl Options {
-    /// A key with a shorter TTL than 4 × `EARLY` never becomes due. Else it would be due for most of its life. The
-    /// jitter may already have shortened the TTL.
+    /// A key with a shorter TTL than 5 × `EARLY` is not due before its end. Else it would be loaded 1.3 times as often as
+    /// without a rule. The jitter may already have shortened the TTL.
     #[must_use]
     pub fn ttl_ms_min(&self) -> u64 {
-        u64::from(self.early_ms) * 4 * u64::from(100 - self.jitter_percent.min(100)) / 100
+        u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
-    /// The last part of a key's life, in which it is due (ms).
+    /// The times in force. `slowest_ms` is the longest recent load, if there was one.
     #[must_use]
-    pub fn due_ms(&self, is_in_doubt: bool) -> u64 {
-        u64::from(if is_in_doubt { self.doubt_ms / 2 } else { self.early_ms })
+    pub fn times(&self, slowest_ms: Option<u32>) -> Times {
+        let twice_ms = slowest_ms.map(|ms| ms.min(LEASE_MS_MAX) * 2);
+        let wait_ms = twice_ms.map_or(AUTO_WAIT_MS_MAX, |ms| (ms + AUTO_WAIT_SLACK_MS).min(AUTO_WAIT_MS_MAX));
+        Times {
+            lease_ms: self.lease_ms.unwrap_or(twice_ms.unwrap_or(0).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
+            wait_ms: self.wait_ms.unwrap_or(wait_ms),
+        }
     }
 
-    /// How long a value in doubt is stored (ms): at most 2 × `DOUBT`. A load may bring an outdated value for
-    /// `doubt_ms`, so the value becomes due after that if possible. Then the next load is certain.
+    /// How long a client waits for its turn under `LOADS` (ms).
     #[must_use]
-    pub fn life_in_doubt_ms(&self, doubt_ms: u32) -> u64 {
-        let (whole, half) = (self.doubt_ms, self.doubt_ms / 2);
-        u64::from(doubt_ms.clamp(whole, whole + half)) + u64::from(half)
+    pub fn turn_ms(&self) -> u32 {
+        self.wait_ms.unwrap_or(AUTO_WAIT_MS_MAX)
+    }
+}
+
+/// `LEASE` and `WAIT` as they are at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Times {
+    /// See [`Options::lease_ms`].
+    pub lease_ms: u32,
+    /// See [`Options::wait_ms`].
+    pub wait_ms: u32,
+}
+
+impl Times {
+    /// How long a value in doubt is stored (ms). It is due after `doubt_ms`, and two loads have their chance then.
+    #[must_use]
+    pub fn life_in_doubt_ms(self, doubt_ms: u32) -> u64 {
+        u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)
     }
 }
 
@@ -67,6 +99,26 @@ pub struct Rule {
     parent: Option<usize>,
 }
 
+impl Rule {
+    /// The times in force at this node.
+    #[must_use]
+    pub fn times(&self) -> Times {
+        self.options.times(self.tally.slowest_ms())
+    }
+
+    /// The counters at this node.
+    #[must_use]
+    pub fn report(&self, now_ms: u64) -> Report {
+        self.tally.report(self.times(), Moment::at(now_ms))
+    }
+
+    /// A short name by which the memory of a key refers to its rule. Two rules may have the same.
+    #[must_use]
+    pub fn tag(&self) -> u16 {
+        self.prefix.iter().fold(0, |tag: u16, byte| tag.wrapping_mul(31).wrapping_add(u16::from(*byte)))
+    }
+}
+
 /// All rules. The longest prefix wins.
 #[derive(Clone, Debug)]
 pub struct Rules {
@@ -79,7 +131,7 @@ pub struct Rules {
 
 impl Default for Rules {
     fn default() -> Self {
-        let options = Options { early_ms: 0, lease_ms: 10_000, ..Options::default() };
+        let options = Options { early_ms: 0, ..Options::default() };
         let fallback = Rule { prefix: Box::default(), options, tally: Arc::default(), parent: None };
         Self { rules: Vec::new(), near_end_ms: 0, fallback }
     }
@@ -106,8 +158,8 @@ impl Rules {
             rules[index].parent = longest_match(&rules[..index], &rules[index].prefix);
         }
         let near_end_ms = |rule: &Rule| match rule.options {
-            Options { lease_ms: 0, .. } => 0,
-            Options { early_ms, doubt_ms, .. } => early_ms.max(doubt_ms / 2).max(1),
+            Options { lease_ms: Some(0), .. } => 0,
+            Options { early_ms, .. } => early_ms.max(1),
         };
         let near_end_ms = rules.iter().map(near_end_ms).max().unwrap_or(0).into();
         Self { rules, near_end_ms, fallback: before.fallback.clone() }
@@ -120,7 +172,7 @@ impl Rules {
         self.near_end_ms > 0
     }
 
-    /// A key that lives longer than this (ms) is neither due nor in doubt under any rule.
+    /// A key that lives longer than this (ms) is not near its end under any rule.
     #[inline]
     #[must_use]
     pub fn near_end_ms(&self) -> u64 {
@@ -137,13 +189,19 @@ impl Rules {
     #[inline]
     #[must_use]
     pub fn protecting(&self, key: &[u8]) -> Option<&Rule> {
-        self.of(key).filter(|rule| rule.options.lease_ms > 0)
+        self.of(key).filter(|rule| rule.options.lease_ms != Some(0))
     }
 
     /// The rule for a key that a client FETCHes.
     #[must_use]
     pub fn of_fetched(&self, key: &[u8]) -> &Rule {
         self.protecting(key).unwrap_or(&self.fallback)
+    }
+
+    /// The rules that may apply to keys with this prefix, including the one for keys without a rule.
+    pub fn below(&self, prefix: &[u8]) -> impl Iterator<Item = &Rule> {
+        let longer = self.rules.iter().filter(move |rule| rule.prefix.starts_with(prefix));
+        longer.map(|rule| self.of_fetched(&rule.prefix)).chain([self.of_fetched(prefix)])
     }
 
     /// The rule with exactly this prefix.
@@ -205,11 +263,20 @@ mod tests {
 
     #[test]
     fn rule_without_a_lease_only_exempts_its_keys() {
-        let off = Options { lease_ms: 0, ..Options::default() };
+        let off = Options { lease_ms: Some(0), ..Options::default() };
         let rules =
             Rules::new([(b"page:"[..].into(), Options::default()), (b"page:lock:"[..].into(), off)], &Rules::default());
         assert!(rules.protecting(b"page:1").is_some() && rules.protecting(b"page:lock:1").is_none());
         assert!(!Rules::new([(b"x"[..].into(), off)], &rules).are_in_force());
+    }
+
+    #[test]
+    fn automatic_times_follow_the_slowest_load_within_their_limits() {
+        let times = |slowest_ms| Options::default().times(slowest_ms);
+        assert_eq!(times(None), Times { lease_ms: 3000, wait_ms: 800 });
+        assert_eq!(times(Some(5)), Times { lease_ms: 3000, wait_ms: 110 });
+        assert_eq!(times(Some(8000)), Times { lease_ms: 16_000, wait_ms: 800 });
+        assert_eq!(times(Some(u32::MAX)).lease_ms, LEASE_MS_MAX);
     }
 
     proptest! {

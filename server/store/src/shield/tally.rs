@@ -4,16 +4,28 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
 };
 
 use parking_lot::Mutex;
 
-use super::load::Moment;
+use super::{
+    load::{Lease, Moment},
+    rules::Times,
+};
 
 /// One read in this many is counted as so many hits, because a hit must not cost anything.
 pub const HITS_SAMPLED: u64 = 64;
+
+/// The slowest load counts for one to two of these periods (ms).
+const SLOWEST_PERIOD_MS: u32 = 3_600_000;
+
+/// How long a lease without a token counts against `LOADS` while no load was measured (ms).
+const UNMEASURED_LOAD_MS: u32 = 1000;
+
+/// Afterwards it counts for as long as nine of ten loads take, and this much longer (ms).
+const LOAD_SLACK_MS: u32 = 50;
 
 /// The state of one rule that all threads share.
 #[derive(Debug, Default)]
@@ -21,7 +33,10 @@ pub struct Tally {
     hits: AtomicU64,
     saved: AtomicU64,
     in_doubt: AtomicU64,
+    unleased: AtomicU64,
     waiting: AtomicU64,
+    /// One more than the longest recent load in ms. 0: none was measured.
+    slowest: AtomicU32,
     /// Guards the leases. Locked when a load begins or ends, and while a shard is locked. No other lock is taken
     /// meanwhile.
     loads: Mutex<Loads>,
@@ -30,12 +45,16 @@ pub struct Tally {
 /// The leases of a rule that are out.
 #[derive(Debug, Default)]
 struct Loads {
-    /// How many were given at each moment, from the oldest on. All last equally long.
-    given: VecDeque<(Moment, u32)>,
+    /// How many were given at each moment, from the oldest on: those without a token, and those with one.
+    given: [VecDeque<(Moment, u32)>; 2],
     out: u32,
     begun: u64,
-    fruitless: u64,
+    loaded: u64,
     times: LoadTimes,
+    /// The time that nine of ten loads do not exceed (ms).
+    usual_ms: Option<u32>,
+    /// The start of the present period, and the longest loads of this period and of the one before (ms).
+    slowest: (Moment, [u32; 2]),
     /// Keys whose clients wait because of the limit, with the end of their wait.
     ///
     /// Bound: the waiting clients, and those that have stopped to wait within the last `WAIT`.
@@ -62,7 +81,9 @@ pub struct Report {
     pub loads: u64,
     /// Reads that got a value while one client loaded it, and did not load it themselves.
     pub saved: u64,
-    /// Leases that ended without a value.
+    /// Nils without a lease: loads that the shield could not prevent.
+    pub unleased: u64,
+    /// Leases that have brought no value in the time that a load takes.
     pub fruitless: u64,
     /// Values that were stored for a short time only, because they may be outdated.
     pub in_doubt: u64,
@@ -74,11 +95,22 @@ pub struct Report {
     pub load_p50_ms: u64,
     /// The same for 99 % of the loads.
     pub load_p99_ms: u64,
+    /// `LEASE` at present (ms).
+    pub lease_ms: u64,
+    /// `WAIT` at present (ms).
+    pub wait_ms: u64,
 }
 
 /// A client that waits. Counted until this is dropped.
 #[derive(Debug)]
 pub struct Wait(Arc<Tally>);
+
+impl Wait {
+    /// Counts a wait that has ended with nil.
+    pub fn count_nil(&self) {
+        self.0.count_unleased();
+    }
+}
 
 impl Drop for Wait {
     fn drop(&mut self) {
@@ -102,6 +134,29 @@ impl Tally {
         self.in_doubt.fetch_add(1, Relaxed);
     }
 
+    /// Counts a nil without a lease.
+    pub(crate) fn count_unleased(&self) {
+        self.unleased.fetch_add(1, Relaxed);
+    }
+
+    /// The longest load of the last one or two hours in which there were loads (ms).
+    pub(crate) fn slowest_ms(&self) -> Option<u32> {
+        self.slowest.load(Relaxed).checked_sub(1)
+    }
+
+    /// Records how long a load has taken.
+    pub(crate) fn record_load(&self, load_ms: u32, now: Moment) {
+        let loads = &mut *self.loads.lock();
+        loads.times.record(load_ms);
+        loads.usual_ms = u32::try_from(loads.times.percentile_ms(90)).ok();
+        let (began, [present_ms, before_ms]) = &mut loads.slowest;
+        if !began.is_within(SLOWEST_PERIOD_MS, now) {
+            (*began, *before_ms, *present_ms) = (now, *present_ms, 0);
+        }
+        *present_ms = load_ms.max(*present_ms);
+        self.slowest.store((*present_ms).max(*before_ms).saturating_add(1), Relaxed);
+    }
+
     /// Counts a waiting client.
     #[must_use]
     pub fn wait(self: &Arc<Self>) -> Wait {
@@ -110,36 +165,36 @@ impl Tally {
     }
 
     /// Gives a lease, unless `share` of them are out already. 0: no limit.
-    pub(crate) fn begin_load(&self, share: u32, lease_ms: u32, now: Moment) -> bool {
+    pub(crate) fn begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: Moment) -> bool {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
         if share > 0 && loads.out >= share {
             return false;
         }
-        match loads.given.back_mut() {
+        let given = &mut loads.given[usize::from(has_token)];
+        match given.back_mut() {
             Some((at, count)) if *at == now => *count += 1,
-            _ => loads.given.push_back((now, 1)),
+            _ => given.push_back((now, 1)),
         }
         loads.out += 1;
         loads.begun += 1;
         true
     }
 
-    /// Takes back a lease that was given at `leased`.
-    pub(crate) fn end_load(&self, leased: Moment, end: LoadEnd, lease_ms: u32, now: Moment) {
-        let mut loads = self.loads.lock();
+    /// Takes back a lease.
+    pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: Moment) {
+        let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        let Some((_, count)) =
-            loads.given.iter_mut().rev().find(|(at, _)| *at == leased).filter(|(_, count)| *count > 0)
-        else {
-            return;
-        };
-        *count -= 1;
-        loads.out -= 1;
+        // A lease that followed another one of its key within a ms has a later moment than the one here.
+        let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
+        if let Some((_, count)) = given.find(|(at, count)| !at.is_after(lease.given) && *count > 0) {
+            *count -= 1;
+            loads.out -= 1;
+        }
         match end {
-            LoadEnd::Loaded => loads.times.record(now.since_ms(leased)),
-            LoadEnd::Fruitless => loads.fruitless += 1,
-            LoadEnd::Exchanged => loads.begun -= 1,
+            LoadEnd::Loaded => loads.loaded += 1,
+            LoadEnd::Fruitless => {}
+            LoadEnd::Exchanged => loads.begun = loads.begun.saturating_sub(1),
         }
     }
 
@@ -166,32 +221,34 @@ impl Tally {
     }
 
     /// The counters.
-    #[must_use]
-    pub fn report(&self, lease_ms: u32, now_ms: u64) -> Report {
+    pub(crate) fn report(&self, times: Times, now: Moment) -> Report {
         let mut loads = self.loads.lock();
-        loads.forget_expired(lease_ms, Moment::at(now_ms));
+        loads.forget_expired(times.lease_ms, now);
         Report {
             hits: self.hits.load(Relaxed),
             loads: loads.begun,
             saved: self.saved.load(Relaxed),
-            fruitless: loads.fruitless,
+            unleased: self.unleased.load(Relaxed),
+            fruitless: loads.begun.saturating_sub(loads.loaded + u64::from(loads.out)),
             in_doubt: self.in_doubt.load(Relaxed),
             waiting: self.waiting.load(Relaxed),
             loading: loads.out.into(),
             load_p50_ms: loads.times.percentile_ms(50),
             load_p99_ms: loads.times.percentile_ms(99),
+            lease_ms: times.lease_ms.into(),
+            wait_ms: times.wait_ms.into(),
         }
     }
 }
 
 impl Loads {
+    /// A client without a token does not say that the origin has no value. So its lease ends when a load would have.
     fn forget_expired(&mut self, lease_ms: u32, now: Moment) {
-        while let Some((at, count)) = self.given.front()
-            && (*count == 0 || !at.is_within(lease_ms, now))
-        {
-            self.out -= count;
-            self.fruitless += u64::from(*count);
-            self.given.pop_front();
+        let plain_ms = self.usual_ms.map_or(UNMEASURED_LOAD_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
+        for (given, lasts_ms) in self.given.iter_mut().zip([plain_ms, lease_ms]) {
+            while let Some((_, count)) = given.pop_front_if(|(at, count)| *count == 0 || !at.is_within(lasts_ms, now)) {
+                self.out -= count;
+            }
         }
     }
 }
@@ -201,7 +258,10 @@ const SUB_BITS: u32 = 2;
 const SUB: u32 = 1 << SUB_BITS;
 const BUCKETS: usize = (33 - SUB_BITS as usize) << SUB_BITS;
 
-/// How long loads took. The width of a bucket is at most a quarter of its values.
+/// When there are this many samples, all counts are halved, so that the times follow the origin.
+const SAMPLES_MAX: u32 = 1024;
+
+/// How long recent loads took. The width of a bucket is at most a quarter of its values.
 #[derive(Debug)]
 struct LoadTimes([u32; BUCKETS]);
 
@@ -220,8 +280,10 @@ impl LoadTimes {
             }
             _ => ms,
         };
-        let count = &mut self.0[bucket as usize];
-        *count = count.saturating_add(1);
+        if self.0.iter().sum::<u32>() >= SAMPLES_MAX {
+            self.0.iter_mut().for_each(|count| *count /= 2);
+        }
+        self.0[bucket as usize] += 1;
     }
 
     /// The time that `percent` of the loads do not exceed.
@@ -250,36 +312,59 @@ mod tests {
         Moment::at(1_700_000_000_000 + ms)
     }
 
+    fn end(tally: &Tally, given_ms: u64, now_ms: u64) {
+        tally.end_load(Lease { given: at(given_ms), has_token: true }, LoadEnd::Loaded, LEASE_MS, at(now_ms));
+    }
+
     #[test]
     fn leases_are_limited_until_one_ends_or_expires() {
         let tally = Tally::default();
-        let begin = |ms| tally.begin_load(2, LEASE_MS, at(ms));
+        let begin = |ms| tally.begin_load(2, true, LEASE_MS, at(ms));
         assert!(begin(0) && begin(0) && !begin(10));
-        tally.end_load(at(0), LoadEnd::Loaded, LEASE_MS, at(50));
+        end(&tally, 0, 50);
         assert!(begin(50) && !begin(60));
         assert!(begin(3000), "the first lease has expired");
-        let report = tally.report(LEASE_MS, 1_700_000_003_000);
+        let report = tally.report(Times { lease_ms: LEASE_MS, wait_ms: 0 }, at(3000));
         assert_eq!((report.loads, report.fruitless, report.loading), (4, 1, 2));
+    }
+
+    #[test]
+    fn lease_without_a_token_counts_for_as_long_as_a_load_takes() {
+        let tally = Tally::default();
+        tally.record_load(5, at(0));
+        let begin = |ms| tally.begin_load(1, false, LEASE_MS, at(ms));
+        assert!(begin(0) && !begin(54) && begin(55));
     }
 
     #[test]
     fn lease_that_has_expired_ends_only_once() {
         let tally = Tally::default();
-        assert!(tally.begin_load(1, LEASE_MS, at(0)) && tally.begin_load(1, LEASE_MS, at(4000)));
-        tally.end_load(at(0), LoadEnd::Loaded, LEASE_MS, at(4001));
-        assert!(!tally.begin_load(1, LEASE_MS, at(4002)));
+        let begin = |ms| tally.begin_load(1, true, LEASE_MS, at(ms));
+        assert!(begin(0) && begin(4000));
+        end(&tally, 0, 4001);
+        assert!(!begin(4002));
     }
 
     #[test]
     fn keys_wait_in_order_for_a_free_lease() {
         let tally = Tally::default();
-        assert!(tally.begin_load(1, LEASE_MS, at(0)));
+        assert!(tally.begin_load(1, true, LEASE_MS, at(0)));
         tally.queue(0, b"late", at(100), at(1));
         tally.queue(1, b"a", at(500), at(1));
         tally.queue(0, b"b", at(500), at(2));
         assert_eq!(tally.next_queued(1, LEASE_MS, at(150)), None);
-        tally.end_load(at(0), LoadEnd::Loaded, LEASE_MS, at(200));
+        end(&tally, 0, 200);
         assert_eq!(tally.next_queued(1, LEASE_MS, at(200)), Some((1, b"a"[..].into())));
+    }
+
+    #[test]
+    fn slow_load_is_forgotten_after_two_periods() {
+        let (tally, period_ms) = (Tally::default(), u64::from(SLOWEST_PERIOD_MS));
+        let slowest_after = |(load_ms, at_ms)| {
+            tally.record_load(load_ms, at(at_ms));
+            tally.slowest_ms()
+        };
+        assert_eq!([(9000, 0), (5, period_ms), (7, 2 * period_ms)].map(slowest_after), [9000, 9000, 7].map(Some));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     accepted::{forget_subscribers, without_script_name},
-    seeds,
+    number_from_env, seeds,
     valkey::Valkey,
 };
 
@@ -137,7 +137,7 @@ impl Pair {
 
     fn compare(mut self, test: &str) {
         let mut count = 0;
-        for seed in seeds(test) {
+        for seed in seeds(test).take(number_from_env("TEST_SESSIONS").map_or(usize::MAX, |count| count as usize)) {
             let mut session = steps::generate(seed);
             if let Err(difference) = self.run(&mut session, TIMEOUT) {
                 let mut shrunk = self.shrink(session.clone());

@@ -64,6 +64,7 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             if (2..args.len()).any(|at| args.is(at, "redirect")) {
                 ctx.session.client.facts.lock().capabilities = "r";
             }
+            ctx.session.is_shared |= (2..args.len()).any(|at| args.is(at, "shared"));
             // Ignore unknown capabilities: they may belong to another server.
             if args.from(2).any(|capability| capability.eq_ignore_ascii_case(CAPABILITY.as_bytes())) {
                 ctx.session.client.wants_topology.store(true, Ordering::Relaxed);

@@ -1,0 +1,170 @@
+//! The kinds of clients in the matrix, and the origin behind them.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, cmd, pipe};
+use rondache_client::cache::{Cache, LoadOptions};
+
+pub(super) const CALLERS: usize = 100;
+/// The processes of an application whose callers share a connection.
+const PROCESSES: usize = 4;
+const TTL_S: u64 = 600;
+
+pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Fallible<T> = Result<T, Failure>;
+
+/// How the callers reach the cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Kind {
+    /// GET, with a connection for each caller
+    Own,
+    /// GET, with the connection that was free last
+    Pool,
+    /// GET, with one connection for each of four processes
+    Shared,
+    /// MGET of the key and of another one
+    Mget,
+    /// GET of the key and of another one, in one write
+    Pipeline,
+    /// GETEX
+    Getex,
+    /// HGET
+    Hash,
+    /// The steps of docs/shield/recipe.js, on shared connections
+    Recipe,
+    /// `Cache::get_or_load_optional`, in four processes
+    Rust,
+}
+
+/// One row. A value is the row's version and the number of its load, so that no two loads have the same bytes.
+#[derive(Default)]
+pub(super) struct Origin {
+    pub(super) load_time: Duration,
+    pub(super) version: AtomicU64,
+    pub(super) loads: AtomicU64,
+    pub(super) is_down: AtomicBool,
+    pub(super) is_absent: AtomicBool,
+}
+
+impl Origin {
+    async fn load(&self) -> Fallible<Option<String>> {
+        let value = format!("{} {}", self.version.load(Relaxed), self.loads.fetch_add(1, Relaxed));
+        tokio::time::sleep(self.load_time).await;
+        if self.is_down.load(Relaxed) {
+            return Err("the origin is down".into());
+        }
+        Ok((!self.is_absent.load(Relaxed)).then_some(value))
+    }
+}
+
+/// The callers of one cell.
+pub(super) struct Callers {
+    kind: Kind,
+    /// Has no expiry, and is read together with the cell's key.
+    other_key: String,
+    connections: Vec<MultiplexedConnection>,
+    /// The indexes of a pool's free connections.
+    free: Mutex<Vec<usize>>,
+    caches: Vec<Cache>,
+}
+
+pub(super) async fn connect(addr: SocketAddr) -> Fallible<MultiplexedConnection> {
+    let patience = Some(Duration::from_secs(10));
+    let config = AsyncConnectionConfig::new().set_response_timeout(patience).set_connection_timeout(patience);
+    Ok(redis::Client::open(format!("redis://{addr}"))?.get_multiplexed_async_connection_with_config(&config).await?)
+}
+
+impl Callers {
+    pub(super) async fn connect(kind: Kind, addrs: &[SocketAddr], other_key: String) -> Fallible<Self> {
+        let count = if matches!(kind, Kind::Shared | Kind::Recipe | Kind::Rust) { PROCESSES } else { CALLERS };
+        let (mut connections, mut caches) = (Vec::new(), Vec::new());
+        for addr in addrs.iter().cycle().take(count) {
+            connections.push(connect(*addr).await?);
+            if kind == Kind::Rust {
+                let client = rondache_client::Client::builder().seeds([addr.to_string()]).build().await?;
+                caches.push(Cache::builder().read_timeout(Duration::from_secs(1)).build(client));
+            }
+        }
+        cmd("SET").arg(&other_key).arg("other").exec_async(&mut connections[0]).await?;
+        Ok(Self { kind, other_key, connections, free: Mutex::new((0..count).collect()), caches })
+    }
+
+    /// Runs requests on a connection of the caller.
+    async fn query<T: redis::FromRedisValue>(&self, caller: usize, requests: &redis::Pipeline) -> Fallible<T> {
+        let free = || self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let pooled = if self.kind == Kind::Pool { free().pop() } else { None };
+        let mut connection = self.connections[pooled.unwrap_or(caller % self.connections.len())].clone();
+        let reply = requests.query_async(&mut connection).await;
+        free().extend(pooled);
+        Ok(reply?)
+    }
+
+    /// Returns the value of a key from the cache, or from the origin.
+    pub(super) async fn remember(&self, caller: usize, key: &str, origin: &Arc<Origin>) -> Fallible<Option<String>> {
+        let mut read = pipe();
+        match self.kind {
+            Kind::Recipe => return self.follow_recipe(caller, key, origin).await,
+            Kind::Rust => {
+                let origin = origin.clone();
+                let load = || async move { origin.load().await };
+                return Ok(self.caches[caller % PROCESSES].get_or_load_optional(key, &options(), load).await?);
+            }
+            Kind::Own | Kind::Pool | Kind::Shared => read.get(key),
+            Kind::Mget => read.cmd("MGET").arg(key).arg(&self.other_key),
+            Kind::Pipeline => read.get(key).get(&self.other_key).ignore(),
+            Kind::Getex => read.cmd("GETEX").arg(key),
+            Kind::Hash => read.hget(key, "value"),
+        };
+        let cached = match self.kind {
+            Kind::Mget => self.query::<((Option<String>, String),)>(caller, &read).await?.0.0,
+            _ => self.query::<(Option<String>,)>(caller, &read).await?.0,
+        };
+        if cached.is_some() {
+            return Ok(cached);
+        }
+        let Some(value) = origin.load().await? else { return Ok(None) };
+        self.store(caller, key, &value).await?;
+        Ok(Some(value))
+    }
+
+    pub(super) async fn store(&self, caller: usize, key: &str, value: &String) -> Fallible<()> {
+        match self.kind {
+            Kind::Rust => Ok(self.caches[caller % PROCESSES].put(key, value, &options()).await?),
+            Kind::Hash => self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await,
+            _ => self.query(caller, pipe().set_ex(key, value, TTL_S)).await,
+        }
+    }
+
+    async fn follow_recipe(&self, caller: usize, key: &str, origin: &Origin) -> Fallible<Option<String>> {
+        for pause_ms in (0..150).map(|round: u32| (5 << round.min(6)).min(200)) {
+            let fetch = pipe().cmd("FETCH").arg(key).arg("WAIT").arg(0).clone();
+            let ((old, token, ms),): ((Option<String>, Option<String>, i64),) = self.query(caller, &fetch).await?;
+            let Some(token) = token else {
+                if old.is_some() || ms > 0 {
+                    return Ok(old);
+                }
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                continue;
+            };
+            let (loaded, mut end) = (origin.load().await, pipe());
+            match &loaded {
+                Err(_) if old.is_some() => return Ok(old),
+                Err(_) => end.cmd("RELEASE").arg(key).arg(token),
+                Ok(None) => end.cmd("RELEASE").arg(key).arg(token).arg("ABSENT").arg(5),
+                Ok(Some(value)) => end.cmd("FILL").arg(key).arg(token).arg(value).arg("EX").arg(TTL_S),
+            };
+            self.query::<()>(caller, &end).await?;
+            return loaded;
+        }
+        origin.load().await
+    }
+}
+
+fn options() -> LoadOptions {
+    LoadOptions::new(Duration::from_secs(TTL_S))
+}

@@ -1,0 +1,245 @@
+//! The matrix: each kind of client meets each event, at each time that a load takes.
+//!
+//! A cell has one key, a rule of its own, and a hundred callers. They all read at once, twice a second, unless they are
+//! still loading. The origin is a timer. The cells of one load time run together.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use redis::aio::MultiplexedConnection;
+use redis::cmd;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::cache::Cache;
+use super::callers::{CALLERS, Callers, Fallible, Kind, Origin, connect};
+use super::failed;
+use crate::error::{Context, Result};
+use crate::output::{Table, note};
+use crate::proc::ServerSpec;
+use crate::proc::server::Dialect;
+
+const WAVE: Duration = Duration::from_millis(500);
+/// The writers change the row before this many loads, and once more during each.
+const WRITE_ROUNDS: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Event {
+    Cold,
+    Deleted,
+    Expired,
+    Absent,
+    /// The value has expired, and loads fail. The rule has `STALE 5m`.
+    OriginDown,
+    WritersDel,
+    WritersSet,
+}
+
+#[derive(Clone, Copy)]
+struct Cell {
+    kind: Kind,
+    event: Event,
+    load_time: Duration,
+    is_shielded: bool,
+}
+
+/// What the callers and the origin of a cell have seen.
+#[derive(Default)]
+struct Seen {
+    loads: u64,
+    /// Requests that ended with an error.
+    failures: u64,
+    /// The longest time that a request took beyond a load, from the second second on.
+    delay: Duration,
+    /// Whether a caller got an outdated value three `LEASE`s after the last write.
+    is_wrong: bool,
+}
+
+/// Measures all servers. Returns a table for each load time.
+pub(super) fn compare(servers: &[ServerSpec], loads_ms: &[u64]) -> Result<Vec<Table>> {
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let runtime = tokio::runtime::Runtime::new().context(|| "starting a runtime".into())?;
+    let mut tables = Vec::new();
+    for load_ms in loads_ms {
+        let mut results = Vec::new();
+        for spec in servers {
+            note(&format!("Loads of {load_ms} ms: {}", spec.name));
+            let cache = Cache::start(spec, "")?;
+            let addrs = cache.ports().into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
+            let cells = run_all(addrs, Duration::from_millis(*load_ms), spec.dialect == Dialect::Rondache);
+            results.push(runtime.block_on(cells).map_err(|error| failed(&spec.name, &error.to_string()))?);
+        }
+        let names: Vec<&str> = servers.iter().map(|spec| spec.name.as_str()).collect();
+        tables.push(table(format!("Loads of {load_ms} ms: loads behind {}", names.join(" / ")), &results));
+    }
+    Ok(tables)
+}
+
+fn name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().unwrap_or_default().get_name().to_owned()
+}
+
+fn table(title: String, results: &[Vec<Seen>]) -> Table {
+    let events = Event::value_variants();
+    let columns: Vec<String> = ["client".to_owned()].into_iter().chain(events.iter().map(name)).collect();
+    let mut table = Table::new(title, &Vec::from_iter(columns.iter().map(String::as_str)));
+    for (row, kind) in Kind::value_variants().iter().enumerate() {
+        let cells = events.iter().enumerate().map(|(column, event)| {
+            let of_servers = results.iter().map(|cells| cells[row * events.len() + column].describe(*event));
+            Vec::from_iter(of_servers).join(" / ").into()
+        });
+        table.row([name(kind).into()].into_iter().chain(cells).collect());
+    }
+    table
+}
+
+impl Seen {
+    fn describe(&self, event: Event) -> String {
+        let remarks = [
+            self.is_wrong.then(|| " wrong".to_owned()),
+            (self.failures > 0).then(|| format!(" ({} fail)", self.failures)),
+            (event == Event::Absent && self.delay.as_millis() > 50)
+                .then(|| format!(" (+{} ms)", self.delay.as_millis())),
+        ];
+        self.loads.to_string() + &String::from_iter(remarks.into_iter().flatten())
+    }
+}
+
+/// Returns the results row by row.
+async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool) -> Fallible<Vec<Seen>> {
+    let (mut prepared, mut control) = (Vec::new(), connect(addrs[0]).await?);
+    for kind in Kind::value_variants() {
+        for event in Event::value_variants() {
+            let prefix = format!("cell{}:", prepared.len());
+            if is_shielded {
+                let stale = if *event == Event::OriginDown { "5m" } else { "0" };
+                cmd("SHIELD").arg(&["SET", &prefix, "STALE", stale]).exec_async(&mut control).await?;
+            }
+            let kind = if *kind == Kind::Recipe && !is_shielded { Kind::Shared } else { *kind };
+            let callers = Arc::new(Callers::connect(kind, &addrs, format!("{prefix}other")).await?);
+            prepared.push((Cell { kind, event: *event, load_time, is_shielded }, prefix + "key", callers));
+        }
+    }
+    // The waves of the cells take turns.
+    let (began, step) = (Instant::now() + WAVE, WAVE / prepared.len() as u32);
+    let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
+        tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
+    };
+    let mut results = Vec::new();
+    for task in Vec::from_iter((0..).zip(prepared).map(spawn)) {
+        results.push(task.await??);
+    }
+    Ok(results)
+}
+
+impl Cell {
+    /// The time from one deletion by the writers to the next: whole waves, in which a load ends.
+    fn round(self) -> Duration {
+        WAVE * (self.load_time.div_duration_f64(WAVE) as u32 + 2)
+    }
+
+    /// How long the callers read.
+    fn duration(self) -> Duration {
+        let lease = (2 * self.load_time).max(Duration::from_secs(3));
+        self.round() * WRITE_ROUNDS + 3 * lease + 4 * WAVE
+    }
+
+    async fn run(
+        self,
+        key: String,
+        callers: Arc<Callers>,
+        control: MultiplexedConnection,
+        at: Instant,
+    ) -> Fallible<Seen> {
+        let origin = Arc::new(Origin { load_time: self.load_time, ..Origin::default() });
+        sleep_until(at).await;
+        origin.is_absent.store(self.event == Event::Absent, Relaxed);
+        // The shield has seen one load, except of a key that is cold or absent.
+        if !matches!(self.event, Event::Cold | Event::Absent) {
+            callers.remember(0, &key, &origin).await?;
+            origin.loads.store(0, Relaxed);
+        }
+        let began = at + self.round() + Duration::from_secs(3);
+        let mut tasks = JoinSet::new();
+        for caller in 0..CALLERS {
+            tasks.spawn(self.call(caller, key.clone(), callers.clone(), origin.clone(), began));
+        }
+        self.happen(&key, &callers, &origin, control, began).await?;
+        let mut all = Seen::default();
+        for seen in tasks.join_all().await {
+            all.failures += seen.failures;
+            all.delay = all.delay.max(seen.delay);
+            all.is_wrong |= seen.is_wrong;
+        }
+        Ok(Seen { loads: origin.loads.load(Relaxed), ..all })
+    }
+
+    async fn happen(
+        self,
+        key: &str,
+        callers: &Callers,
+        origin: &Origin,
+        mut control: MultiplexedConnection,
+        began: Instant,
+    ) -> Fallible<()> {
+        let before = Duration::from_millis(50);
+        sleep_until(began - before).await;
+        origin.is_down.store(self.event == Event::OriginDown, Relaxed);
+        match self.event {
+            Event::Cold | Event::Absent => {}
+            Event::Deleted => cmd("DEL").arg(key).exec_async(&mut control).await?,
+            Event::Expired => cmd("PEXPIRE").arg(key).arg(10_000).exec_async(&mut control).await?,
+            Event::OriginDown => cmd("PEXPIRE").arg(key).arg(1).exec_async(&mut control).await?,
+            Event::WritersDel | Event::WritersSet => {
+                for round in 0..WRITE_ROUNDS {
+                    sleep_until(began + self.round() * round - before).await;
+                    origin.version.fetch_add(1, Relaxed);
+                    cmd("DEL").arg(key).exec_async(&mut control).await?;
+                    sleep(before + self.load_time / 2).await;
+                    let version = origin.version.fetch_add(1, Relaxed) + 1;
+                    match self.event {
+                        Event::WritersSet => callers.store(0, key, &format!("{version} written")).await?,
+                        _ => cmd("DEL").arg(key).exec_async(&mut control).await?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn call(
+        self,
+        caller: usize,
+        key: String,
+        callers: Arc<Callers>,
+        origin: Arc<Origin>,
+        began: Instant,
+    ) -> Seen {
+        let (mut seen, end) = (Seen::default(), began + self.duration());
+        for wave in (0..).map(|nth| began + WAVE * nth).take_while(|wave| *wave < end) {
+            if wave + WAVE / 2 < Instant::now() {
+                continue;
+            }
+            sleep_until(wave).await;
+            let asked = Instant::now();
+            match callers.remember(caller, &key, &origin).await {
+                Ok(Some(value)) if wave + 4 * WAVE >= end => {
+                    seen.is_wrong |= !value.starts_with(&format!("{} ", origin.version.load(Relaxed)));
+                }
+                Ok(_) => {}
+                Err(_) => seen.failures += 1,
+            }
+            // The recipe and the Rust client wait for a load without a connection.
+            let holds_connection = !matches!(self.kind, Kind::Recipe | Kind::Rust);
+            if self.is_shielded && holds_connection && wave >= began + 2 * WAVE {
+                seen.delay = seen.delay.max(asked.elapsed().saturating_sub(self.load_time));
+            }
+        }
+        seen
+    }
+}

@@ -1,0 +1,23 @@
+// Follows docs/shield/recipe.js. Prints the loads and the distinct results of a hundred callers, for each event.
+const client = new (require("ioredis"))(Number(process.env.PORT));
+
+async function rush(key, value) {
+  let loads = 0;
+  const load = async () => {
+    loads += 1;
+    await new Promise((resolve) => setTimeout(resolve, 100));
+    if (value === "down") throw new Error("the origin is down");
+    return value;
+  };
+  const results = await Promise.all(Array.from({ length: 100 }, () => remember(client, key, 300, load)));
+  console.log(`${loads}`, ...new Set(results.map((result) => result ?? "none")));
+}
+
+(async () => {
+  await rush("page:1", "a");
+  await client.pexpire("page:1", 1);
+  while (await client.exists("page:1"));
+  await rush("page:1", "down");
+  await rush("page:2", null);
+  client.disconnect();
+})();

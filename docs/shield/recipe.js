@@ -1,0 +1,32 @@
+// Returns the cached value of a key. If a new one is needed, one caller of all processes calls `load`.
+// `redis` is a client of ioredis, which all callers may share. `load` returns a string, or null if there is no such value.
+async function remember(redis, key, ttlSeconds, load) {
+  const giveUpAt = Date.now() + 30_000;
+  for (let pauseMs = 5; Date.now() < giveUpAt; pauseMs = Math.min(2 * pauseMs, 200)) {
+    // WAIT 0: a wait in the node would hold up the other callers of this connection.
+    const [old, token, ms] = await redis.call("FETCH", key, "WAIT", 0);
+    if (token !== null) return loadAndFill(redis, key, ttlSeconds, load, old, token);
+    // With `ms` but without a value, the origin is known to have none.
+    if (old !== null || ms > 0) return old;
+    await new Promise((resolve) => setTimeout(resolve, pauseMs));
+  }
+  return load();
+}
+
+async function loadAndFill(redis, key, ttlSeconds, load, old, token) {
+  let value;
+  try {
+    value = await load();
+  } catch (error) {
+    // The token is kept, so the origin is asked again only after LEASE.
+    if (old !== null) return old;
+    await redis.call("RELEASE", key, token);
+    throw error;
+  }
+  if (value !== null) await redis.call("FILL", key, token, value, "EX", ttlSeconds);
+  else if (old !== null) await redis.del(key);
+  else await redis.call("RELEASE", key, token, "ABSENT", 5);
+  return value;
+}
+
+module.exports = { remember };

@@ -1,0 +1,139 @@
+//! Deletes the keys that begin with a prefix, in steps that are too short to delay other clients.
+//!
+//! The walk visits shard by shard. Slots may move meanwhile, so it records which of them this node has owned during the
+//! whole visit of their shard. The entry node adds these up for all nodes, and begins again if a slot was missed.
+
+use super::*;
+use crate::replicate::changes::Listed;
+
+/// The work of one step, in visited entries. It takes about 100 µs.
+const STEP_ENTRIES: usize = 1024;
+
+/// A deletion, and the visit of a shard, cost as much as this many visited entries.
+const ENTRIES_PER_DELETION: usize = 12;
+
+/// The progress of one invalidation at one node.
+#[derive(Debug)]
+pub struct Invalidation {
+    prefix: Box<[u8]>,
+    shard: usize,
+    /// The position in the shard's table. `None`: before its first entry.
+    position: Option<u32>,
+    /// For each shard, the slots that are done.
+    slots: Vec<u16>,
+    deleted: u64,
+}
+
+impl Invalidation {
+    /// An invalidation that has not begun.
+    #[must_use]
+    pub fn new(prefix: &[u8]) -> Self {
+        Self { prefix: prefix.into(), shard: 0, position: None, slots: vec![0; SHARDS], deleted: 0 }
+    }
+
+    /// Its prefix.
+    #[must_use]
+    pub fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    /// The number of deleted keys.
+    #[must_use]
+    pub fn deleted(&self) -> u64 {
+        self.deleted
+    }
+
+    /// The slots that are done, as in [`Flushed::slots`](crate::databases::Flushed::slots).
+    pub fn slots(&self) -> impl Iterator<Item = u8> {
+        self.slots.iter().flat_map(|bits| bits.to_le_bytes())
+    }
+}
+
+impl Keyspace<'_> {
+    /// Does one step in the selected database, and returns whether it was the last. No shard may be locked, except that
+    /// of a whole database, which stays so.
+    pub fn invalidate(&mut self, walk: &mut Invalidation) -> bool {
+        // A retry must go on with the walk, and must not find a reply.
+        let forwarded = self.forwarded.take();
+        let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
+        walk.shard = walk.shard.max(shards.start);
+        while walk.shard < shards.end && work < STEP_ENTRIES {
+            self.hold_one(walk.shard);
+            work += self.invalidate_in_shard(walk, STEP_ENTRIES - work);
+            self.flush_effects(&[]);
+        }
+        if shards.len() > 1 {
+            self.release();
+        }
+        self.no_effect();
+        self.forwarded = forwarded;
+        self.is_invalidating = walk.shard == shards.end;
+        self.is_invalidating
+    }
+
+    /// Visits a part of the locked shard. Returns the work done.
+    fn invalidate_in_shard(&mut self, walk: &mut Invalidation, work_max: usize) -> usize {
+        let (db, shard) = (self.circumstances.db, walk.shard);
+        let owned = self.shard(shard).owned_slots();
+        if walk.position.is_none() {
+            walk.slots[shard] = owned.bits();
+            self.void_loads(shard, &walk.prefix);
+        }
+        walk.slots[shard] &= owned.bits();
+        let (mut found, mut work) = (Vec::<Box<[u8]>>::new(), ENTRIES_PER_DELETION);
+        let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());
+        walk.position = content.and_then(|content| {
+            let mut position = walk.position.unwrap_or(0);
+            loop {
+                position = content.table.scan(position, |entry| {
+                    work += 1;
+                    if entry.key().starts_with(&walk.prefix) && owned.has_key(content.database, entry.key()) {
+                        work += ENTRIES_PER_DELETION;
+                        found.push(entry.key().into());
+                    }
+                })?;
+                if work >= work_max {
+                    return Some(position);
+                }
+            }
+        });
+        for bytes in &found {
+            let key = self.key(bytes);
+            if self.remove(&key) {
+                walk.deleted += 1;
+                self.changed(&key, EventClass::GENERIC, "del");
+                self.effect(&key, &[b"DEL", key.bytes]);
+            }
+        }
+        if walk.position.is_none() {
+            self.list_flush(shard);
+            walk.shard += 1;
+        }
+        work
+    }
+
+    /// Puts the loads in doubt that are under way. The shield knows their rules, but not their keys.
+    fn void_loads(&mut self, shard: usize, prefix: &[u8]) {
+        let (Some(rules), now) = (self.rules, self.moment()) else { return };
+        if let Some(loads) = &mut self.shard_mut(shard).loads {
+            let tags: Vec<u16> = rules.below(prefix).map(|rule| rule.tag()).collect();
+            loads.note_flush(|tag| tags.contains(&tag), now);
+        }
+    }
+
+    /// A node that this one is cut off from may have further keys with the prefix. A change list cannot name a prefix, so
+    /// for that node it is a flush.
+    fn list_flush(&mut self, shard: usize) {
+        if !self.records_effects() || self.database().whole_slot().is_some() {
+            return;
+        }
+        let (limits, at_ms, db) = (self.store.changes(), self.change_time_ms(), self.circumstances.db as u8);
+        self.flush_effects(&[]);
+        for slot in self.shard(shard).owned_slots().indexes().map(|index| (index * SHARDS + shard) as u16) {
+            let seq = self.shard(shard).position(slot).seq + 1;
+            self.shard_mut(shard)
+                .list_change(Listed { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
+            self.append_empty_effect(slot);
+        }
+    }
+}
