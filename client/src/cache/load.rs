@@ -27,6 +27,9 @@ use super::{
     flight::{Leader, Outcome, Outer, Permit},
 };
 
+/// How often a process that loads a value checks whether another one was faster.
+const RIVAL_POLL: Duration = Duration::from_millis(200);
+
 /// A load that has to be done.
 pub(super) struct Load {
     /// The mark of the key's flights, taken before the cache was read.
@@ -61,6 +64,8 @@ impl From<Token> for Claim {
 enum Claimed {
     /// This process loads the value.
     Load(Claim),
+    /// This process loads the value, although another one has begun before. That one may only be slow.
+    Rival(Claim),
     /// Another process has loaded this value.
     Filled(Envelope),
     /// Another process is refreshing the value, and no caller waits for the result.
@@ -141,13 +146,23 @@ impl Load {
         {
             return waiters.share::<C>(envelope, &self.options);
         }
-        let claim = match self.claim::<B, C, T>(shared, leader.key(), until).await {
-            Claimed::Load(claim) => claim,
+        let claim_began = Instant::now();
+        let (claim, has_rival) = match self.claim::<B, C, T>(shared, leader.key(), until).await {
+            Claimed::Load(claim) => (claim, false),
+            Claimed::Rival(claim) => (claim, true),
             Claimed::Filled(envelope) => return waiters.share::<C>(envelope, &self.options),
             // Followers that joined meanwhile see that the flight has ended. One of them starts the next one.
             Claimed::Elsewhere => return,
         };
-        let (loaded, load_time) = shared.load(loader, &permit, &self.options, until).await;
+        // The wait for another process takes nothing from the time of this load, or a slow load could never end.
+        let (loaded, load_time) = tokio::select! {
+            biased;
+            loaded = shared.load(loader, &permit, &self.options, until + claim_began.elapsed()) => loaded,
+            envelope = self.value_of_rival::<B, C, T>(shared, leader.key()), if has_rival => {
+                waiters.share::<C>(envelope, &self.options);
+                return shared.store(leader, claim, None).await;
+            }
+        };
         drop(permit);
         let mut to_store = None;
         match loaded {
@@ -161,11 +176,6 @@ impl Load {
                     shared.count_unencodable(&error);
                     waiters.hand_out(value, Err(CacheError::Encode(error)));
                 }
-            },
-            // This process may have taken the load over from one that was only slow.
-            Err(error @ CacheError::TimedOut(_)) => match self.read_again::<B, C, T>(shared, leader.key()).await {
-                Some(envelope) => waiters.share::<C>(envelope, &self.options),
-                None => waiters.fail(error),
             },
             Err(error) => waiters.fail(error),
         }
@@ -194,9 +204,10 @@ impl Load {
                 return Claimed::Filled(envelope);
             }
             match token {
+                Some(token) if has_waited => return Claimed::Rival(token.into()),
                 Some(token) => return Claimed::Load(token.into()),
                 None if self.refreshes_ms.is_some() => return Claimed::Elsewhere,
-                None if Instant::now() >= patience => return Claimed::Load(Claim::Nothing),
+                None if Instant::now() >= patience => return Claimed::Rival(Claim::Nothing),
                 None => {}
             }
             if !std::mem::replace(&mut has_waited, true) {
@@ -205,6 +216,16 @@ impl Load {
             // Half of the interval is random, so that processes do not ask at the same time.
             let poll = options.poll.max(Duration::from_millis(1));
             sleep(poll.mul_f64(0.5 + 0.5 * fastrand::f64())).await;
+        }
+    }
+
+    /// Waits until another process has stored the value.
+    async fn value_of_rival<B: Backend, C: Codec<T>, T>(&self, shared: &Arc<Shared<B>>, key: &Bytes) -> Envelope {
+        loop {
+            sleep(RIVAL_POLL).await;
+            if let Some(envelope) = self.read_again::<B, C, T>(shared, key).await {
+                return envelope;
+            }
         }
     }
 

@@ -33,7 +33,8 @@ pub struct LoadOptions {
     pub load_timeout: Duration,
     /// How long a call may take: reading the cache, waiting for another process, and loading. After that the call
     /// returns the old value if [`stale_if_error`](Self::stale_if_error) allows it, and otherwise fails. The load
-    /// continues for later callers. Default 10 s.
+    /// continues for later callers. If a key changes while another process loads it, a call takes the time of two loads.
+    /// Default 10 s.
     pub deadline: Duration,
     /// Makes only one process load a key while the others wait for the value. The lease also keeps a process from
     /// storing a value that another one has changed or invalidated during the load. Default: on. It costs one more round

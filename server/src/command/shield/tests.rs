@@ -85,7 +85,7 @@ fn nobody_waits_for_a_key_that_is_never_filled() {
         assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
         assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
     }
-    harness.now_ms += 2000;
+    harness.now_ms += 4000;
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(as_other(&mut harness, "GET page:1"), WAITS, "it was forgotten");
 }
@@ -362,6 +362,16 @@ fn every_read_of_a_missing_key_may_begin_a_load() {
         harness.replicate_to(&mut replica);
         assert_eq!([ttl_ms(&mut harness, "page:1"), ttl_ms(&mut replica, "page:1")], [9000; 2], "{read}");
     }
+}
+
+#[test]
+fn lease_follows_the_loads_of_hashes() {
+    let mut harness = shielded("");
+    for (pause_ms, line) in [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")] {
+        harness.now_ms += pause_ms;
+        harness.run(line);
+    }
+    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
 }
 
 #[test]

@@ -341,11 +341,12 @@ impl<'s> Keyspace<'s> {
     pub fn protect_hash(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
         self.undo_removal(key);
-        let doubt_ms = self.load_of(key).map_or(0, |load| load.doubt_of_hash_ms(rule.times().lease_ms, now));
-        if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
+        let Some(fill) = self.load_of(key).map(|load| load.fill_hash(rule.times().lease_ms, now)) else { return };
+        self.end_fill(rule, fill);
+        if fill.doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
         }
-        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
+        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, fill.doubt_ms);
         self.set_deadline(key, ttl.deadline_ms());
         self.mark(key, marks);
         let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
@@ -380,11 +381,11 @@ impl<'s> Keyspace<'s> {
         self.is_invalidating = true;
         let times = rule.times();
         let Some(load) = self.load_or_new(key, rule) else { return };
-        let overdue = load.take_overdue_lease(times, now);
+        let useless = load.take_useless_lease(times, now);
         load.void_tokens();
         let before = *load;
         load.note_change(times.lease_ms, now);
-        self.end_load(rule, overdue, LoadEnd::Fruitless);
+        self.end_load(rule, useless, LoadEnd::Fruitless);
         if self.is_transaction && self.replaced.len() < REPLACED_MAX {
             self.replaced.push((name_of(self.circumstances.db, key), before));
         }

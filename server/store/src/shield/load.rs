@@ -15,7 +15,7 @@
 
 use bitflags::bitflags;
 
-use super::rules::Times;
+use super::rules::{LEASE_MS_MAX, Times};
 
 /// Writers that delete a key shortly before they commit: a load that begins this long after the deletion may still read
 /// the old value.
@@ -102,7 +102,7 @@ bitflags! {
 /// The memory of one key: 32 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
-    /// When the last lease was given.
+    /// When the last lease was given. For a hash: when its present load began.
     leased: Moment,
     /// When nil was last returned to a client that may load and SET. For a blocked client: the end of its wait.
     nil: Moment,
@@ -278,7 +278,7 @@ impl Load {
 
     /// Whether the last lease has passed without a value, a moment ago.
     fn has_lapsed(&self, lease_ms: u32, now: Moment) -> bool {
-        self.is_leased(lease_ms.saturating_mul(2), now) && !self.is_leased(lease_ms, now)
+        self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
     /// How long a missing key is worth waiting for (ms). The origin may have no value, and nobody says so. Therefore all
@@ -326,10 +326,13 @@ impl Load {
         Some(lease)
     }
 
-    /// Ends a lease for which no client waits any more. After a deletion the origin may have a value that it lacked.
-    pub fn take_overdue_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
+    /// Ends a lease that a deletion makes useless: its token is void, or no client waits for it any more. The origin may
+    /// now have a value that it lacked.
+    pub fn take_useless_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased.is_within(times.wait_ms, now);
-        if is_overdue { self.take_plain_lease() } else { None }
+        let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
+        self.marks -= Marks::LEASED | Marks::TOKEN;
+        Some(lease)
     }
 
     /// Records the nil of a GET, after which the client may load the key and SET it. `until` is the end of its wait.
@@ -340,6 +343,9 @@ impl Load {
 
     /// Records that another kind of read has found nothing.
     pub fn note_miss(&mut self, until: Moment, now: Moment) {
+        if !self.is_expected(LEASE_MS_MAX, now) && self.lease().is_none() {
+            self.leased = self.leased.later(now);
+        }
         if self.marks.contains(Marks::SPENT) {
             self.marks -= Marks::SPENT | Marks::WANTS_STRING;
         }
@@ -382,11 +388,13 @@ impl Load {
         Fill { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
-    /// For how long a hash may still be written by a load that a deletion has overtaken (ms). A hash is loaded by any
-    /// number of commands, so their count says nothing.
-    #[must_use]
-    pub fn doubt_of_hash_ms(&self, lease_ms: u32, now: Moment) -> u32 {
-        if self.marks.contains(Marks::OVERTAKEN) { self.old_nil.left_ms(lease_ms, now) } else { 0 }
+    /// Records a write of a hash. A hash is loaded by any number of commands, so their count says nothing. It is in doubt
+    /// only if a deletion has overtaken a load.
+    pub fn fill_hash(&mut self, lease_ms: u32, now: Moment) -> Fill {
+        let is_first = !self.marks.contains(Marks::SPENT) && self.leased.is_within(LEASE_MS_MAX, now);
+        let doubt_ms = if self.marks.contains(Marks::OVERTAKEN) { self.old_nil.left_ms(lease_ms, now) } else { 0 };
+        self.void_tokens();
+        Fill { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased)) }
     }
 
     /// Records a FILL. `None`: the key was written since the token was given. Otherwise only a writer that deletes
@@ -439,6 +447,12 @@ impl Load {
     #[must_use]
     pub fn token(&self) -> Token {
         Token(u64::from(self.leased.0) << 32 | u64::from(self.version))
+    }
+
+    /// Whether a load has begun within this time, and has brought nothing yet.
+    #[must_use]
+    pub fn is_open(&self, window_ms: u32, now: Moment) -> bool {
+        self.is_leased(window_ms, now) || self.is_expected(window_ms, now)
     }
 
     /// Whether the state still matters. Loads that it knows of end within `kept_ms`.

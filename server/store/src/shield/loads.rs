@@ -148,7 +148,7 @@ impl Loads {
         // Late values, and keys without a value in the origin, need older states. These must not crowd loads out.
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
         let is_useful =
-            |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_leased(LEASE_MS_MAX, now) || load.is_absent(now);
+            |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now);
         self.by_key.retain(|_, load| load.is_recent(lease_ms, now) || has_room && is_useful(load));
         if self.by_key.len() < KEYS_MAX {
             self.wide = None;

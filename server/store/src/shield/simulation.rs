@@ -178,7 +178,7 @@ impl World {
             }
             Event::Delete => {
                 self.cached = None;
-                self.load.take_overdue_lease(self.times, self.now());
+                self.load.take_useless_lease(self.times, self.now());
                 self.load.note_change(self.times.lease_ms, self.now());
             }
             Event::Write { sets, then_ms } => {
