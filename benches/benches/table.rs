@@ -25,7 +25,7 @@ fn random_keys(count: usize) -> Vec<String> {
 }
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    let circumstances = Circumstances { db: 0, now_ms: 1, client_id: 0, touch: true };
+    let circumstances = Circumstances { touch: true, ..Circumstances::at(1) };
     Keyspace::new(store, &NoObserver, circumstances)
 }
 

@@ -2,6 +2,9 @@
 
 use std::str::FromStr;
 
+use rand::{SeedableRng, rngs::SmallRng};
+use rand_distr::{Distribution as _, Zipf};
+
 const DEFAULT_THETA: f64 = 0.99;
 
 /// A choice of distribution: `uniform`, `zipf`, `zipf:1.1` or `sequential`.
@@ -49,7 +52,7 @@ pub struct Distribution {
 #[derive(Debug, Clone)]
 enum Sampler {
     Uniform,
-    Zipf { zipf: Zipf, stride: u64 },
+    Zipf { zipf: Zipf<f64>, stride: u64 },
     Sequential { next: u64 },
 }
 
@@ -59,9 +62,10 @@ impl Distribution {
         let keys = keys.max(1);
         let sampler = match kind {
             DistributionKind::Uniform => Sampler::Uniform,
-            DistributionKind::Zipf { theta } => {
-                Sampler::Zipf { zipf: Zipf::new(keys, theta), stride: scatter_stride(keys) }
-            }
+            DistributionKind::Zipf { theta } => match Zipf::new(keys as f64, theta) {
+                Ok(zipf) => Sampler::Zipf { zipf, stride: scatter_stride(keys) },
+                Err(_) => Sampler::Uniform,
+            },
             DistributionKind::Sequential => Sampler::Sequential { next: 0 },
         };
         Self { keys, sampler }
@@ -73,7 +77,7 @@ impl Distribution {
             Sampler::Uniform => rng.u64(..self.keys),
             // Ranks are scattered. Otherwise the hot keys would have neighbouring names.
             Sampler::Zipf { zipf, stride } => {
-                let rank = zipf.draw(rng) - 1;
+                let rank = zipf.sample(&mut SmallRng::seed_from_u64(rng.u64(..))) as u64 - 1;
                 (u128::from(rank) * u128::from(*stride) % u128::from(self.keys)) as u64
             }
             Sampler::Sequential { next } => {
@@ -101,87 +105,9 @@ fn gcd(mut a: u64, mut b: u64) -> u64 {
     a
 }
 
-/// Zipf ranks by rejection-inversion (W. Hörmann and G. Derflinger, "Rejection-inversion to generate variates from
-/// monotone discrete distributions", 1996): constant time, no table, any exponent.
-#[derive(Debug, Clone)]
-struct Zipf {
-    ranks: f64,
-    theta: f64,
-    integral_low: f64,
-    integral_high: f64,
-    shortcut: f64,
-}
-
-impl Zipf {
-    fn new(ranks: u64, theta: f64) -> Self {
-        let mut zipf = Self { ranks: ranks as f64, theta, integral_low: 0.0, integral_high: 0.0, shortcut: 0.0 };
-        zipf.integral_low = zipf.integral(1.5) - 1.0;
-        zipf.integral_high = zipf.integral(zipf.ranks + 0.5);
-        zipf.shortcut = 2.0 - zipf.inverse(zipf.integral(2.5) - zipf.density(2.0));
-        zipf
-    }
-
-    /// x^-theta
-    fn density(&self, x: f64) -> f64 {
-        (-self.theta * x.ln()).exp()
-    }
-
-    /// An antiderivative of the density, written so that theta = 1 is no special case.
-    fn integral(&self, x: f64) -> f64 {
-        let log = x.ln();
-        let t = (1.0 - self.theta) * log;
-        let factor = if t.abs() > 1e-8 { t.exp_m1() / t } else { 1.0 + t / 2.0 };
-        factor * log
-    }
-
-    fn inverse(&self, y: f64) -> f64 {
-        let t = (y * (1.0 - self.theta)).max(-1.0);
-        let factor = if t.abs() > 1e-8 { t.ln_1p() / t } else { 1.0 - t / 2.0 };
-        (factor * y).exp()
-    }
-
-    /// A rank from 1 on.
-    fn draw(&self, rng: &mut fastrand::Rng) -> u64 {
-        loop {
-            let u = self.integral_high + rng.f64() * (self.integral_low - self.integral_high);
-            let x = self.inverse(u);
-            let rank = x.round().clamp(1.0, self.ranks);
-            if rank - x <= self.shortcut || u >= self.integral(rank + 0.5) - self.density(rank) {
-                return rank as u64;
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn zipf_frequencies_follow_the_power_law() {
-        const SEED: u64 = 42;
-        const RANKS: u64 = 1000;
-        const DRAWS: u64 = 1_000_000;
-        for theta in [0.5, 0.99, 1.0, 1.3] {
-            let zipf = Zipf::new(RANKS, theta);
-            let mut rng = fastrand::Rng::with_seed(SEED);
-            let mut counts = vec![0u64; RANKS as usize + 1];
-            for _ in 0..DRAWS {
-                counts[zipf.draw(&mut rng) as usize] += 1;
-            }
-            let total: f64 = (1..=RANKS).map(|r| (r as f64).powf(-theta)).sum();
-            for rank in [1u64, 2, 5, 20] {
-                let expected = (rank as f64).powf(-theta) / total * DRAWS as f64;
-                let seen = counts[rank as usize] as f64;
-                // Five standard deviations of a binomial count.
-                let margin = 5.0 * expected.sqrt();
-                assert!(
-                    (seen - expected).abs() < margin,
-                    "seed {SEED}, theta {theta}, rank {rank}: {seen} for {expected}"
-                );
-            }
-        }
-    }
 
     #[test]
     fn scattering_reaches_every_key_exactly_once() {

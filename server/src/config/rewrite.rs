@@ -1,12 +1,13 @@
 //! `CONFIG REWRITE`: writes the settings in force to the file that they were read from.
 
 use std::{
-    fmt::Write as _,
     fs::{OpenOptions, Permissions},
     io::{self, Write as _},
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::Path,
 };
+
+use toml_edit::{DocumentMut, TomlError};
 
 use super::{
     parameters::{self, Form, Parameter},
@@ -23,7 +24,7 @@ const SECRET_MODE: u32 = 0o600;
 /// The file cannot be read or replaced.
 pub(crate) fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     let text = std::fs::read_to_string(path)?;
-    let rewritten = rewritten(&text, settings);
+    let rewritten = rewritten(&text, settings).map_err(io::Error::other)?;
     // Write a second file and rename it, so that a crash leaves either the old or the new one complete.
     let beside = path.with_extension("toml.new");
     let holds_secret = parameters::all().any(|parameter| {
@@ -47,31 +48,15 @@ fn replace(path: &Path, beside: &Path, text: &str, holds_secret: bool) -> io::Re
     std::fs::rename(beside, path)
 }
 
-fn rewritten(text: &str, settings: &Settings) -> String {
-    let defaults = Settings::default();
-    let mut named: Vec<&'static str> = Vec::new();
-    let mut out = String::new();
-    let mut lines = text.lines();
-    while let Some(line) = lines.next() {
-        let parameter = line.split_once('=').and_then(|(key, _)| parameters::lookup(key.trim().trim_matches('"')));
-        let Some(parameter) = parameter else {
-            out.push_str(line);
-            out.push('\n');
-            continue;
-        };
-        // A value may span several lines. Parse until it is complete.
-        let mut whole = line.to_owned();
-        while whole.parse::<toml::Table>().is_err() {
-            let Some(next) = lines.next() else { break };
-            whole.push('\n');
-            whole.push_str(next);
-        }
+fn rewritten(text: &str, settings: &Settings) -> Result<String, TomlError> {
+    let (mut document, defaults) = (text.parse::<DocumentMut>()?, Settings::default());
+    let mut named = Vec::new();
+    for (name, item) in document.iter_mut() {
+        let Some(parameter) = parameters::lookup(name.get()) else { continue };
         named.push(parameter.name);
-        if is_in_force(&whole, parameter, settings) || is_in_secret_file(parameter, settings) {
-            out.push_str(&whole);
-            out.push('\n');
-        } else {
-            push_line(&mut out, parameter, settings);
+        let line = format!("{} = {item}", parameter.name);
+        if !is_in_force(&line, parameter, settings) && !is_in_secret_file(parameter, settings) {
+            *item = item_of(parameter, settings);
         }
     }
     for parameter in parameters::all().filter(|parameter| !named.contains(&parameter.name)) {
@@ -82,10 +67,10 @@ fn rewritten(text: &str, settings: &Settings) -> String {
         };
         let is_changed = parameter.get(settings) != parameter.get(&defaults);
         if is_changed && !is_derived && !is_in_secret_file(parameter, settings) {
-            push_line(&mut out, parameter, settings);
+            document[parameter.name] = item_of(parameter, settings);
         }
     }
-    out
+    Ok(document.to_string())
 }
 
 /// Whether the value in force was read from a file of its own, so that it must not be written to this one.
@@ -108,14 +93,12 @@ fn is_in_force(line: &str, parameter: &Parameter, settings: &Settings) -> bool {
         && parameter.get(&after) == parameter.get(settings)
 }
 
-fn push_line(out: &mut String, parameter: &Parameter, settings: &Settings) {
+fn item_of(parameter: &Parameter, settings: &Settings) -> toml_edit::Item {
     let value = parameter.get(settings);
-    let value = match parameter.form {
-        Form::Lines(_) => toml::Value::Array(value.lines().map(|line| toml::Value::String(line.to_owned())).collect()),
-        _ => toml::Value::String(value),
-    };
-    // Writing to a String cannot fail.
-    let _ = writeln!(out, "{} = {value}", parameter.name);
+    match parameter.form {
+        Form::Lines(_) => toml_edit::value(toml_edit::Array::from_iter(value.lines())),
+        _ => toml_edit::value(value),
+    }
 }
 
 #[cfg(test)]
@@ -134,7 +117,7 @@ mod tests {
         };
         let expected = "# mine\nmaxmemory = \"1gb\"   # keep\nttl-jitter = \"7\"\n\nlisten = [\n  \"127.0.0.1:1\",\n]\n\
                         timeout = \"9\"\n";
-        assert_eq!(rewritten(text, &settings), expected);
+        assert_eq!(rewritten(text, &settings).unwrap(), expected);
     }
 
     #[test]
@@ -184,9 +167,9 @@ mod tests {
         };
         set(&mut settings, "requirepass-file", secret.path().to_str().unwrap());
         assert!(settings.users.has_password("hush"));
-        assert_eq!(rewritten("", &settings), format!("requirepass-file = \"{}\"\n", secret.path().display()));
+        assert_eq!(rewritten("", &settings).unwrap(), format!("requirepass-file = \"{}\"\n", secret.path().display()));
         set(&mut settings, "requirepass", "changed");
-        assert!(rewritten("", &settings).contains("\nrequirepass = \"#"));
+        assert!(rewritten("", &settings).unwrap().contains("\nrequirepass = \"#"));
     }
 
     #[test]

@@ -49,7 +49,7 @@ fn payloads(wire: &mut Wire) -> Vec<Vec<u8>> {
 fn sign(payload: &mut Vec<u8>) {
     let body_len = payload.len().saturating_sub(8);
     payload.truncate(body_len);
-    let checksum = crc64::update(0, payload);
+    let checksum = crc64::checksum(payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 

@@ -4,205 +4,99 @@
 //! `1.1 + 2.2` is printed as `3.3`, where doubles would give `3.3000000000000003`. This module gives the same results
 //! on every architecture.
 
-use super::bignum::Bignum;
+use num_bigint::BigUint;
+use rustc_apfloat::{
+    Float, FloatConvert, Round,
+    ieee::{Double, X87DoubleExtended},
+};
+
 use super::{hex_parts, parse_exponent, split_hex};
 
-/// Bits of the mantissa, including the leading one.
-const MANTISSA_BITS: i32 = 64;
-/// Power of two of the lowest mantissa bit of the smallest subnormal.
-const MIN_LOW_EXPONENT: i32 = -16445;
-/// Power of two of the lowest mantissa bit of the largest finite number.
-const MAX_LOW_EXPONENT: i32 = 16383 - (MANTISSA_BITS - 1);
 /// Printed digits after the decimal point, before trailing zeros are removed.
 const PRINTED_DECIMALS: usize = 17;
 /// The longest text that is parsed.
 const MAX_CHARS: usize = 5 * 1024;
+/// Limits the work: beyond this power of ten a number is out of range, whatever its digits are.
+const EXPONENT_MAX: i64 = 16_000;
 
-/// A `long double`: sign, 64-bit mantissa, power of two; or an infinity.
+/// A `long double`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct LongDouble(Kind);
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Kind {
-    /// `mantissa × 2^exponent`. The mantissa has its top bit set unless the number is subnormal or zero.
-    Finite {
-        negative: bool,
-        mantissa: u64,
-        exponent: i32,
-    },
-    Infinite {
-        negative: bool,
-    },
-    Nan,
-}
+pub struct LongDouble(X87DoubleExtended);
 
 impl LongDouble {
     /// Zero, the value of a missing key.
-    pub const ZERO: Self = Self(Kind::Finite { negative: false, mantissa: 0, exponent: 0 });
+    pub const ZERO: Self = Self(X87DoubleExtended::ZERO);
 
     /// Parses a number like C's `strtold`, but the whole text must be a number.
     ///
     /// Accepts infinities and hexadecimal floats. Refuses NaN, spaces, trailing bytes and numbers out of range.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        if text.is_empty() || text.len() >= MAX_CHARS {
+        if text.len() >= MAX_CHARS {
             return None;
         }
-        if let Some((negative, hex)) = split_hex(text) {
+        let unsigned = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
+        let magnitude = if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
+            X87DoubleExtended::INFINITY
+        } else if let Some((_, hex)) = split_hex(text) {
             let (mantissa, exponent) = hex_parts(hex)?;
-            return Self::rounded(negative, u128::from(mantissa), false, i32::try_from(exponent).ok()?);
-        }
-        let (negative, unsigned) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            _ => (false, text),
-        };
-        if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
-            return Some(Self(Kind::Infinite { negative }));
-        }
-        Self::parse_decimal(negative, unsigned)
-    }
-
-    fn parse_decimal(negative: bool, text: &[u8]) -> Option<Self> {
-        let (number, exponent) = match text.iter().position(|byte| matches!(byte, b'e' | b'E')) {
-            Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
-            None => (text, 0),
-        };
-        let (whole, fraction) = match number.iter().position(|&byte| byte == b'.') {
-            Some(at) => (&number[..at], &number[at + 1..]),
-            None => (number, &[][..]),
-        };
-        let digits: Vec<u8> = whole.iter().chain(fraction).copied().collect();
-        if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-            return None;
-        }
-        let mut numerator = Bignum::from_decimal(&digits);
-        if numerator.is_zero() {
-            return Some(Self(Kind::Finite { negative, mantissa: 0, exponent: 0 }));
-        }
-        let exponent = exponent - fraction.len() as i64;
-        // Limits the work: beyond these powers of ten the number is out of range, whatever its digits are.
-        if !(-16_000..=16_000).contains(&exponent) {
-            return None;
-        }
-        let power = exponent.unsigned_abs() as usize;
-        let mut divisor = Bignum::from_u64(1);
-        if exponent >= 0 {
-            numerator.multiply_by_power_of_ten(power);
+            let number = X87DoubleExtended::from_u128(mantissa.into()).value.scalbn(exponent.try_into().ok()?);
+            (mantissa == 0 || number.is_finite_non_zero()).then_some(number)?
         } else {
-            divisor.multiply_by_power_of_ten(power);
-        }
-        // Scale so that the quotient has at least one bit more than the mantissa.
-        let wanted = divisor.bits() + MANTISSA_BITS as usize + 2;
-        let shift = wanted as i64 - numerator.bits() as i64;
-        let mut sticky = false;
-        if shift >= 0 {
-            numerator.shift_left(shift as usize);
-        } else {
-            sticky = numerator.shift_right(shift.unsigned_abs() as usize);
-        }
-        let (quotient, inexact) = numerator.divide(&divisor);
-        Self::rounded(negative, quotient, sticky || inexact, -i32::try_from(shift).ok()?)
-    }
-
-    /// An integer, exactly.
-    pub fn from_i64(value: i64) -> Self {
-        Self::rounded(value < 0, u128::from(value.unsigned_abs()), false, 0).unwrap_or(Self::ZERO)
+            parse_decimal(unsigned)?
+        };
+        Some(Self(if text.starts_with(b"-") { -magnitude } else { magnitude }))
     }
 
     /// A double, exactly: every double is a `long double`.
     pub fn from_f64(value: f64) -> Self {
-        const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
-        let negative = value.is_sign_negative();
-        if value.is_nan() {
-            return Self(Kind::Nan);
-        }
-        if value.is_infinite() {
-            return Self(Kind::Infinite { negative });
-        }
-        let bits = value.to_bits();
-        let biased = (bits >> FRACTION_BITS) as i32 & 0x7ff;
-        let fraction = bits & ((1 << FRACTION_BITS) - 1);
-        // Subnormals have no hidden bit and the lowest normal exponent.
-        let (significand, exponent) = if biased == 0 { (fraction, 1) } else { (fraction | 1 << FRACTION_BITS, biased) };
-        Self::rounded(negative, u128::from(significand), false, exponent - 1023 - FRACTION_BITS as i32)
-            .unwrap_or(Self::ZERO)
+        Self(Double::from_bits(value.to_bits().into()).convert(&mut false).value)
     }
 
     /// Whether this is neither an infinity nor NaN.
     pub fn is_finite(self) -> bool {
-        matches!(self.0, Kind::Finite { .. })
-    }
-
-    /// Rounds `significand × 2^exponent` to the nearest number, ties to even. `sticky`: there are non-zero bits below
-    /// the lowest one. `None` if the result would overflow, or if a number other than zero would become zero.
-    fn rounded(negative: bool, significand: u128, sticky: bool, exponent: i32) -> Option<Self> {
-        if significand == 0 {
-            return Some(Self(Kind::Finite { negative, mantissa: 0, exponent: 0 }));
-        }
-        let bits = 128 - significand.leading_zeros() as i32;
-        let low = exponent.checked_add(bits - MANTISSA_BITS)?.max(MIN_LOW_EXPONENT);
-        let drop = i64::from(low) - i64::from(exponent);
-        let mut mantissa = match drop {
-            ..=0 => significand << drop.unsigned_abs(),
-            1..=127 => significand >> drop,
-            _ => 0,
-        };
-        if drop > 0 {
-            let half = if drop <= 128 { 1u128 << (drop - 1) } else { 0 };
-            let rest = if drop < 128 { significand & ((1u128 << drop) - 1) } else { significand };
-            let above_half = half != 0 && (rest > half || (rest == half && (sticky || mantissa & 1 == 1)));
-            mantissa += u128::from(above_half);
-        }
-        let mut exponent = low;
-        if mantissa >> MANTISSA_BITS != 0 {
-            mantissa >>= 1;
-            exponent += 1;
-        }
-        let mantissa = mantissa as u64;
-        (mantissa != 0 && exponent <= MAX_LOW_EXPONENT).then_some(Self(Kind::Finite { negative, mantissa, exponent }))
+        self.0.is_finite()
     }
 
     /// Appends the number in decimal, with 17 decimals and without trailing zeros. Never prints `-0`.
     pub fn write(self, out: &mut Vec<u8>) {
-        let (negative, mantissa, exponent) = match self.0 {
-            Kind::Finite { negative, mantissa, exponent } => (negative, mantissa, exponent),
-            Kind::Infinite { negative } => {
-                return out.extend_from_slice(if negative { b"-inf" } else { b"inf" });
-            }
-            Kind::Nan => return out.extend_from_slice(b"nan"),
-        };
-        let mut scaled = Bignum::from_u64(mantissa);
-        scaled.multiply_by_power_of_ten(PRINTED_DECIMALS);
-        if exponent >= 0 {
-            scaled.shift_left(exponent as usize);
-        } else {
-            let drop = exponent.unsigned_abs() as usize;
-            let below = scaled.shift_right(drop - 1);
-            let half = scaled.shift_right(1);
-            if half && (below || scaled.is_odd()) {
-                scaled.increment();
-            }
+        let sign = if self.0.is_negative() { "-" } else { "" };
+        if !self.is_finite() {
+            return out.extend(if self.0.is_nan() { "nan".to_owned() } else { format!("{sign}inf") }.bytes());
         }
-        if scaled.is_zero() {
-            out.push(b'0');
-            return;
+        // The number is `mantissa × 2^exponent`.
+        let exponent = if self.0.is_zero() { 0 } else { self.0.ilogb() - 63 };
+        let mantissa = self.0.abs().scalbn(-exponent).to_u128_r(64, Round::TowardZero, &mut true).value;
+        let mut scaled = BigUint::from(mantissa * 10_u128.pow(PRINTED_DECIMALS as u32)) << exponent.max(0);
+        if let Ok(dropped @ 1..) = u64::try_from(-exponent) {
+            // Ties go to the even number.
+            let rounds_up =
+                scaled.bit(dropped - 1) && (scaled.bit(dropped) || scaled.trailing_zeros() < Some(dropped - 1));
+            scaled = (scaled >> dropped) + u8::from(rounds_up);
         }
-        let mut digits = scaled.into_decimal();
-        if digits.len() <= PRINTED_DECIMALS {
-            let missing = PRINTED_DECIMALS + 1 - digits.len();
-            digits.splice(0..0, std::iter::repeat_n(b'0', missing));
-        }
+        let digits = format!("{scaled:0width$}", width = PRINTED_DECIMALS + 1);
         let (whole, fraction) = digits.split_at(digits.len() - PRINTED_DECIMALS);
-        let kept = fraction.iter().rposition(|&digit| digit != b'0').map_or(0, |last| last + 1);
-        if negative {
-            out.push(b'-');
-        }
-        out.extend_from_slice(whole);
-        if kept > 0 {
-            out.push(b'.');
-            out.extend_from_slice(&fraction[..kept]);
-        }
+        let sign = if scaled.bits() == 0 { "" } else { sign };
+        out.extend(format!("{sign}{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').bytes());
     }
+}
+
+/// Parses digits with an optional point and exponent.
+fn parse_decimal(text: &[u8]) -> Option<X87DoubleExtended> {
+    let (number, exponent) = match text.iter().position(|byte| matches!(byte, b'e' | b'E')) {
+        Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
+        None => (text, 0),
+    };
+    let number = std::str::from_utf8(number).ok()?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = [whole, fraction].concat();
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    if digits.bytes().all(|byte| byte == b'0') {
+        return Some(X87DoubleExtended::ZERO);
+    }
+    let exponent = Some(exponent - fraction.len() as i64).filter(|exponent| exponent.abs() <= EXPONENT_MAX)?;
+    format!("{digits}e{exponent}").parse().ok().filter(|number: &X87DoubleExtended| number.is_finite_non_zero())
 }
 
 impl std::ops::Add for LongDouble {
@@ -210,55 +104,8 @@ impl std::ops::Add for LongDouble {
 
     /// The sum, rounded to nearest. An overflow gives an infinity. Infinities with different signs give NaN.
     fn add(self, other: Self) -> Self {
-        match (self.0, other.0) {
-            (Kind::Nan, _) | (_, Kind::Nan) => Self(Kind::Nan),
-            (Kind::Infinite { negative: a }, Kind::Infinite { negative: b }) if a != b => Self(Kind::Nan),
-            (Kind::Infinite { .. }, _) => self,
-            (_, Kind::Infinite { .. }) => other,
-            (
-                Kind::Finite { negative, mantissa, exponent },
-                Kind::Finite { negative: other_negative, mantissa: other_mantissa, exponent: other_exponent },
-            ) => {
-                if mantissa == 0 {
-                    return other;
-                }
-                if other_mantissa == 0 {
-                    return self;
-                }
-                if (exponent, mantissa) >= (other_exponent, other_mantissa) {
-                    add_finite((negative, mantissa, exponent), (other_negative, other_mantissa, other_exponent))
-                } else {
-                    add_finite((other_negative, other_mantissa, other_exponent), (negative, mantissa, exponent))
-                }
-            }
-        }
+        Self((self.0 + other.0).value)
     }
-}
-
-/// Adds two numbers (sign, mantissa, exponent) that are not zero. The first must have the larger exponent.
-fn add_finite(large: (bool, u64, i32), small: (bool, u64, i32)) -> LongDouble {
-    // One spare bit at the top for the carry. The bits that the smaller number loses at the bottom only matter for
-    // rounding.
-    const HEADROOM: u32 = 62;
-    let gap = large.2.abs_diff(small.2);
-    let wide = u128::from(large.1) << HEADROOM;
-    let aligned = u128::from(small.1) << HEADROOM;
-    let (mut narrow, lost) = match gap {
-        0..=127 => (aligned >> gap, gap > 0 && aligned << (128 - gap) != 0),
-        _ => (0, true),
-    };
-    let significand = if large.0 == small.0 {
-        wide + narrow
-    } else {
-        // The subtrahend is larger than its remaining bits: subtract one unit more, and mark the difference as inexact.
-        narrow += u128::from(lost);
-        wide.saturating_sub(narrow)
-    };
-    if significand == 0 {
-        return LongDouble::ZERO;
-    }
-    LongDouble::rounded(large.0, significand, lost, large.2 - HEADROOM as i32)
-        .unwrap_or(LongDouble(Kind::Infinite { negative: large.0 }))
 }
 
 #[cfg(test)]
@@ -353,8 +200,8 @@ mod tests {
     proptest! {
         #[test]
         fn sums_of_integers_are_exact(a: i32, b: i32) {
-            let total = LongDouble::from_i64(a.into()) + LongDouble::from_i64(b.into());
-            prop_assert_eq!(total, LongDouble::from_i64(i64::from(a) + i64::from(b)));
+            let total = LongDouble::from_f64(a.into()) + LongDouble::from_f64(b.into());
+            prop_assert_eq!(total, LongDouble::from_f64(f64::from(a) + f64::from(b)));
         }
 
         #[test]

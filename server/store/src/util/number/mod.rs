@@ -3,7 +3,6 @@
 //! Clients compare replies byte for byte, so parsing and printing are part of the protocol. Integers follow
 //! `string2ll`, scores follow `strtod` and `d2string`, and INCRBYFLOAT follows the 80-bit `long double`.
 
-mod bignum;
 mod long_double;
 
 pub use long_double::LongDouble;
