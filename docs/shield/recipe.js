@@ -1,6 +1,13 @@
 // Returns the cached value of a key. If a new one is needed, one caller of all processes calls `load`.
 // `redis` is a client of ioredis, which all callers may share. `load` returns a string, or null if there is no such value.
-async function remember(redis, key, ttlSeconds, load) {
+function remember(redis, key, ttlSeconds, load) {
+  // The callers of one process share one call, and so its failure, too. Otherwise they would fail one after the other.
+  if (!calls.has(key)) calls.set(key, fetchOrLoad(redis, key, ttlSeconds, load).finally(() => calls.delete(key)));
+  return calls.get(key);
+}
+const calls = new Map();
+
+async function fetchOrLoad(redis, key, ttlSeconds, load) {
   const giveUpAt = Date.now() + 30_000;
   for (let pauseMs = 5; Date.now() < giveUpAt; pauseMs = Math.min(2 * pauseMs, 200)) {
     // WAIT 0: a wait in the node would hold up the other callers of this connection.
@@ -24,7 +31,6 @@ async function loadAndFill(redis, key, ttlSeconds, load, old, token) {
     throw error;
   }
   if (value !== null) await redis.call("FILL", key, token, value, "EX", ttlSeconds);
-  else if (old !== null) await redis.del(key);
   else await redis.call("RELEASE", key, token, "ABSENT", 5);
   return value;
 }

@@ -24,7 +24,11 @@ impl Session {
     /// The state of a client at the main port that may do everything.
     #[cfg(test)]
     pub(crate) fn logged_in(client: Arc<Client>) -> Self {
-        Self { is_authenticated: true, is_plain: true, ..Self::new(client, Caller::Client(PortKind::Main)) }
+        Self {
+            login: super::session::Login { is_authenticated: true, ..Default::default() },
+            is_plain: true,
+            ..Self::new(client, Caller::Client(PortKind::Main))
+        }
     }
 
     /// A second session for a client that is logged in, with the same permissions.
@@ -38,16 +42,16 @@ impl Session {
 
     /// Logs the client in.
     pub(crate) fn log_in(&mut self, user: &Arc<User>, users: &Users) {
-        self.users_version = users.version();
-        self.is_authenticated = true;
+        self.login.users_version = users.version();
+        self.login.is_authenticated = true;
         self.set_user(user);
         self.refresh_mode();
     }
 
     /// Makes the client one that has not logged in. It may run commands if the default user needs no password.
     pub(crate) fn log_out(&mut self, users: &Users) {
-        self.users_version = users.version();
-        self.is_authenticated = users.default_user().is_open();
+        self.login.users_version = users.version();
+        self.login.is_authenticated = users.default_user().is_open();
         self.set_user(users.default_user());
         self.refresh_mode();
     }
@@ -56,13 +60,13 @@ impl Session {
     /// changed.
     #[inline]
     pub(crate) fn follow(&mut self, users: &Users) -> bool {
-        self.users_version != users.version() && self.look_up_user(users)
+        self.login.users_version != users.version() && self.look_up_user(users)
     }
 
     #[cold]
     fn look_up_user(&mut self, users: &Users) -> bool {
-        self.users_version = users.version();
-        let Some(known) = &self.user else { return false };
+        self.login.users_version = users.version();
+        let Some(known) = &self.login.user else { return false };
         let user = find(users, known.name());
         let has_changed = *known != user;
         self.set_user(&user);
@@ -71,19 +75,19 @@ impl Session {
 
     /// The id of the client's user for another node. 0: the default user, and it may do everything.
     pub(crate) fn user_id(&self) -> u64 {
-        let is_special = self.is_restricted || self.user_name() != DEFAULT_USER;
-        self.user.as_ref().filter(|_| is_special).map_or(0, |user| user.id())
+        let is_special = self.login.is_restricted || self.user_name() != DEFAULT_USER;
+        self.login.user.as_ref().filter(|_| is_special).map_or(0, |user| user.id())
     }
 
     /// The name of the client's user.
     pub(crate) fn user_name(&self) -> &str {
-        self.user.as_ref().map_or(DEFAULT_USER, |user| user.name())
+        self.login.user.as_ref().map_or(DEFAULT_USER, |user| user.name())
     }
 
     fn set_user(&mut self, user: &Arc<User>) {
-        self.is_restricted = !user.is_unrestricted();
+        self.login.is_restricted = !user.is_unrestricted();
         self.client.facts.lock().user = Some(user.name().clone());
-        self.user = Some(user.clone());
+        self.login.user = Some(user.clone());
     }
 }
 

@@ -3,10 +3,15 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use rondache_protocol::{
-    bus::forward::Manner,
+    bus::forward::{Manner, Patience},
     resp::{request::RequestLimits, writer::RespVersion},
 };
-use rondache_store::{Store, keyspace::Written, types::hashing::KeyedMap, waiters::WatchFlag};
+use rondache_store::{
+    Store,
+    keyspace::{Written, shielded::ReadingClient},
+    types::hashing::KeyedMap,
+    waiters::WatchFlag,
+};
 
 use super::{
     caller::Caller,
@@ -31,47 +36,73 @@ pub struct Session {
     pub db: usize,
     /// The protocol version for replies.
     pub resp: RespVersion,
+    pub(crate) login: Login,
+    /// The open transaction.
+    pub transaction: Option<Box<Transaction>>,
+    /// The keys that are watched at this node. `None` if there are none.
+    pub watch: Option<Watch>,
+    pub(crate) modes: Modes,
+    pub(crate) pushes: Pushes,
+    pub(crate) remote: RemoteState,
+    /// The wait of the client's last reads for other clients' loads.
+    pub(crate) read_wait: ReadWait,
+    /// Whether none of the special states applies, so that the common path checks only one flag: see
+    /// [`Session::refresh_mode`].
+    pub(crate) is_plain: bool,
+}
+
+/// Who the client is.
+#[derive(Debug, Default)]
+pub(crate) struct Login {
     /// Whether the connection may run commands.
-    pub is_authenticated: bool,
+    pub(crate) is_authenticated: bool,
     /// The client's user. `None` if its calls need no check: they come from another node, or from this program itself.
     pub(crate) user: Option<Arc<User>>,
     /// Whether the user may not do everything, so that each call is checked.
     pub(crate) is_restricted: bool,
     /// The version of the users that `user` was looked up in.
     pub(crate) users_version: u64,
-    /// The open transaction.
-    pub transaction: Option<Box<Transaction>>,
-    /// The watched keys. `None` if there are none.
-    pub watch: Option<Watch>,
+    /// Whether the audit log lacks the last call that was allowed.
+    pub(crate) is_audited: bool,
+}
+
+/// What the client has asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Modes {
     /// Which replies are sent.
-    pub reply_mode: ReplyMode,
+    pub(crate) reply_mode: ReplyMode,
     /// CLIENT NO-TOUCH
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
-    pub reads_copies: bool,
+    pub(crate) reads_replicas: bool,
+    /// CLIENT CAPA shared: many callers share the connection, so that its reads must not wait.
+    pub(crate) is_shared: bool,
+    /// Whether the connection closes after the present reply (QUIT, protocol errors).
+    pub(crate) closes: bool,
+}
+
+/// The messages that the client gets apart from replies.
+#[derive(Debug, Default)]
+pub(crate) struct Pushes {
+    /// The subscriptions. `None` if there are none.
+    pub(crate) subscriptions: Option<Box<Subscriptions>>,
+    /// CLIENT TRACKING
+    pub(crate) tracking: Option<Box<TrackingState>>,
+    /// The client of a remote request, if its entry node must learn which keys the request reads.
+    pub(crate) tracked_by: Option<Writer>,
+}
+
+/// What the client has left at other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteState {
     /// The slots of keys that are watched at other nodes.
-    pub(crate) watched_elsewhere: Slots,
+    pub(crate) watched: Slots,
     /// The slots that the connection has written to, for WAIT. `None`: none, or the node never had other members.
     pub(crate) written: Option<Box<WrittenSlots>>,
     /// The reply of WAIT inside the running transaction.
     pub(crate) acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
-    pub(crate) is_held_elsewhere: bool,
-    /// Whether the connection closes after the present reply (QUIT, protocol errors).
-    pub closes: bool,
-    /// The subscriptions. `None` if there are none.
-    pub subscriptions: Option<Box<Subscriptions>>,
-    /// CLIENT TRACKING
-    pub tracking: Option<Box<TrackingState>>,
-    /// The client of a remote request, if its entry node must learn which keys the request reads.
-    pub(crate) tracked_by: Option<Writer>,
-    /// The wait of the client's last reads for other clients' loads.
-    pub(crate) read_wait: ReadWait,
-    /// Whether the client has said that many callers share the connection, so that its reads must not wait.
-    pub(crate) is_shared: bool,
-    /// Whether none of the special states applies, so that the common path checks only one flag: see
-    /// [`Session::refresh_mode`].
-    pub(crate) is_plain: bool,
+    pub(crate) is_held: bool,
 }
 
 /// The wait of the reads at the end of a pipeline, or of the keys of an MGET. They wait together, and only once.
@@ -104,9 +135,10 @@ impl Watch {
 }
 
 /// CLIENT REPLY
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
     /// Every reply is sent.
+    #[default]
     On,
     /// None is sent.
     Off,
@@ -126,32 +158,20 @@ impl Session {
             caller,
             db: 0,
             resp: RespVersion::V2,
-            is_authenticated,
-            user: None,
-            is_restricted: false,
-            users_version: 0,
+            login: Login { is_authenticated, ..Login::default() },
             transaction: None,
             watch: None,
-            reply_mode: ReplyMode::On,
-            no_touch: false,
-            reads_copies: false,
-            watched_elsewhere: Slots::None,
-            written: None,
-            acknowledged: 0,
-            is_held_elsewhere: false,
-            closes: false,
-            subscriptions: None,
-            tracking: None,
-            tracked_by: None,
+            modes: Modes::default(),
+            pushes: Pushes::default(),
+            remote: RemoteState::default(),
             read_wait: ReadWait::default(),
-            is_shared: false,
             is_plain: is_authenticated,
         }
     }
 
     /// The slots of all keys that the client watches, at this node and at others.
     pub(crate) fn watched_slots(&self, store: &Store) -> Slots {
-        let mut slots = self.watched_elsewhere;
+        let mut slots = self.remote.watched;
         for (db, key) in self.watch.iter().flat_map(|watch| watch.keys.keys()) {
             slots.add(store.database(*db).slot_of(key));
         }
@@ -172,11 +192,11 @@ impl Session {
 
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
     pub fn refresh_mode(&mut self) {
-        let is_plain = self.is_authenticated
-            && self.reply_mode == ReplyMode::On
-            && self.subscriptions.is_none()
-            && self.tracking.is_none()
-            && self.tracked_by.is_none();
+        let is_plain = self.login.is_authenticated
+            && self.modes.reply_mode == ReplyMode::On
+            && self.pushes.subscriptions.is_none()
+            && self.pushes.tracking.is_none()
+            && self.pushes.tracked_by.is_none();
         self.is_plain = is_plain && self.transaction.is_none();
         // One that stands for a client only shares its facts.
         if !self.caller.is_node() {
@@ -186,17 +206,27 @@ impl Session {
 
     /// The limits on the client's requests.
     pub(crate) fn request_limits(&self, settings: &Settings) -> RequestLimits {
-        if !self.is_authenticated {
+        if !self.login.is_authenticated {
             return RequestLimits::unauthenticated();
         }
         RequestLimits { bulk_len_max: settings.bulk_len_max, ..RequestLimits::default() }
+    }
+
+    /// The client as the shield sees it. `patience` is that of its next request.
+    pub(crate) fn reader(&self, patience: Patience, now_ms: u64) -> ReadingClient {
+        let wait = self.read_wait;
+        ReadingClient {
+            id: self.client.id,
+            patience: if wait.is_over || self.modes.is_shared { Patience::None } else { patience },
+            waited_ms: wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(1) as u32),
+        }
     }
 
     /// Remembers the slots that the connection has written to.
     #[inline]
     pub(crate) fn note_written(&mut self, written: &[Written]) {
         for Written { slot, at } in written {
-            self.written.get_or_insert_default().note(*slot, *at);
+            self.remote.written.get_or_insert_default().note(*slot, *at);
         }
     }
 
@@ -204,29 +234,29 @@ impl Session {
     /// replies.
     #[must_use]
     pub fn is_listening_only(&self) -> bool {
-        self.subscriptions.is_some() && self.resp == RespVersion::V2
+        self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
     }
 
     /// Updates the number of subscriptions that other threads see. Must be called after a change.
     pub fn note_subscriptions(&mut self) {
-        self.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
-        let len_of = |kind| self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
+        self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
+        let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
         {
             let mut facts = self.client.facts.lock();
             facts.channels = len_of(Kind::Channel);
             facts.patterns = len_of(Kind::Pattern);
             facts.shard_channels = len_of(Kind::Shard);
         }
-        self.client.is_subscribed.store(self.subscriptions.is_some(), Ordering::Relaxed);
+        self.client.is_subscribed.store(self.pushes.subscriptions.is_some(), Ordering::Relaxed);
         self.refresh_mode();
     }
 
     /// Takes the state that a client had when it sent a remote request, which `origin` has numbered.
     pub(crate) fn take_manner(&mut self, manner: &Manner, origin: u64) {
-        self.tracked_by = manner.is_tracked.then_some((origin, manner.client));
+        self.pushes.tracked_by = manner.is_tracked.then_some((origin, manner.client));
         self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
         self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
-        self.no_touch = manner.no_touch;
+        self.modes.no_touch = manner.no_touch;
         self.refresh_mode();
     }
 
@@ -241,13 +271,13 @@ impl Session {
 
 /// Whether the client wants no reply to the present command (CLIENT REPLY). Call it once per command.
 pub(crate) fn take_silence(session: &mut Session) -> bool {
-    let (is_silent, next) = match session.reply_mode {
+    let (is_silent, next) = match session.modes.reply_mode {
         ReplyMode::On => return false,
         ReplyMode::Off => (true, ReplyMode::Off),
         ReplyMode::SkipNext => (true, ReplyMode::Skipping),
         ReplyMode::Skipping => (true, ReplyMode::On),
     };
-    session.reply_mode = next;
+    session.modes.reply_mode = next;
     session.refresh_mode();
     is_silent
 }

@@ -72,7 +72,7 @@ impl Transaction {
 
 /// Ends the client's watch. Used by UNWATCH, EXEC, DISCARD, RESET, and at the end of the connection.
 pub(crate) fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
-    session.watched_elsewhere = Slots::None;
+    session.remote.watched = Slots::None;
     let Some(watch) = session.watch.take() else { return };
     session.client.facts.lock().watched = 0;
     let keys = watch.keys;
@@ -96,7 +96,7 @@ pub(crate) fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
 
 /// Opens a transaction.
 pub(crate) fn begin(session: &mut Session) {
-    session.transaction = Some(Box::new(Transaction::new(session.users_version)));
+    session.transaction = Some(Box::new(Transaction::new(session.login.users_version)));
     session.refresh_mode();
     session.client.facts.lock().queued = Some(0);
 }

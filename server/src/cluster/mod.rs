@@ -32,7 +32,7 @@ use self::{
     catalog::Catalog,
     control_requests::ControlRequests,
     problems::Problems,
-    routing::{Routing, awaited::AwaitedReplicas, grace::Grace, guard::Guard, read_routes::ReadRoutes},
+    routing::{Routing, awaited::AwaitedReplicas, guard::Guard, read_routes::ReadRoutes},
     shared_catalog::SharedCatalog,
     status::{ClusterStatus, GossipStats, ReplicationStats, StatusCell},
 };
@@ -55,8 +55,6 @@ pub struct Cluster {
     pub control: ControlRequests,
     /// The cluster's settings, users, rules and code.
     pub catalog: SharedCatalog,
-    /// Slots that the redirect port still serves.
-    pub grace: Grace,
     /// Requests for slots that other nodes own.
     pub forwarding: Forwarding,
     /// Slots whose writes wait for replicas.
@@ -85,7 +83,6 @@ impl Cluster {
             status: StatusCell::default(),
             control: ControlRequests::default(),
             catalog: SharedCatalog::new(catalog),
-            grace: Grace::default(),
             forwarding: Forwarding::default(),
             awaited: AwaitedReplicas::default(),
             problems: Arc::default(),

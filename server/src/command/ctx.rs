@@ -167,12 +167,13 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// Whether only the owner of a key can reply, because the key is missing or due here, and this node has a replica.
-    /// The handler must return right after, with any reply.
-    pub(crate) fn ask_owner(&mut self, key: &Key<'_>) -> bool {
-        let is_copy = self.is_clustered() && !self.node.cluster.routing.is_mine(key.slot);
-        self.ks.needs_owner |= is_copy;
-        is_copy
+    /// Checks that this node owns a key, and does not only have its replica.
+    ///
+    /// # Errors
+    /// [`CommandError::NeedsOwner`]
+    pub(crate) fn require_owner(&self, key: &Key<'_>) -> CommandResult {
+        let is_replica = self.is_clustered() && !self.node.cluster.routing.is_mine(key.slot);
+        if is_replica { Err(CommandError::NeedsOwner) } else { Ok(()) }
     }
 
     /// Whether other clients already wait for `key`, which now has what this blocking command wants. Then the handler
@@ -204,10 +205,16 @@ pub struct Command {
 pub type HandlerList = &'static [(&'static str, Handler)];
 
 impl Ctx<'_, '_> {
-    /// The steps after a handler, also for commands of scripts: deletes keys that the handler has found expired,
-    /// remembers the keys that a tracking client has read, and records the effects for the replicas.
+    /// Calls a handler, and does the steps after it: deletes keys that it has found expired, remembers the keys that a
+    /// tracking client has read, records the effects for the replicas, and informs the shield. `has_run` is called in
+    /// between.
     #[inline(always)]
-    pub(crate) fn conclude(&mut self, args: &Args<'_>, changed: bool, reply_from: usize) {
+    pub(crate) fn run(&mut self, handler: Handler, args: &Args<'_>, has_run: impl FnOnce(&mut Self)) -> CommandResult {
+        let (reply_from, changes_before) = (self.reply.len(), self.ks.changes());
+        let result = handler(self, args);
+        // Keys that a read has found expired do not count here. Their deletion is a separate effect.
+        let changed = self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.changes() != changes_before;
+        has_run(self);
         if self.reply.is_cut() {
             self.drop_reply(reply_from);
         }
@@ -220,11 +227,13 @@ impl Ctx<'_, '_> {
         if self.ks.records_effects() {
             let db = self.ks.database();
             let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
-            self.ks.commit_effects(changed, verbatim, self.reply.buf().get(reply_from..).unwrap_or_default());
+            let reply = self.blocked.is_none().then(|| self.reply.buf().get(reply_from..).unwrap_or_default());
+            self.ks.commit_effects(changed, verbatim, reply);
         }
-        if self.ks.is_shielding() && !self.spec.flags.contains(Flags::SHIELDED) {
-            self.tell_shield(args, changed);
+        if self.ks.is_shielding() {
+            self.tell_shield(args, changed)?;
         }
+        result
     }
 
     /// Replaces a reply that is too large with an error. What the command has changed stays.
@@ -241,12 +250,15 @@ impl Ctx<'_, '_> {
 #[cold]
 pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
-    if !reads || session.tracked_by.is_none() && !session.tracking.as_ref().is_some_and(|state| state.remembers()) {
+    if !reads
+        || session.pushes.tracked_by.is_none()
+            && !session.pushes.tracking.as_ref().is_some_and(|state| state.remembers())
+    {
         return;
     }
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys = found.iter().map(|key| args.get(key.index));
-    match session.tracked_by {
+    match session.pushes.tracked_by {
         Some(reader) => keys.for_each(|key| node.hub.tracking.report_read(reader, key)),
         None => node.hub.tracking.remember(session.client.id, keys),
     }
@@ -262,8 +274,7 @@ impl Ctx<'_, '_> {
         reply: ReplyWriter<'_>,
     ) -> CommandResult {
         let (spec, reply_from) = (command.spec, reply.len());
-        self.ks.circumstances.db = self.session.db;
-        let changes_before = self.ks.counts.changes;
+        self.ks.select(self.session.db);
         if self.node.hub.has_monitors() {
             self.node.show_nested(self.session, spec, args);
         }
@@ -283,16 +294,15 @@ impl Ctx<'_, '_> {
         };
         let counted_as = table::counter_of(command.index, spec, args);
         let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
-        let result = (command.handler)(&mut nested, args);
-        if let Some(began) = began {
-            let ns = began.elapsed().as_nanos() as u64;
-            self.stats.add_time(counted_as, ns, 1, self.settings.latency_tracking);
-            timing::tell(self.node, self.settings, nested.session, spec, args, ns);
-        }
+        let result = nested.run(command.handler, args, |ctx| {
+            if let Some(began) = began {
+                let ns = began.elapsed().as_nanos() as u64;
+                ctx.stats.add_time(counted_as, ns, 1, ctx.settings.latency_tracking);
+                timing::tell(ctx.node, ctx.settings, ctx.session, spec, args, ns);
+            }
+        });
         self.stats.count_call(counted_as);
         Client::add(&nested.session.client.commands, 1);
-        let changed = spec.flags.contains(Flags::WRITE) && result.is_ok() && nested.ks.counts.changes != changes_before;
-        nested.conclude(args, changed, reply_from);
         if let Err(error) = &result {
             nested.reply.buf().truncate(reply_from);
             self.stats.count_failure(counted_as, error);

@@ -52,7 +52,9 @@ impl Ctx<'_, '_> {
         };
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
         let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
-        self.ks.counts.ttls_jittered += u64::from(left_ms < ttl_ms);
+        if left_ms < ttl_ms {
+            self.ks.count_jittered();
+        }
         self.now_ms().saturating_add(left_ms)
     }
 
@@ -82,7 +84,7 @@ impl Ctx<'_, '_> {
     pub fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
         let was_there = self.ks.remove(key);
         if was_there {
-            self.ks.counts.expired += 1;
+            self.ks.count_expired(1, 0);
             self.changed(key, EventClass::EXPIRED, "expired");
             self.ks.effect(key, &[b"DEL", key.bytes]);
         }

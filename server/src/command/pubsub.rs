@@ -58,18 +58,18 @@ fn sunsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn begin(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
-    let mut own = ctx.session.subscriptions.take().unwrap_or_default();
+    let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
     for name in args.from(1) {
         ctx.node.hub.channels.subscribe(&ctx.session.client, &mut own, kind, name);
         confirm(ctx, verb, Some(name), shown_count(&own, kind));
     }
-    ctx.session.subscriptions = Some(own);
+    ctx.session.pushes.subscriptions = Some(own);
     ctx.session.note_subscriptions();
     Ok(())
 }
 
 fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
-    let mut own = ctx.session.subscriptions.take().unwrap_or_default();
+    let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
     let names: Vec<Box<[u8]>> =
         if args.len() > 1 { args.from(1).map(Box::from).collect() } else { own.of(kind).iter().cloned().collect() };
     if names.is_empty() {
@@ -79,13 +79,13 @@ fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> Comman
         ctx.node.hub.channels.unsubscribe(ctx.session.client.id, &mut own, kind, &name);
         // No further messages of this channel will arrive. Those that are already there must precede the confirmation.
         // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
-        let writes_here = !ctx.waiting.is_atomic() && ctx.session.reply_mode == ReplyMode::On;
+        let writes_here = !ctx.waiting.is_atomic() && ctx.session.modes.reply_mode == ReplyMode::On;
         if writes_here && ctx.session.client.mailbox.is_filled() {
             ctx.session.client.mailbox.take(ctx.reply.buf());
         }
         confirm(ctx, verb, Some(&name), shown_count(&own, kind));
     }
-    ctx.session.subscriptions = Some(own);
+    ctx.session.pushes.subscriptions = Some(own);
     ctx.session.note_subscriptions();
     Ok(())
 }
@@ -107,7 +107,7 @@ fn confirm(ctx: &mut Ctx<'_, '_>, verb: &str, name: Option<&[u8]>, count: usize)
         reply.optional_bulk(name);
         reply.count(count);
     };
-    if ctx.session.reply_mode == ReplyMode::On {
+    if ctx.session.modes.reply_mode == ReplyMode::On {
         return write(&mut ctx.reply);
     }
     let mut message = Vec::new();

@@ -37,7 +37,6 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        node.cluster.grace.sweep(clock::unix_ms());
         enforce(&node);
         node.hub.tracking.tidy();
         count = count.wrapping_add(1);

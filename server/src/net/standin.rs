@@ -21,7 +21,6 @@ use rondache_protocol::{
         writer::{ReplyWriter, RespVersion},
     },
 };
-use rondache_store::keyspace::{Circumstances, Keyspace};
 
 use super::transport::Transport;
 use crate::{
@@ -38,7 +37,6 @@ use crate::{
         keys::named_subcommand,
     },
     session::batch::{BatchMode, Input},
-    system::clock,
 };
 
 /// The number of bytes that are read of a client's requests at a time.
@@ -91,8 +89,7 @@ pub(super) fn catch_up(node: &Node, session: &mut Session) {
 fn apply_steps(node: &Node, session: &mut Session) {
     let steps = session.client.missed_steps.swap(0, Relaxed);
     if steps & step::ENDED != 0 {
-        let circumstances = Circumstances { db: session.db, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-        transaction::end(session, &mut Keyspace::new(&node.store, &node.hub, circumstances));
+        transaction::end(session, &mut node.keyspace());
     }
     if steps & step::OPENED != 0 {
         transaction::begin(session);

@@ -221,7 +221,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
     let worker = Worker::with_sockets(&node);
     standin::install(&node);
     node.hub.tracking.add_origin(worker.links.origin());
-    let stats = worker.runner.stats.clone();
+    let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {
         let beating = queue.clone();

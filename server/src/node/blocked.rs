@@ -12,12 +12,11 @@ use std::{
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_protocol::{
-    bus::identity::WriteId,
     command::{self, Flags},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_store::{
-    keyspace::{Keyspace, Written, shielded::ReadingClient},
+    keyspace::{Circumstances, Keyspace, Written},
     shield::tally::Wait,
     waiters::{Ticket, Waiter},
 };
@@ -46,7 +45,8 @@ pub(crate) const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNB
 #[derive(Debug)]
 pub(crate) struct BlockedCommand {
     pub(crate) client: Arc<Client>,
-    pub(crate) db: usize,
+    /// Those of its first attempt. A retry of a remote request finds the reply by their write id.
+    pub(crate) circumstances: Circumstances,
     pub(crate) resp: RespVersion,
     /// The client, if it caches what the command reads.
     pub(crate) tracked_by: Option<Writer>,
@@ -58,14 +58,10 @@ pub(crate) struct BlockedCommand {
     /// Whether the command also runs again when a key is deleted or gets another type.
     pub(crate) needs_keys: bool,
     pub(crate) on_timeout: TimeoutReply,
-    /// The reader, for the shield.
-    pub(crate) reader: ReadingClient,
     /// Set if the command waits for another client's load.
     pub(crate) load: Option<Wait>,
     /// Ends the wait like its timeout.
     pub(crate) until: Option<CancellationToken>,
-    /// The id of its remote request. A retry finds the reply by it.
-    pub(crate) write_id: Option<WriteId>,
     /// Set when a retry waits in its place, because the link of this one is broken.
     pub(crate) is_replaced: AtomicBool,
     /// Taken by the thread that sends the reply. Lock order: before any shard, never while one is locked.
@@ -131,7 +127,11 @@ impl BlockedCommands {
         self.by_client.insert(waiting.client.id, ticket);
         for bytes in &waiting.keys {
             let shard = ks.key(bytes).shard();
-            ks.shard_mut(shard).waiters.get_or_insert_default().join(waiting.db, bytes, Waiter { ticket, takes });
+            ks.shard_mut(shard).waiters.get_or_insert_default().join(
+                waiting.circumstances.db,
+                bytes,
+                Waiter { ticket, takes },
+            );
         }
         Blocked { ticket, waiting, is_silent, reply, timeout_ms }
     }
@@ -140,10 +140,10 @@ impl BlockedCommands {
     pub(crate) fn replace(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
         let Some(key) = retry.keys.first() else { return };
         let shard = ks.key(key).shard();
-        let line = ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.line(retry.db, key));
+        let line = ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.line(retry.circumstances.db, key));
         let earlier = line.into_iter().flatten().filter_map(|ticket| self.waiting(ticket));
         earlier
-            .filter(|first| first.write_id == retry.write_id)
+            .filter(|first| first.circumstances.write_id == retry.circumstances.write_id)
             .for_each(|first| first.is_replaced.store(true, Ordering::Relaxed));
     }
 
@@ -166,7 +166,7 @@ impl BlockedCommands {
         let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
         for waiting in &all {
             for key in &waiting.keys {
-                *needed.entry((waiting.db, key)).or_default() |= waiting.needs_keys;
+                *needed.entry((waiting.circumstances.db, key)).or_default() |= waiting.needs_keys;
             }
         }
         (needed.len(), needed.values().filter(|is_needed| **is_needed).count())
@@ -195,7 +195,7 @@ impl BlockedCommands {
         refusal: impl FnOnce(u16, &Args<'_>, usize) -> Option<CommandError>,
     ) {
         if let Some((ticket, waiting)) = self.of_client(client_id)
-            && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.db)
+            && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
         {
             self.end(ticket, &waiting, |reply| {
                 stats.in_background(|stats| stats.count_rejection(Some(waiting.command), &error));
@@ -320,7 +320,7 @@ impl Blocked {
     #[must_use]
     pub fn is_here(&self, node: &Node) -> bool {
         let routing = &node.cluster.routing;
-        let db = node.store.database(self.waiting.db);
+        let db = node.store.database(self.waiting.circumstances.db);
         !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
     }
 
@@ -358,9 +358,9 @@ impl Blocked {
     /// Leaves the queues of the keys. Called after the reply.
     pub fn leave(&self, node: &Node) {
         for bytes in &self.waiting.keys {
-            let mut shard = node.store.lock(node.store.key(self.waiting.db, bytes).shard());
+            let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());
             if let Some(waiters) = &mut shard.waiters {
-                waiters.leave(self.waiting.db, bytes, self.ticket);
+                waiters.leave(self.waiting.circumstances.db, bytes, self.ticket);
                 if waiters.is_empty() {
                     shard.waiters = None;
                 }

@@ -20,7 +20,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     Store,
-    keyspace::{Keyspace, invalidation::Invalidation},
+    keyspace::{Circumstances, Keyspace, invalidation::Invalidation},
     types::hashing::{self, HashKeys},
 };
 use tokio::sync::Notify;
@@ -109,6 +109,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Access to the keys for the node's own work.
+    pub(crate) fn keyspace(&self) -> Keyspace<'_> {
+        Keyspace::new(&self.store, &self.hub, Circumstances::at(clock::unix_ms()))
+    }
+
     /// A node with an empty store, and without threads and sockets.
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {

@@ -23,12 +23,16 @@ use rondache_protocol::{
 use rondache_store::keyspace::shielded::ReadingClient;
 
 use super::{
-    batch::{NO_SLOT, NewRequest, REPLIES_HELD_MAX, Reads, RemoteBatch, RemoteRequest, State, Target},
-    first_ready::FirstReady,
+    batch::{
+        Kind, NO_SLOT, NewRequest, Plain, REPLIES_HELD_MAX, Reads, RemoteBatch, RemoteRequest, Schedule, State, Target,
+        blocking::Blocking,
+        everywhere::Everywhere,
+        first_ready::FirstReady,
+        transaction::{Transaction, Units},
+        wait::WaitFor,
+    },
     links::RemoteBatchKey,
     merge::Gather,
-    units::Units,
-    wait::WaitFor,
     worker::Worker,
 };
 use crate::{
@@ -47,14 +51,14 @@ use crate::{
     node::{Node, blocked::Blocked, withheld::Withheld},
     request::{
         args::Args,
-        encode::{with_timeout, write_request, write_split},
+        encode::{write_request, write_split},
         failure::ForwardFailure,
         keys::{Slots, Split, hold_back, keys_by_slot},
         timeout,
     },
     session::{
-        batch::{BatchEnd, BatchMode, Collector, Ended, Input, keep_last_reply},
-        execute::{Executor, Planned, Served},
+        batch::{BatchEnd, BatchMode, Collector, Delay, Input, keep_last_reply},
+        execute::{Detour, Executor, Planned, Served},
         place::Place,
     },
     system::clock,
@@ -62,8 +66,6 @@ use crate::{
 
 /// The state of a batch's remote requests.
 pub(crate) enum Progress {
-    /// They no longer exist.
-    Gone,
     /// It waits for replies, for a change of a route, or for its next retry.
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
@@ -97,14 +99,13 @@ impl<'e> Entry<'e> {
         from: &mut usize,
         out: &mut Vec<u8>,
         now: impl FnOnce() -> Instant,
-    ) -> (Option<BatchEnd>, Option<RemoteBatchKey>) {
+    ) -> (BatchEnd, Option<RemoteBatchKey>) {
         let worker = &mut *self.worker;
-        worker.runner.refused.clear();
-        worker.runner.withheld.clear();
+        worker.runner.tools.scratch.clear();
         let mut remote = worker.links.lend();
         let input = Input { parser, buf, from };
         let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
-        remote.withheld.append(&mut worker.runner.withheld);
+        remote.withheld.append(&mut worker.runner.tools.scratch.withheld);
         if remote.is_empty() && remote.withheld.is_empty() {
             worker.links.give_back(remote);
             return (end, None);
@@ -112,11 +113,9 @@ impl<'e> Entry<'e> {
         if self.session.read_wait.is_over {
             remote.end_read_wait();
         }
-        remote.began = now();
-        let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
-        let wait = remote.wait.map(|wait| wait.deadline(remote.began, patience));
-        remote.deadline = wait.or(Some(remote.began + patience));
-        remote.ends_by = remote.timeout.map(|timeout| remote.began + timeout + patience);
+        let (now, patience) = (now(), Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms));
+        let deadline = if let Kind::Wait(wait) = remote.kind { wait.deadline(now, patience) } else { now + patience };
+        remote.schedule = Schedule::new(now, Some(deadline));
         (end, Some(worker.links.insert(remote)))
     }
 
@@ -127,8 +126,8 @@ impl<'e> Entry<'e> {
         let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         loop {
             self.worker.links.pause_pending(key, now, patience);
-            let Some(remote) = self.worker.links.remote(key) else { return Progress::Gone };
-            if let Some(reads) = remote.reads {
+            let Some(remote) = self.worker.links.remote(key) else { return Progress::Through };
+            if let Some(reads) = remote.reads() {
                 let wait = &mut self.session.read_wait;
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
@@ -140,19 +139,7 @@ impl<'e> Entry<'e> {
                 return Progress::Written(std::mem::take(&mut remote.withheld));
             }
             if remote.unresolved == 0 {
-                if remote.wait.is_some() {
-                    self.count_again(key, now);
-                    continue;
-                }
-                if let Some(at) = remote.take_probe(now) {
-                    self.probe_again(key, at);
-                    continue;
-                }
-                if remote.start_stage() {
-                    continue;
-                }
-                if !remote.gathers.is_empty() && remote.ask_again(now, || owners(routing)) {
-                    self.worker.links.pause(key, now);
+                if self.begin_next_round(key, now, patience) {
                     continue;
                 }
                 return Progress::Through;
@@ -169,28 +156,15 @@ impl<'e> Entry<'e> {
                     continue;
                 }
             }
-            if remote.is_blocking() {
-                // While the command is blocked at its owner, the owner decides when that ends. Reaching an owner has a
-                // deadline, which starts again each time.
-                if !remote.has_waiting() {
-                    (remote.is_at_owner, remote.deadline) = (true, remote.ends_by);
-                } else if std::mem::take(&mut remote.is_at_owner) {
-                    let by = now + patience;
-                    remote.deadline = Some(remote.ends_by.map_or(by, |ends_by| ends_by.min(by)));
-                    remote.note_loss(now);
-                    // The next owner lets it wait for the rest of the time only.
-                    let rest = remote.ends_by.map(|ends_by| ends_by.saturating_duration_since(by).as_millis() as u64);
-                    if let Some(request) = rest.and_then(|rest_ms| with_timeout(&remote.requests, rest_ms)) {
-                        remote.rewrite(&request);
-                    }
-                }
+            if let Kind::Blocking(_) = remote.kind {
+                remote.follow_blocked(now, patience);
             }
-            if remote.deadline.is_some_and(|deadline| deadline <= now) {
+            if remote.schedule.deadline.is_some_and(|deadline| deadline <= now) {
                 if remote.end_late_wait(now) {
                     continue;
                 }
-                if remote.give_up_copies() && !std::mem::replace(&mut remote.is_extended, true) {
-                    (remote.deadline, remote.retry_at) = (Some(now + patience / 5), None);
+                if remote.give_up_copies() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+                    (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
                     continue;
                 }
                 remote.give_up_behind_scripts(routing);
@@ -204,46 +178,53 @@ impl<'e> Entry<'e> {
                 remote.give_up(|item| why_waiting(&node.cluster, item));
                 continue;
             }
-            let is_due = remote.retry_at.is_none_or(|at| at <= now) || remote.has_new_route(routing);
+            let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now) || remote.has_new_route(routing);
             if !is_due || !remote.has_waiting() {
                 return Progress::Waiting;
             }
-            self.worker.links.dispatch(key, routing, now);
-            self.run_here(key, now);
+            let mut here = std::mem::take(&mut self.worker.here);
+            self.worker.links.dispatch(key, routing, now, &mut here);
+            self.run_here(key, &here, now);
+            here.clear();
+            self.worker.here = here;
         }
     }
 
-    /// Completes a WAIT if the owners' replies allow it, or asks the owners again a little later.
-    fn count_again(&mut self, key: RemoteBatchKey, now: Instant) {
-        let worker = &mut *self.worker;
-        let is_alone = !self.node.cluster.routing.has_others();
-        let Some(at) = worker.links.remote(key).and_then(|remote| remote.count_again(now, is_alone)) else { return };
-        let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
-        let Some(remote) = worker.links.ask_anew(key, at) else { return };
-        if let Some(wait) = remote.wait {
-            push_count(&self.node.cluster.routing, self.session, wait.new_request, remote);
-            remote.deadline = Some(wait.deadline(now, patience));
+    /// The step of a batch's kind when all of its requests have their replies. Returns whether it has new requests.
+    fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
+        let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
+        let Some(remote) = links.remote(key) else { return false };
+        match remote.kind {
+            Kind::Plain(_) | Kind::Blocking(_) => return false,
+            Kind::Transaction(_) => return remote.start_stage(),
+            Kind::Everywhere(_) => match remote.ask_again(now, || owners(routing)) {
+                true => links.pause(key, now),
+                false => return false,
+            },
+            Kind::Wait(wait) => {
+                let at = remote.count_again(now, !routing.has_others());
+                let Some(remote) = at.and_then(|at| links.ask_anew(key, at)) else { return false };
+                push_count(routing, self.session, wait.new_request, remote);
+                remote.schedule.deadline = Some(wait.deadline(now, patience));
+            }
+            Kind::FirstReady(_) => {
+                let Some(at) = remote.take_probe(now) else { return false };
+                let Some(remote) = links.ask_anew(key, at) else { return false };
+                (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
+                remote.push_probe();
+            }
         }
-    }
-
-    /// Lets a command that waits for keys of several slots try its next key at the time `at`.
-    fn probe_again(&mut self, key: RemoteBatchKey, at: Instant) {
-        let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
-        if let Some(remote) = self.worker.links.ask_anew(key, at) {
-            (remote.began, remote.deadline) = (at, Some(at + patience));
-            remote.push_probe();
-        }
+        true
     }
 
     /// Executes those remote requests that have become this node's own task: slots that it owns now, and its part
     /// of divided commands.
-    fn run_here(&mut self, key: RemoteBatchKey, now: Instant) {
+    fn run_here(&mut self, key: RemoteBatchKey, here: &[usize], now: Instant) {
         let Some(mut remote) = self.worker.links.borrow(key) else { return };
-        let here = std::mem::take(&mut remote.here);
         // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
         let may_run = here.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
-        let mut rest = if may_run { here.as_slice() } else { &[] };
-        self.worker.runner.refused.clear();
+        let mut rest = if may_run { here } else { &[] };
+        self.worker.runner.tools.scratch.clear();
         while let Some((first, others)) = rest.split_first() {
             let mut last = *first;
             let run_len = 1 + others
@@ -255,8 +236,7 @@ impl<'e> Entry<'e> {
             rest = behind;
         }
         let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
-        let is_refused = remote.pause.is_none() && here.iter().any(is_waiting);
-        remote.here = here;
+        let is_refused = remote.schedule.pause.is_none() && here.iter().any(is_waiting);
         self.worker.links.put_back(key, remote);
         if is_refused {
             self.worker.links.pause(key, now);
@@ -287,10 +267,10 @@ impl<'e> Entry<'e> {
         // Use a separate session, because the client's own may already have another database or an open transaction.
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Its scripts run with the client's permissions. The calls themselves were checked before.
-        session.user.clone_from(&self.session.user);
+        session.login.user.clone_from(&self.session.login.user);
         session.take_manner(&manner, worker.links.origin());
-        session.reads_copies = self.session.reads_copies;
-        session.tracking = self.session.tracking.take();
+        session.modes.reads_replicas = self.session.modes.reads_replicas;
+        session.pushes.tracking = self.session.pushes.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
         // The watched keys belong to another node now, so the transaction must abort, unless an earlier owner has
@@ -301,27 +281,28 @@ impl<'e> Entry<'e> {
         let mut replies = std::mem::take(&mut remote.replies);
         let mut from = replies.len();
         let requests = remote.requests.get(range).unwrap_or_default();
-        worker.runner.withheld.clear();
-        worker.runner.written.clear();
+        worker.runner.tools.scratch.withheld.clear();
+        worker.runner.tools.scratch.written.clear();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
         let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
-        self.session.tracking = session.tracking.take();
+        self.session.pushes.tracking = session.pushes.tracking.take();
         if manner.is_unit && first_target == Target::Here {
             // These are a transaction's commands about the connection.
-            (self.session.no_touch, self.session.reads_copies) = (session.no_touch, session.reads_copies);
-            self.session.closes |= session.closes;
+            (self.session.modes.no_touch, self.session.modes.reads_replicas) =
+                (session.modes.no_touch, session.modes.reads_replicas);
+            self.session.modes.closes |= session.modes.closes;
         }
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
             self.session.watch = session.watch.take();
-        } else if remote.begins_watch
+        } else if matches!(remote.kind, Kind::Plain(Plain { begins_watch: true, .. }))
             && remote.items.len() == 1
             && let Some(watch) = session.watch.take()
         {
             keep_watch(self.session, watch);
         }
-        if let Some(BatchEnd::Blocked(blocked)) = end {
+        if let BatchEnd::Blocked(blocked) = end {
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
             self.came_home = Some(blocked);
             served.ends.push((Status::Done, replies.len()));
@@ -329,8 +310,8 @@ impl<'e> Entry<'e> {
         if served.is_unit {
             keep_last_reply(&mut replies, from, &mut served.ends);
         }
-        remote.written.append(&mut worker.runner.written);
-        for mut write in worker.runner.withheld.drain(..) {
+        remote.written.append(&mut worker.runner.tools.scratch.written);
+        for mut write in worker.runner.tools.scratch.withheld.drain(..) {
             let nth = if manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = indexes.get(nth).copied();
             remote.withheld.push(write);
@@ -386,25 +367,25 @@ impl Collector for RemoteBatch {
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
         planned: &Planned<'_>,
-        place: Place,
+        Detour { place, reads_replica, lacks_replicas }: Detour,
         raw: Option<&[u8]>,
         at: usize,
-    ) -> Ended {
+    ) -> Option<BatchEnd> {
         let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
         let asks_repeatedly = matches!(place, Place::Everywhere(Merge::Replicas) | Place::FirstReady);
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_wait(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
         // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
-        let keeps_watch = matches!(place, Place::Unit(_)) && executor.lacks_copies && session.watch.is_some();
-        let selects = session.transaction.as_ref().is_some_and(|transaction| transaction.selected_db().is_some());
+        let keeps_watch = matches!(place, Place::Unit(_)) && lacks_replicas && session.watch.is_some();
+        let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
             || keeps_watch
-            || selects
+            || selects.is_some()
             || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
         // The replies of earlier requests must not wait for a blocked one.
         if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
-            return Ended::Before(BatchEnd::Flush);
+            return Some(BatchEnd::Before(Delay::Replies));
         }
         // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
         // A transaction may contain both.
@@ -413,7 +394,7 @@ impl Collector for RemoteBatch {
         let user = if runs_more { session.user_id() } else { 0 };
         // Only the owner knows which keys a script reads, and when a blocked command reads. And with NOLOOP, the client's
         // own earlier write may remove the record of this read without an invalidation.
-        let is_tracked = session.tracking.as_mut().is_some_and(|state| {
+        let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
             let is_tracked = state.remembers() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
             is_tracked
@@ -428,24 +409,28 @@ impl Collector for RemoteBatch {
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
             is_silent: take_silence(session),
-            lacks_copies: std::mem::take(&mut executor.lacks_copies),
+            lacks_copies: lacks_replicas,
             at,
         };
         let new_request = match spec {
             Some(spec) if executor.ks.is_shielding() => for_reader(executor, spec, planned, new_request, self),
             _ => new_request,
         };
+        let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             Place::Here => {}
             Place::Owner(slot) => {
-                let new_request = to_copy(executor, NewRequest { slot, ..new_request }, self);
+                let new_request = NewRequest { slot, ..new_request };
+                let new_request = if reads_replica { to_copy(executor, new_request, self) } else { new_request };
                 if is_blocking {
-                    self.timeout = spec.and_then(|spec| timeout::timeout(spec, &planned.args));
+                    self.kind = Kind::Blocking(Blocking::new(timeout(), clock::instant()));
                 }
-                executor.refused.insert(slot);
+                executor.scratch.refused.insert(slot);
                 if is_watch {
-                    self.begins_watch = session.watched_elsewhere == Slots::None;
-                    session.watched_elsewhere.add(slot);
+                    if let Kind::Plain(plain) = &mut self.kind {
+                        plain.begins_watch = session.remote.watched == Slots::None;
+                    }
+                    session.remote.watched.add(slot);
                 }
                 match raw {
                     Some(raw) => self.push(new_request, None, |requests| requests.extend_from_slice(raw)),
@@ -453,31 +438,35 @@ impl Collector for RemoteBatch {
                 }
             }
             Place::Unit(slot) => {
-                self.keeps_watch = keeps_watch;
+                if is_last {
+                    self.kind = Kind::Transaction(Transaction { units: None, selects, keeps_watch });
+                }
                 push_unit(executor, session, NewRequest { slot, ..new_request }, self);
+                if keeps_watch { end_queue(session) } else { end(session, executor.ks) }
             }
             Place::Units => push_units(executor, session, new_request, self),
             Place::FirstReady => {
-                let timeout = spec.and_then(|spec| timeout::timeout(spec, &planned.args));
-                self.first_ready =
-                    Some(Box::new(FirstReady::new(executor.ks.database(), &planned.args, timeout, new_request)));
+                let waiting = FirstReady::new(executor.ks.database(), &planned.args, timeout(), new_request);
+                self.kind = Kind::FirstReady(Box::new(waiting));
                 self.push_probe();
             }
             Place::Split(split) => {
-                push_split(executor, &planned.args, split, new_request, self);
+                push_split(executor, &planned.args, split, reads_replica, new_request, self);
             }
             Place::Everywhere(Merge::Replicas) => {
-                self.wait = WaitFor::of(&planned.args, new_request, clock::instant());
+                self.kind =
+                    WaitFor::of(&planned.args, new_request, clock::instant()).map(Kind::Wait).unwrap_or_default();
                 push_count(&executor.node.cluster.routing, session, new_request, self);
             }
             Place::Everywhere(merge) => {
                 if merge == Merge::Flushed {
-                    session.written.get_or_insert_default().note_all();
+                    session.remote.written.get_or_insert_default().note_all();
                 }
+                self.kind = Kind::Everywhere(Everywhere::default());
                 push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, self);
             }
         }
-        if is_last { Ended::Batch(BatchEnd::Flush) } else { Ended::Next }
+        is_last.then_some(BatchEnd::Flush)
     }
 }
 
@@ -492,7 +481,7 @@ fn for_reader(
     if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
         return new_request;
     }
-    let reader = executor.ks.reader;
+    let reader = executor.ks.circumstances().reader;
     let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
     let patience = match reader.patience {
         Patience::None => Patience::None,
@@ -501,19 +490,18 @@ fn for_reader(
         Patience::Blocks if new_request.at == 0 && remote.is_empty() => Patience::Blocks,
         _ => Patience::Retries,
     };
-    if patience != Patience::None {
-        remote.reads = Some(Reads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
+    if patience != Patience::None
+        && let Kind::Plain(plain) = &mut remote.kind
+    {
+        plain.reads = Some(Reads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
     }
     NewRequest { manner: Manner { reader: reader.id, patience, ..new_request.manner }, ..new_request }
 }
 
-/// Sends a read to a replica, if that is allowed. If the batch has already sent a request for the same slot, the read
+/// Sends a read to a replica, if there is one. If the batch has already sent a request for the same slot, the read
 /// goes to the same node, so that it sees that request's effects.
 fn to_copy(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
-    if !executor.reads_copy {
-        return new_request;
-    }
-    let target = match executor.refused.contains(new_request.slot) {
+    let target = match executor.scratch.refused.contains(new_request.slot) {
         true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
         false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Copy),
     };
@@ -533,24 +521,19 @@ fn push_unit(
     remote: &mut RemoteBatch,
 ) {
     let Some(queued) = session.transaction.take() else { return };
-    executor.refused.insert(new_request.slot);
+    executor.scratch.refused.insert(new_request.slot);
     let manner = Manner {
         is_unit: true,
-        is_watched: session.watch.is_some() || session.watched_elsewhere != Slots::None,
-        client: if session.watched_elsewhere == Slots::None { new_request.manner.client } else { session.client.id },
+        is_watched: session.watch.is_some() || session.remote.watched != Slots::None,
+        client: if session.remote.watched == Slots::None { new_request.manner.client } else { session.client.id },
         ..new_request.manner
     };
     let new_request = NewRequest { manner, is_write: queued.has_any(Flags::WRITE), ..new_request };
-    remote.selects = queued.selected_db();
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
         queued.specs().for_each(|(spec, args)| write_queued(session, spec, &args, requests));
         write_request([&b"EXEC"[..]].into_iter(), requests);
     });
-    match remote.keeps_watch {
-        true => end_queue(session),
-        false => end(session, executor.ks),
-    }
 }
 
 /// Adds the open transaction as one request per slot.
@@ -562,7 +545,7 @@ fn push_units(
 ) {
     let Some(queued) = session.transaction.take() else { return };
     let watched = match session.watched_slots(&executor.node.store) {
-        Slots::One(slot) if session.watched_elsewhere == Slots::None => Some((slot, 0)),
+        Slots::One(slot) if session.remote.watched == Slots::None => Some((slot, 0)),
         Slots::One(slot) => Some((slot, session.client.id)),
         Slots::None | Slots::Many => None,
     };
@@ -570,22 +553,20 @@ fn push_units(
     units.fill(executor.ks.database(), queued.specs(), |spec, args, requests| {
         write_queued(session, spec, args, requests)
     });
-    units.slots().for_each(|slot| executor.refused.insert(slot));
+    units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
     units.start_stage(remote);
-    (remote.units, remote.selects) = (Some(Box::new(units)), queued.selected_db());
     // The entry node watches until the first unit has run.
-    remote.keeps_watch = session.watch.is_some();
-    match remote.keeps_watch {
-        true => end_queue(session),
-        false => end(session, executor.ks),
-    }
+    let keeps_watch = session.watch.is_some();
+    remote.kind =
+        Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db(), keeps_watch });
+    if keeps_watch { end_queue(session) } else { end(session, executor.ks) }
 }
 
 /// Encodes a queued command for the node that runs its transaction.
 fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
     if spec.waits_for_replicas() && generic::wait::check(args).is_ok() {
         // The other node does not know what the connection has written.
-        let written = describe(session.written.iter().flat_map(|written| written.iter()));
+        let written = describe(session.remote.written.iter().flat_map(|written| written.iter()));
         return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
     }
     write_request(args.from(0), requests);
@@ -596,14 +577,14 @@ fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
     let mut manner = Manner {
         db: session.db as u8,
         is_resp3: session.resp == RespVersion::V3,
-        no_touch: session.no_touch,
+        no_touch: session.modes.no_touch,
         ..Manner::default()
     };
     // The owner must be able to recognise the client's own writes.
-    manner.is_noloop = session.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
+    manner.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
     if needs_client || manner.is_noloop {
         manner.client = session.client.id;
-        session.is_held_elsewhere = true;
+        session.remote.is_held = true;
     }
     manner
 }
@@ -613,6 +594,7 @@ fn push_split(
     executor: &mut Executor<'_, '_>,
     args: &Args<'_>,
     split: Split,
+    reads_replica: bool,
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
@@ -621,11 +603,12 @@ fn push_split(
     let mut parts = 0;
     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
         let Some((slot, _)) = of_slot.first() else { continue };
-        let new_request = to_copy(executor, NewRequest { slot: *slot, ..new_request }, remote);
+        let new_request = NewRequest { slot: *slot, ..new_request };
+        let new_request = if reads_replica { to_copy(executor, new_request, remote) } else { new_request };
         remote.push(new_request, Some(gather), |requests| write_split(args, split, of_slot, requests));
         parts += 1;
     }
-    hold_back(executor.refused, &keys);
+    hold_back(&mut executor.scratch.refused, &keys);
     let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
     remote.gathers.push(Gather { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
@@ -658,7 +641,7 @@ fn push_everywhere(
 pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
     type Slots = Vec<(u16, Option<SlotPosition>)>;
     let mut asked: Vec<(Target, Slots)> = vec![(Target::Here, Vec::new())];
-    for (slot, at) in session.written.iter().flat_map(|written| written.iter()) {
+    for (slot, at) in session.remote.written.iter().flat_map(|written| written.iter()) {
         let target = match routing.route(slot) {
             Route::Peer(peer) => Target::Node(peer),
             // If the slot has no owner, this node replies that no replica has the writes.
@@ -703,7 +686,7 @@ pub(crate) fn owners(routing: &Routing) -> Vec<PeerIndex> {
 /// would abort although no key has changed.
 fn keep_watch(session: &mut Session, watch: Watch) {
     // Later commands of the batch may have ended the watch, or begun another.
-    if session.watched_elsewhere != Slots::None && session.watch.is_none() {
-        (session.watch, session.watched_elsewhere) = (Some(watch), Slots::None);
+    if session.remote.watched != Slots::None && session.watch.is_none() {
+        (session.watch, session.remote.watched) = (Some(watch), Slots::None);
     }
 }

@@ -11,7 +11,7 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::batch::RemoteBatch;
+use super::batch::{Kind, RemoteBatch};
 use crate::{
     command::server::{hotkeys, info},
     request::{encode::header, failure::ForwardFailure},
@@ -107,7 +107,8 @@ impl Gather {
 
     /// What the parts of a flush have done, together with its earlier rounds.
     pub(crate) fn flushed(&self, remote: &RemoteBatch, first: usize) -> Flushed {
-        let mut all = remote.flushed.clone();
+        let mut all =
+            if let Kind::Everywhere(earlier) = &remote.kind { earlier.flushed.clone() } else { Flushed::default() };
         all.slots.resize(usize::from(SLOTS) / 8, 0);
         let parts = (first..first + self.parts).filter_map(|index| remote.reply(index).ok());
         for (_, part) in

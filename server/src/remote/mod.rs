@@ -9,14 +9,11 @@
 //! | module | holds |
 //! |---|---|
 //! | `entry` | collects the remote requests of a batch, and drives them until each has a reply |
-//! | `batch` | the state of these requests, and their replies in order |
+//! | `batch` | the state of these requests, and their replies in order; a module for each kind of batch with steps of its own |
 //! | [`worker`] | the state of a worker thread |
 //! | `links` | a worker's queues to its peers: sends, takes replies, schedules retries |
 //! | `socket` | the tasks that move a link's bytes |
 //! | `merge` | the reply of a command that was split over slots or nodes |
-//! | `units` | transactions over several slots |
-//! | `first_ready` | BLPOP and its kin over several slots |
-//! | `wait` | WAIT, which asks the owners repeatedly |
 //! | `owner` | the other end: runs the requests that arrive |
 //! | `late` | replies and invalidations that are sent later |
 //! | [`broadcast`] | messages for the subscribers of other nodes |
@@ -38,7 +35,6 @@
 pub(crate) mod batch;
 pub mod broadcast;
 pub(crate) mod entry;
-mod first_ready;
 pub(crate) mod late;
 pub(crate) mod links;
 pub(crate) mod merge;
@@ -48,8 +44,6 @@ pub mod owner;
 #[cfg(test)]
 mod retry_tests;
 pub mod socket;
-pub(crate) mod units;
-pub(crate) mod wait;
 pub mod worker;
 
 /// Bytes in one link's queue beyond which connections that want to use it wait, and read no more from their clients.

@@ -246,7 +246,13 @@ impl EntryNode {
     fn run(&self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut session = Session::logged_in(self.node.clients.admit(addr(), addr(), -1, 0));
-        show_reply(&run_on(&self.node, &mut session, &mut Tools::new(1), &words, |_| {}))
+        show_reply(&run_on(
+            &self.node,
+            &mut session,
+            &mut Tools::new(1),
+            &words,
+            rondache_store::keyspace::Circumstances::at(crate::session::harness::NOW_MS),
+        ))
     }
 }
 
@@ -299,7 +305,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         lowered.unwrap();
         entry.worker.runner.settings.refresh(&entry.node.settings);
         entry.run(change);
-        entry.now = entry.worker.links.remote(exec).unwrap().retry_at.unwrap();
+        entry.now = entry.worker.links.remote(exec).unwrap().schedule.retry_at.unwrap();
         assert_eq!(entry.go_on(exec).as_deref(), Some(reply), "{change}");
     }
 }

@@ -17,7 +17,6 @@ use rondache_protocol::{
     },
     resp::request::{RequestLimits, RequestParser},
 };
-use rondache_store::keyspace::{Circumstances, Keyspace};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWrite;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -235,9 +234,7 @@ impl Serving {
     fn run_frame(&mut self, worker: &mut Worker, forward: &Forward<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         let count = forward.count().map_err(io::Error::other)?;
         worker.runner.settings.refresh(&self.node.settings);
-        worker.runner.refused.clear();
-        worker.runner.withheld.clear();
-        worker.runner.written.clear();
+        worker.runner.tools.scratch.clear();
         if !self.node.cluster.guard.may_run(clock::boot_ms()) {
             return hold_off(forward.id, count, out);
         }
@@ -263,12 +260,12 @@ impl Serving {
         }
         encoder.finish(out, Status::Later);
         let mut written = Vec::new();
-        late::write_written(forward.id, &worker.runner.written, &mut written);
-        if !worker.runner.withheld.is_empty() && out.len() - start <= FRAME_LEN_MAX {
+        late::write_written(forward.id, &worker.runner.tools.scratch.written, &mut written);
+        if !worker.runner.tools.scratch.withheld.is_empty() && out.len() - start <= FRAME_LEN_MAX {
             let payload = out.split_off(start + frame::HEADER_LEN);
             out.truncate(start);
             out.append(&mut written);
-            let withheld = std::mem::take(&mut worker.runner.withheld);
+            let withheld = std::mem::take(&mut worker.runner.tools.scratch.withheld);
             tokio::spawn(late::confirm(self.node.clone(), payload, count, withheld, self.late.clone()));
             return Ok(());
         }
@@ -331,7 +328,7 @@ impl Serving {
         });
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
         session.take_manner(manner, group.first.origin);
-        session.user = user;
+        session.login.user = user;
         // The link on which the client watched its keys is gone, or the slot belonged to another node meanwhile. So the
         // transaction is aborted, unless it is a retry of one that was executed before.
         let is_unwatched = manner.is_watched && session.watch.is_none();
@@ -345,20 +342,20 @@ impl Serving {
         let mut served = Served::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
         let start = out.len();
-        let withheld_before = worker.runner.withheld.len();
+        let withheld_before = worker.runner.tools.scratch.withheld.len();
         self.parser.restart();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut self.parser, buf: group.requests, from: &mut from };
         let end = worker.runner.run(&self.node, session, input, out, mode);
         let mut ends = served.ends;
         let whole = match end {
-            Some(BatchEnd::Drained) => from == group.requests.len(),
-            Some(BatchEnd::Flush | BatchEnd::Paused) => true,
-            Some(BatchEnd::Blocked(blocked)) => {
+            BatchEnd::Drained => from == group.requests.len(),
+            BatchEnd::Flush | BatchEnd::Before(_) => true,
+            BatchEnd::Blocked(blocked) => {
                 self.blocked = Some(blocked);
                 true
             }
-            _ => false,
+            BatchEnd::Close => false,
         };
         if manner.is_noloop && self.blocked.is_none() {
             self.node.hub.tracking.forget_writer(writer_id);
@@ -378,7 +375,7 @@ impl Serving {
             keep_last_reply(out, start, &mut ends);
         }
         // Sets the index of each write's request in the frame.
-        for write in &mut worker.runner.withheld[withheld_before..] {
+        for write in &mut worker.runner.tools.scratch.withheld[withheld_before..] {
             let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.done() + nth);
         }
@@ -400,9 +397,7 @@ fn hold_off(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
 /// Removes a client's session from everything that it is registered for.
 fn end_session(node: &Node, mut session: Box<Session>) {
     node.hub.forget(&mut session);
-    let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-    let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-    forget_watch(&mut session, &mut ks);
+    forget_watch(&mut session, &mut node.keyspace());
 }
 
 /// The replies do not fit into a frame: each request gets an error instead.

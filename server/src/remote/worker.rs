@@ -19,6 +19,8 @@ pub(crate) struct Worker {
     pub(crate) links: Links,
     /// A buffer for the ends of the replies to another node's requests.
     pub(crate) ends: Vec<(Status, usize)>,
+    /// A buffer for the indexes of remote requests that run on this node.
+    pub(crate) here: Vec<usize>,
 }
 
 impl Worker {
@@ -36,6 +38,7 @@ impl Worker {
             runner: Runner::new(node),
             links: Links::new(fastrand::u64(..)),
             ends: Vec::new(),
+            here: Vec::new(),
         }
     }
 }

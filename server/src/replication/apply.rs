@@ -25,7 +25,7 @@ use rondache_protocol::{
 use rondache_store::{
     DATABASES, SHARDS,
     evict::EVICTION_EFFECT,
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Ttl},
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb::{self, Restored},
     replicate::{EMPTY_EFFECT, control::SlotControl},
@@ -53,6 +53,9 @@ use crate::{
 
 /// The longest record that may be sent in parts.
 const RECORD_LEN_MAX: usize = 1 << 30;
+
+/// The circumstances of a replica. At the time 0 no key has expired.
+const AS_REPLICA: Circumstances = Circumstances { touch: true, role: ExpiryRole::Copy, ..Circumstances::at(0) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
 const OUT_KEPT_MAX: usize = 64 * 1024;
@@ -169,12 +172,10 @@ impl Applier {
         let node: &Node = &self.replication.node;
         node.memory.note_written(records.len() as u64);
         let settings = node.settings.load();
-        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: true };
-        let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
-        ks.expiry_role = ExpiryRole::Copy;
-        ks.access_policy = settings.access_policy();
-        ks.retention = settings.cluster.retention(clock::boot_ms());
-        let mut executor = Executor::alone(node, &settings, &mut ks, &mut self.tools);
+        let retention = settings.cluster.retention(clock::boot_ms());
+        let options = Options { access_policy: settings.access_policy(), retention, ..Options::default() };
+        let mut ks = Keyspace::with_options(&node.store, &NoObserver, AS_REPLICA, options);
+        let mut executor = Executor::new(node, &settings, &mut ks, &mut self.tools);
         self.scratch.refused.clear();
         let mut frame = Frame {
             replication: &self.replication,
@@ -240,7 +241,7 @@ impl Frame<'_, '_, '_> {
                 self.refuse_on_error(entry.slot, entry.epoch, result);
             }
             Record::Wrote { slot, epoch, write } => {
-                let retention = self.executor.ks.retention;
+                let retention = self.executor.ks.options().retention;
                 self.control(slot, |control| control.note_write(epoch, retention, &write));
             }
             Record::Changes { slot, epoch, changes } => self.control(slot, |control| control.inherit(epoch, &changes)),
@@ -354,7 +355,7 @@ impl Frame<'_, '_, '_> {
         let spec = command.spec;
         if spec.is_flush() {
             let db = spec.uses_selected_database().then_some(usize::from(head.db));
-            let retention = self.executor.ks.retention;
+            let retention = self.executor.ks.options().retention;
             return self.control(head.slot, |control| {
                 control.flushed(head.at, db)?;
                 head.write.iter().for_each(|write| control.note_write(head.at.epoch, retention, write));
@@ -375,15 +376,14 @@ impl Frame<'_, '_, '_> {
         let shard = usize::from(head.slot) % SHARDS;
         let ks = &mut *self.executor.ks;
         ks.hold_one(shard);
-        let retention = ks.retention;
+        let retention = ks.options().retention;
         ks.shard_mut(shard).accept_effect(head.slot, head.at, retention, head.write.as_ref())?;
         if is_empty {
             return Ok(());
         }
-        ks.circumstances.now_ms = head.now_ms;
         let is_eviction = args.get(0) == EVICTION_EFFECT;
-        // For the change list, which tells what clients have done.
-        ks.circumstances.client_id = u64::from(!is_eviction);
+        // The client is for the change list, which tells what clients have done.
+        ks.begin(Circumstances { now_ms: head.now_ms, client_id: u64::from(!is_eviction), ..AS_REPLICA });
         self.scratch.deleted += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
@@ -414,7 +414,7 @@ impl Frame<'_, '_, '_> {
         let ks = &mut *self.executor.ks;
         ks.hold_one(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
-        (ks.circumstances.now_ms, ks.circumstances.db) = (0, usize::from(entry.db));
+        ks.begin(Circumstances { db: usize::from(entry.db), ..AS_REPLICA });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
         match value {
             Restored::String(bytes) => ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), ttl),

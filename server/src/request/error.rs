@@ -46,6 +46,9 @@ pub enum CommandError {
     /// The command has no reply yet, and must run again a little later. No client gets this error.
     #[error("TRYAGAIN the command has no reply yet")]
     Pending,
+    /// A read of a replica has found something that only the key's owner can decide on. No client gets this error.
+    #[error("TRYAGAIN only the owner can reply")]
+    NeedsOwner,
     /// Any other error: the text with its code, such as `ERR …` or `BUSYKEY …`.
     #[error("{0}")]
     Other(Cow<'static, str>),

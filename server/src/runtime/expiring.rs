@@ -13,7 +13,7 @@ use std::{
 use crossbeam_utils::CachePadded;
 use rondache_store::{
     expire::Sweeper,
-    keyspace::{Circumstances, Keyspace},
+    keyspace::{Circumstances, Keyspace, Options},
 };
 use tokio::time::MissedTickBehavior;
 
@@ -96,12 +96,14 @@ impl ExpiryRounds {
 
     fn slice(&mut self, node: &Node, slice_len: Duration) -> Slice {
         let started = Instant::now();
-        let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
         let settings = node.settings.load();
-        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-        ks.set_rules(&settings.shield);
-        ks.frees_lazily = settings.frees_expired_lazily;
-        ks.retention = settings.cluster.retention(clock::boot_ms());
+        let options = Options {
+            retention: settings.cluster.retention(clock::boot_ms()),
+            frees_lazily: settings.frees_expired_lazily,
+            rules: Some(&settings.shield),
+            ..Options::default()
+        };
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, Circumstances::at(clock::unix_ms()), options);
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
@@ -136,13 +138,13 @@ mod tests {
     use crate::config::settings::Settings;
 
     fn keys(node: &Node) -> usize {
-        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false };
+        let circumstances = Circumstances::at(0);
         Keyspace::new(&node.store, &node.hub, circumstances).len()
     }
 
     fn node_with_expired_keys(count: u32) -> Arc<Node> {
         let node = Node::new(Settings::default());
-        let circumstances = Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false };
+        let circumstances = Circumstances::at(0);
         let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
         for index in 0..count {
             let name = index.to_string();

@@ -130,7 +130,7 @@ impl Seat {
         let limits = RequestLimits { bulk_len_max: worker.runner.settings.bulk_len_max, ..RequestLimits::default() };
         self.parser.set_limits(limits);
         self.parser.restart();
-        worker.runner.refused.clear();
+        worker.runner.tools.scratch.clear();
         let (session, parser, reply, mut from) = (&mut self.session, &mut self.parser, &mut self.reply, 0);
         let (end, went_elsewhere) = if node.cluster.routing.is_clustered() {
             let mut remote = worker.links.lend();
@@ -145,7 +145,8 @@ impl Seat {
         };
         node.hub.tracking.flush();
         let is_whole = from == request.len() && !went_elsewhere;
-        end.map(|end| is_whole && matches!(end, BatchEnd::Drained | BatchEnd::Flush))
+        (!matches!(end, BatchEnd::Close) || session.modes.closes)
+            .then_some(is_whole && matches!(end, BatchEnd::Drained | BatchEnd::Flush))
     }
 }
 

@@ -80,7 +80,7 @@ impl Executor<'_, '_> {
             _ => split_of(spec, args).map(Place::Split),
         };
         match place {
-            Some(place) if self.is_clustered && awaited.possible() >= wanted => Ok(Some(place)),
+            Some(place) if self.terms.is_clustered && awaited.possible() >= wanted => Ok(Some(place)),
             _ => Err(too_few(fewest, wanted)),
         }
     }
@@ -100,7 +100,7 @@ impl Executor<'_, '_> {
         match lacking.is_empty() {
             true => Ok(None),
             // The entry node has sent the command to every owner, and will retry it.
-            false if self.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
+            false if self.terms.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
             false => Err(too_few(fewest, wanted)),
         }
     }
@@ -114,7 +114,7 @@ impl Executor<'_, '_> {
     /// with `write-acks 0`, for the slots that have a replica.
     #[cold]
     pub(super) fn withhold_flush(&mut self, reply: Range<usize>, invalidates: bool) {
-        let (wanted, nth) = (self.settings.cluster.write_acks, self.nth);
+        let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
         if wanted == 0 && !invalidates {
             return;
         }
@@ -123,14 +123,14 @@ impl Executor<'_, '_> {
             slots.push((Written { slot, at: shard.position(slot) }, shard.replica_places(slot)));
         });
         let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
-        self.withheld.append(&mut Withheld::grouped(slots, wanted.max(1), &reply, nth));
+        self.scratch.withheld.append(&mut Withheld::grouped(slots, wanted.max(1), &reply, nth));
     }
 
     /// Whether the last command has deleted or replaced a key that the shield protects. Its reply waits for a replica
     /// then, if there is one, or a failover could revive the old value.
     #[inline]
     pub(super) fn invalidates(&mut self, out: &mut Vec<u8>) -> bool {
-        if !self.ks.take_invalidating() || !self.is_clustered {
+        if !self.ks.take_invalidating() || !self.terms.is_clustered {
             return false;
         }
         // The batch's replies wait together, apart from the strings that they refer to.
@@ -168,8 +168,8 @@ impl Executor<'_, '_> {
     #[cold]
     pub(super) fn withhold(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
-        let nth = self.nth;
-        let withheld = &mut *self.withheld;
+        let nth = self.served.map(|served| served.nth);
+        let withheld = &mut self.scratch.withheld;
         self.ks.take_written_to(|written, replicas| {
             if wanted > 0 || invalidates && !replicas.is_empty() {
                 withheld.push(Withheld {
@@ -194,7 +194,7 @@ impl Executor<'_, '_> {
         self.ks.forget_written();
         self.ks.note_rewritten(slot);
         self.note_written(session);
-        if self.guards_writes {
+        if self.terms.guards_writes {
             self.withhold(from..out.len(), false);
         }
     }

@@ -8,11 +8,9 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
     time::Duration,
 };
 
-use crossbeam_utils::CachePadded;
 use rondache_protocol::{
     bus::forward::{Patience, Status},
     command::{CommandSpec, Flags},
@@ -20,30 +18,24 @@ use rondache_protocol::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Written},
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
+    replicate::recent::Retention,
 };
 
 use super::{
-    execute::{Executor, Outcome, Planned, Served},
+    execute::{Detour, Executor, Outcome, Planned, Served, ServedRequest, Tools},
     foreign,
-    place::Place,
 };
 use crate::{
     clients::session::{ReadWait, Session},
-    command::{
-        ctx::Command,
-        long_replies::LongReplies,
-        registry,
-        timing::{BatchTimer, SharedRuns},
-    },
+    command::{ctx::Command, long_replies::LongReplies, registry},
     config::{cluster::ReadFrom, settings::SettingsView},
-    node::{Node, blocked::Blocked, withheld::Withheld},
-    report::stats::WorkerStats,
+    node::{Node, blocked::Blocked},
     request::{
         args::{Args, LongArg, OwnedArgs},
         error::CommandError,
         failure::ForwardFailure,
-        keys::{HashedKey, HashedKeys, SlotSet},
+        keys::{HashedKey, HashedKeys},
         table::LastCommand,
     },
     system::{clock, secret::secret_u64},
@@ -71,12 +63,23 @@ pub enum BatchEnd {
     Flush,
     /// A command is blocked.
     Blocked(Blocked),
-    /// CLIENT PAUSE delays the next command.
-    Paused,
-    /// The next command has no reply yet, and must run again after this time.
-    Pending(Duration),
     /// The connection must be closed after the replies.
     Close,
+    /// The next command was not executed, and runs again after a wait.
+    Before(Delay),
+}
+
+/// What the next command of a connection waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delay {
+    /// The replies of the earlier requests: it must be alone in its batch.
+    Replies,
+    /// The end of CLIENT PAUSE.
+    Pause,
+    /// This time: it has no reply yet.
+    Pending(Duration),
+    /// The process was frozen. The node must first find out whether it still owns its slots.
+    Thaw,
 }
 
 /// The pause before a pending request runs again, if it has waited for this time. A read is late by a quarter at most.
@@ -154,36 +157,38 @@ impl Batch {
     ) -> BatchEnd {
         self.reads_from = None;
         loop {
-            executor.ks.circumstances.db = session.db;
+            executor.ks.select(session.db);
             let stop = self.parse(executor, parser, buf, *from);
-            if executor.ks.is_shielding() && !executor.caller.is_node() && self.reads_from.is_none() {
-                self.reads_from = self.find_last_reads(buf, *from, &stop);
+            if executor.ks.is_shielding() && !executor.terms.caller.is_node() && self.reads_from.is_none() {
+                self.reads_from = self.find_last_reads(buf, *from, stop.is_none());
             }
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
                 return end;
             }
             match stop {
-                Stop::Full => {}
-                Stop::Incomplete => return BatchEnd::Drained,
-                Stop::Inline(args, end) => match run_inline(executor, session, &args, out, mode) {
-                    Some(held @ (BatchEnd::Paused | BatchEnd::Pending(_) | BatchEnd::Flush)) => {
-                        parser.restart();
-                        return held;
-                    }
-                    batch_end => {
-                        *from = end;
-                        if let Some(batch_end) = batch_end {
-                            return batch_end;
+                None | Some(Ok(Step::Request { .. })) => {}
+                Some(Ok(Step::Incomplete)) => return BatchEnd::Drained,
+                Some(Ok(Step::Inline { args, end })) => {
+                    match run_inline(executor, session, &OwnedArgs::from_parts(args), end == buf.len(), out, mode) {
+                        Some(held @ BatchEnd::Before(_)) => {
+                            parser.restart();
+                            return held;
+                        }
+                        batch_end => {
+                            *from = end;
+                            if let Some(batch_end) = batch_end {
+                                return batch_end;
+                            }
                         }
                     }
-                },
-                Stop::Malformed(error) if error.needs_authentication() && session.is_authenticated => {
+                }
+                Some(Err(error)) if error.needs_authentication() && session.login.is_authenticated => {
                     // The client has authenticated in this batch, after the request was parsed.
                     parser.set_limits(session.request_limits(executor.settings));
                     parser.restart();
                 }
-                Stop::Malformed(error) => {
+                Some(Err(error)) => {
                     executor.reply(session, out).error(CommandError::from(error).to_string());
                     return BatchEnd::Close;
                 }
@@ -196,11 +201,11 @@ impl Batch {
 
     /// Finds the reads at the end of the buffer, which may wait for other clients' loads: they hold up nothing else.
     /// `None`: none of the parsed requests is among them.
-    fn find_last_reads(&self, buf: &[u8], from: usize, stop: &Stop) -> Option<usize> {
+    fn find_last_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
         let mut reads_from = other.map_or(from, |other| other.end as usize);
-        if matches!(stop, Stop::Full) {
+        if is_full {
             let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
             while let Ok(Step::Request { end, .. }) = parser.next(buf, at, &mut args) {
                 let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
@@ -231,8 +236,15 @@ impl Batch {
         self.requests.len() == 1 && self.args.iter().any(|arg| arg.end.saturating_sub(arg.start) as usize >= len)
     }
 
-    /// Parses the requests, and starts to load the buckets of their keys.
-    fn parse(&mut self, executor: &Executor<'_, '_>, parser: &mut RequestParser, buf: &[u8], from: usize) -> Stop {
+    /// Parses the requests, and starts to load the buckets of their keys. Returns what follows them. `None`: the batch is
+    /// full.
+    fn parse(
+        &mut self,
+        executor: &Executor<'_, '_>,
+        parser: &mut RequestParser,
+        buf: &[u8],
+        from: usize,
+    ) -> Option<Result<Step, ProtocolError>> {
         self.args.clear();
         self.requests.clear();
         self.keys.clear();
@@ -261,12 +273,10 @@ impl Batch {
                     plan(executor, &mut parsed, &args, &mut self.keys);
                     self.requests.push(parsed);
                 }
-                Ok(Step::Inline { args, end }) => return Stop::Inline(OwnedArgs::from_parts(args), end),
-                Ok(Step::Incomplete) => return Stop::Incomplete,
-                Err(error) => return Stop::Malformed(error),
+                other => return Some(other),
             }
         }
-        Stop::Full
+        None
     }
 
     fn prefetch_entries(&self, executor: &Executor<'_, '_>) {
@@ -317,32 +327,20 @@ impl Batch {
                 // The slots of the keys may differ after a SELECT.
                 planned.hashed = HashedKeys::default();
             }
-            if executor.ks.is_shielding() && !executor.caller.is_node() {
-                executor.note_reader(session, self.patience(request, begin, buf.len()));
-            }
+            let patience = self.patience(request, begin, buf.len());
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
-            let outcome = run_one(executor, session, &planned, raw, out, mode);
-            let end = match outcome {
-                Ended::Next if session.closes => Some(BatchEnd::Close),
-                Ended::Next if executor.reply_bytes(out) >= full_at => Some(BatchEnd::Flush),
-                Ended::Next => None,
-                Ended::Batch(end) => Some(end),
-                Ended::Before(end) => {
-                    *from = begin;
-                    Some(end)
-                }
-            };
-            if *from != begin {
-                ran.add(&planned);
+            let end = run_one(executor, session, &planned, (raw, patience), out, mode);
+            if matches!(end, Some(BatchEnd::Before(_))) {
+                *from = begin;
+            } else {
+                ran.add(&planned, &end);
                 executor.audit(session, &planned);
             }
-            if end.is_some() {
-                // A blocked command is counted when its reply is sent.
-                ran.count -= u64::from(matches!(end, Some(BatchEnd::Blocked(_))));
+            if let Some(end) = end.or_else(|| (executor.reply_bytes(out) >= full_at).then_some(BatchEnd::Flush)) {
                 ran.note(session);
                 // The remaining requests will be parsed again, so the parser must forget its position.
                 parser.restart();
-                return end;
+                return Some(end);
             }
         }
         ran.note(session);
@@ -357,90 +355,65 @@ fn is_read(command: u16) -> bool {
     })
 }
 
-/// How a batch continues after a request.
-pub(crate) enum Ended {
-    /// With the next request.
-    Next,
-    /// It ends after the request.
-    Batch(BatchEnd),
-    /// It ends before the request, which was not executed.
-    Before(BatchEnd),
-}
-
-/// Executes a request, or adds it to those for other nodes.
+/// Executes a request, or adds it to those for other nodes. `raw` contains its bytes if it came as an array. `None`: the
+/// batch goes on.
 #[inline(always)]
 fn run_one(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     planned: &Planned<'_>,
-    raw: Option<&[u8]>,
+    (raw, patience): (Option<&[u8]>, Patience),
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
-) -> Ended {
+) -> Option<BatchEnd> {
+    let mut circumstances = executor.circumstances_of(session);
     if let BatchMode::Serve(served) = mode {
-        executor.serve(served);
+        (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
+        executor.served =
+            Some(ServedRequest { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
+    } else if executor.ks.is_shielding() {
+        circumstances.reader = session.reader(patience, circumstances.now_ms);
     }
-    match executor.run(session, planned, out) {
-        Outcome::Done => {
-            if let BatchMode::Serve(served) = mode {
-                let has_lease = std::mem::take(&mut session.read_wait.is_over);
-                let is_told = has_lease && served.reader.patience == Patience::Retries;
-                served.ends.push((if is_told { Status::Leased } else { Status::Done }, out.len()));
-            }
-            Ended::Next
+    executor.ks.begin(circumstances);
+    match (executor.run(session, planned, out), mode) {
+        (Outcome::Blocked(blocked), _) => return Some(BatchEnd::Blocked(blocked)),
+        (Outcome::Paused, _) => return Some(BatchEnd::Before(Delay::Pause)),
+        (outcome, BatchMode::Serve(served)) => {
+            let has_lease = std::mem::take(&mut session.read_wait.is_over);
+            let status = match outcome {
+                Outcome::Remote(detour) => {
+                    executor.refuse(detour.place);
+                    if detour.lacks_replicas { Status::TooFewCopies } else { Status::NotMine }
+                }
+                Outcome::Pending => Status::Pending,
+                Outcome::Unknown => Status::Unknown,
+                _ if has_lease && served.reader.patience == Patience::Retries => Status::Leased,
+                _ => Status::Done,
+            };
+            served.ends.push((status, out.len()));
         }
-        Outcome::Blocked(blocked) => Ended::Batch(BatchEnd::Blocked(blocked)),
-        Outcome::Paused => Ended::Before(BatchEnd::Paused),
-        Outcome::Pending => match mode {
-            BatchMode::Serve(served) => {
-                served.ends.push((Status::Pending, out.len()));
-                Ended::Next
+        (Outcome::Pending, _) => {
+            if planned.index.is_some_and(is_read) {
+                session.read_wait.since_ms.get_or_insert(circumstances.now_ms);
             }
-            _ if !planned.index.is_some_and(is_read) => Ended::Before(BatchEnd::Pending(pause_after(0))),
-            _ => {
-                session.read_wait.since_ms.get_or_insert(executor.ks.now_ms());
-                Ended::Before(BatchEnd::Pending(pause_after(executor.ks.reader.waited_ms)))
-            }
-        },
-        Outcome::Remote(place) => match mode {
-            BatchMode::Collect(remote) => join(executor, session, planned, place, raw, out, *remote),
-            BatchMode::Serve(served) => {
-                executor.refuse(place);
-                let lacks_copies = std::mem::take(&mut executor.lacks_copies);
-                let status = if lacks_copies { Status::TooFewCopies } else { Status::NotMine };
-                served.ends.push((status, out.len()));
-                Ended::Next
-            }
-            // A single node owns every slot. This happens only at the moment when another node joins.
-            BatchMode::Alone => {
-                let failure = CommandError::from(ForwardFailure::BetweenOwners);
-                executor.reply(session, out).error(failure.to_string());
-                Ended::Next
-            }
-        },
-        Outcome::Unknown => {
-            if let BatchMode::Serve(served) = mode {
-                served.ends.push((Status::Unknown, out.len()));
-            }
-            Ended::Next
+            return Some(BatchEnd::Before(Delay::Pending(pause_after(circumstances.reader.waited_ms))));
         }
+        (Outcome::Remote(detour), BatchMode::Collect(remote)) => {
+            // The replies of all nodes are later combined by their offsets in `out`.
+            if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
+                long.copy_into(out);
+            }
+            if let end @ Some(_) = remote.join(executor, session, planned, detour, raw, out.len()) {
+                return end;
+            }
+        }
+        // A single node owns every slot. This happens only at the moment when another node joins.
+        (Outcome::Remote(_), BatchMode::Alone) => {
+            executor.reply(session, out).error(CommandError::from(ForwardFailure::BetweenOwners).to_string());
+        }
+        (Outcome::Done | Outcome::Unknown, _) => {}
     }
-}
-
-/// Adds a request to those for other nodes. The replies of all nodes are later combined by their offsets in `out`.
-fn join(
-    executor: &mut Executor<'_, '_>,
-    session: &mut Session,
-    planned: &Planned<'_>,
-    place: Place,
-    raw: Option<&[u8]>,
-    out: &mut Vec<u8>,
-    remote: &mut dyn Collector,
-) -> Ended {
-    if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
-        long.copy_into(out);
-    }
-    remote.join(executor, session, planned, place, raw, out.len())
+    session.modes.closes.then_some(BatchEnd::Close)
 }
 
 /// The executed requests of a batch, for CLIENT LIST.
@@ -452,8 +425,9 @@ struct Ran<'a> {
 
 impl<'a> Ran<'a> {
     #[inline]
-    fn add(&mut self, planned: &Planned<'a>) {
-        self.count += 1;
+    fn add(&mut self, planned: &Planned<'a>, end: &Option<BatchEnd>) {
+        // A blocked command is counted when its reply is sent.
+        self.count += u64::from(!matches!(end, Some(BatchEnd::Blocked(_))));
         self.last = planned.index.map(|index| (index, planned.args)).or(self.last);
     }
 
@@ -462,14 +436,6 @@ impl<'a> Ran<'a> {
             session.client.note_commands(self.count, LastCommand::of(*index, args));
         }
     }
-}
-
-/// Why parsing stopped.
-enum Stop {
-    Full,
-    Incomplete,
-    Inline(OwnedArgs, usize),
-    Malformed(ProtocolError),
 }
 
 #[inline]
@@ -509,6 +475,7 @@ fn run_inline(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     args: &OwnedArgs,
+    is_last: bool,
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
@@ -525,21 +492,15 @@ fn run_inline(
     }
     let index = rondache_protocol::command::lookup(args.get(0));
     let planned = Planned { args, index, hashed: HashedKeys::default() };
-    if !executor.caller.is_node() {
-        executor.note_reader(session, Patience::None);
-    }
-    let ended = run_one(executor, session, &planned, None, out, mode);
-    if !matches!(ended, Ended::Before(_)) {
+    let patience = if is_last && index.is_some_and(is_read) { Patience::Retries } else { Patience::None };
+    let end = run_one(executor, session, &planned, (None, patience), out, mode);
+    if !matches!(end, Some(BatchEnd::Before(_))) {
         let mut ran = Ran::default();
-        ran.add(&planned);
-        ran.count -= u64::from(matches!(ended, Ended::Batch(BatchEnd::Blocked(_))));
+        ran.add(&planned, &end);
         ran.note(session);
         executor.audit(session, &planned);
     }
-    match ended {
-        Ended::Batch(end) | Ended::Before(end) => Some(end),
-        Ended::Next => session.closes.then_some(BatchEnd::Close),
-    }
+    end
 }
 
 /// Runs the batches of one thread, and keeps the buffers that they share.
@@ -547,35 +508,18 @@ pub(crate) struct Runner {
     /// The long strings that the replies refer to. `None` if the replies are not sent by a client's connection.
     pub(crate) long: Option<LongReplies>,
     pub(crate) batch: Batch,
-    rng: fastrand::Rng,
     pub(crate) settings: SettingsView,
-    shared_runs: SharedRuns,
-    pub(crate) stats: Arc<CachePadded<WorkerStats>>,
-    /// Slots for which a request of the running batch waits for another node. Later requests for them must wait, too.
-    pub(crate) refused: SlotSet,
-    /// Writes of the running batch that replicas must acknowledge before the replies are sent.
-    pub(crate) withheld: Vec<Withheld>,
-    /// The positions of slots after the writes of another node's batch.
-    pub(crate) written: Vec<Written>,
+    pub(crate) tools: Tools,
 }
 
 impl Runner {
     pub(crate) fn new(node: &Node) -> Self {
-        Self {
-            long: None,
-            batch: Batch::default(),
-            rng: fastrand::Rng::with_seed(secret_u64()),
-            settings: node.settings.view(),
-            shared_runs: SharedRuns::new(),
-            stats: node.stats.register(),
-            refused: SlotSet::default(),
-            withheld: Vec::new(),
-            written: Vec::new(),
-        }
+        let tools = Tools::counting(secret_u64(), node.stats.register());
+        Self { long: None, batch: Batch::default(), settings: node.settings.view(), tools }
     }
 
-    /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. `None`: a command has
-    /// panicked, and its connection must be closed.
+    /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. If a command
+    /// panics, the connection must be closed.
     pub(crate) fn run(
         &mut self,
         node: &Node,
@@ -583,59 +527,42 @@ impl Runner {
         input: Input<'_>,
         out: &mut Vec<u8>,
         mut mode: BatchMode<'_>,
-    ) -> Option<BatchEnd> {
+    ) -> BatchEnd {
         let now_ms = clock::unix_ms();
-        let circumstances =
-            Circumstances { db: session.db, now_ms, client_id: session.client.id, touch: !session.no_touch };
-        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
-        ks.random.set(self.rng.u64(..));
-        ks.access_policy = self.settings.access_policy();
-        ks.set_rules(&self.settings.shield);
-        if session.caller.is_node() || node.cluster.routing.is_clustered() {
-            ks.retention = self.settings.cluster.retention(clock::boot_ms());
-        }
+        let (settings, caller) = (&*self.settings, session.caller);
+        let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
+        let options = Options {
+            access_policy: settings.access_policy(),
+            retention: if keeps_replies { settings.cluster.retention(clock::boot_ms()) } else { Retention::default() },
+            rules: Some(&settings.shield),
+            random: self.tools.scratch.rng.u64(..),
+            ..Options::default()
+        };
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, Circumstances::at(now_ms), options);
+        let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
+        let terms = &mut executor.terms;
+        (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
+        terms.guards_writes = super::acks::must_guard_writes(node, settings);
+        terms.reads_replicas = mode.reads_copies(settings.cluster.read_from);
         if node.pause.holds_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-            ks.expiry_role = ExpiryRole::Copy;
+            terms.role = ExpiryRole::Copy;
         }
-        let guards_writes = super::acks::must_guard_writes(node, &self.settings);
-        let mut executor = Executor {
-            shards: Vec::new(),
-            node,
-            settings: &self.settings,
-            ks: &mut ks,
-            rng: &mut self.rng,
-            stats: &self.stats,
-            timer: BatchTimer::start(&self.settings, &mut self.shared_runs),
-            is_clustered: mode.is_clustered(),
-            caller: session.caller,
-            retry: None,
-            refused: &mut self.refused,
-            guards_writes,
-            withheld: &mut self.withheld,
-            written: &mut self.written,
-            reads_copies: mode.reads_copies(self.settings.cluster.read_from),
-            reads_copy: false,
-            lacks_copies: false,
-            long: if session.caller.is_node() || guards_writes { None } else { self.long.as_mut() },
-            nth: None,
-            is_audited: false,
-            observed_bytes_min: super::execute::observed_bytes_min(&self.settings),
-        };
+        executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
         let batch = &mut self.batch;
         // A bug in a command must affect only its own client.
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
-        executor.timer.finish(&self.stats);
+        executor.timer.finish(executor.stats);
         ks.release();
         node.store.age_newcomers();
         node.memory.count_reply_buffer(out.capacity());
         node.memory.publish();
-        self.stats.add_keyspace(&ks.take_counts());
+        self.tools.stats.add_keyspace(&ks.take_counts());
         if end.is_err() {
             tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
             out.extend_from_slice(b"-ERR internal error, the connection is closed\r\n");
         }
-        end.ok()
+        end.unwrap_or(BatchEnd::Close)
     }
 }
 
@@ -651,16 +578,16 @@ pub(crate) fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(St
 /// Collects the remote requests of a batch.
 pub(crate) trait Collector {
     /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
-    /// batch's local replies.
+    /// batch's local replies. `None`: the batch goes on.
     fn join(
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
         planned: &Planned<'_>,
-        place: Place,
+        detour: Detour,
         raw: Option<&[u8]>,
         at: usize,
-    ) -> Ended;
+    ) -> Option<BatchEnd>;
 }
 
 /// The treatment of a batch's requests for other nodes.

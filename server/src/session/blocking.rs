@@ -49,34 +49,32 @@ pub(super) fn enroll(
     command: u16,
     spec: BlockSpec,
 ) -> Blocked {
-    let client = match executor.caller == Caller::Link {
+    let client = match executor.terms.caller == Caller::Link {
         // The reader needs a client of its own, by which its wait can be ended.
-        true => executor.node.clients.standing_in(executor.ks.reader.id, &session.client),
+        true => executor.node.clients.standing_in(executor.ks.circumstances().reader.id, &session.client),
         false => session.client.clone(),
     };
-    let is_tracked = session.tracking.as_ref().is_some_and(|state| state.remembers());
+    let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.remembers());
     let waiting = BlockedCommand {
+        circumstances: Circumstances { client_id: client.id, ..*executor.ks.circumstances() },
         client,
-        db: session.db,
         resp: session.resp,
-        tracked_by: session.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
+        tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
         command,
         is_resolved: spec.resolved.is_some(),
         args: spec.resolved.unwrap_or_else(|| args.to_owned()),
         keys: spec.keys,
         needs_keys: spec.needs_keys,
         on_timeout: spec.on_timeout,
-        reader: executor.ks.reader,
         load: spec.load,
         until: spec.until,
-        write_id: executor.ks.forwarded,
         is_replaced: false.into(),
         answer: Mutex::default(),
     };
-    if executor.retry.is_some() {
+    if executor.retry().is_some() {
         executor.node.blocked.replace(executor.ks, &waiting);
     }
-    let is_silent = matches!(session.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
+    let is_silent = matches!(session.modes.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
 
@@ -87,27 +85,24 @@ pub(crate) fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     }
     let settings = node.settings.load();
     let mut tools = Tools::new(fastrand::u64(..));
-    let mut executor = Executor::alone(node, &settings, ks, &mut tools);
+    let mut executor = Executor::new(node, &settings, ks, &mut tools);
     // The key may exist again, and then the commands do what they always do.
-    executor.is_clustered = node.cluster.routing.is_clustered();
-    executor.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.terms.is_clustered = node.cluster.routing.is_clustered();
+    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_ready(&mut executor);
 }
 
 /// Runs the commands that wait for keys which the last command has changed. They may change further keys.
 pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
     executor.ks.release();
-    // The waiting commands do not belong to the running remote request.
-    let forwarded = executor.ks.forwarded.take();
     // The previous commands may have taken long. Keys that they have written may have expired since.
-    executor.ks.circumstances.now_ms += executor.timer.lap_ms();
+    executor.ks.begin(Circumstances::at(executor.ks.now_ms() + executor.timer.lap_ms()));
     while executor.ks.has_ready() {
         for (db, bytes) in executor.ks.take_ready() {
             serve_key(executor, db, &bytes);
         }
         executor.ks.offer_free_lease();
     }
-    executor.ks.forwarded = forwarded;
 }
 
 fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
@@ -153,15 +148,16 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &
     let Some(command) = registry::by_index(waiting.command) else { return Served::WaitsOn };
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
-    let db = executor.node.store.database(waiting.db);
+    let db = executor.node.store.database(waiting.circumstances.db);
     crate::request::keys::add_shards(db, command.spec, &args, &mut shards);
     executor.ks.hold_many(&mut shards);
-    let circumstances = executor.ks.circumstances;
-    executor.ks.circumstances.db = waiting.db;
-    executor.ks.circumstances.client_id = waiting.client.id;
-    let reader = std::mem::replace(&mut executor.ks.reader, waiting.reader);
+    executor.ks.begin(Circumstances {
+        now_ms: executor.ks.now_ms(),
+        role: executor.terms.role,
+        ..waiting.circumstances
+    });
     // The slot may have moved to another owner since the change.
-    let is_here = !executor.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
+    let is_here = !executor.terms.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
         _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::WaitsOn,
         _ if waiting.needs_keys => call_again(executor, waiting, command, &args),
@@ -170,8 +166,6 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &
         Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => Served::WaitsOn,
         Some(_) => call_again(executor, waiting, command, &args),
     };
-    executor.ks.circumstances = circumstances;
-    executor.ks.reader = reader;
     executor.ks.release();
     served
 }
@@ -188,24 +182,23 @@ const fn awaited_kind(group: Group) -> Option<Kind> {
 
 fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command: &Command, args: &Args<'_>) -> Served {
     let mut session = Session::new(waiting.client.clone(), Caller::Node);
-    (session.db, session.resp, session.tracked_by) = (waiting.db, waiting.resp, waiting.tracked_by);
+    (session.db, session.resp, session.pushes.tracked_by) =
+        (waiting.circumstances.db, waiting.resp, waiting.tracked_by);
     session.refresh_mode();
     let mut reply = Vec::new();
     executor.ks.forget_written();
-    executor.ks.forwarded = waiting.write_id;
     let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
-    executor.ks.forwarded = None;
     match called {
         (Ok(()), Some(_)) => Served::WaitsOn,
         (Ok(()), None) => {
             // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does
             // not.
-            let own = executor.withheld.len();
+            let own = executor.scratch.withheld.len();
             let written = executor.ks.written().to_vec();
-            if executor.guards_writes {
+            if executor.terms.guards_writes {
                 executor.withhold(0..reply.len(), false);
             }
-            Served::Answered(Answer { reply, withheld: executor.withheld.split_off(own), written })
+            Served::Answered(Answer { reply, withheld: executor.scratch.withheld.split_off(own), written })
         }
         (Err(error), _) => {
             executor.stats.count_failure(command.index, &error);
@@ -225,7 +218,7 @@ pub(crate) fn with_keyspace<R>(
     if node.pause.holds_writes(now_ms) {
         return None;
     }
-    let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances { db: 0, now_ms, client_id: 0, touch: false });
+    let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances::at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     serve_removed(node, &mut ks);
     node.stats.in_background(|stats| stats.add_keyspace(&ks.take_counts()));

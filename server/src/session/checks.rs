@@ -125,7 +125,7 @@ impl Executor<'_, '_> {
             return Err(CommandError::OutOfMemory);
         }
         let db = self.node.store.database(session.queueing_db());
-        if self.is_clustered && !session.is_redirected(&self.node.store) {
+        if self.terms.is_clustered && !session.is_redirected(&self.node.store) {
             self.check_queued(db, spec, args)?;
             self.check_mixed(session, db, spec, args)?;
         }
@@ -152,7 +152,7 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> CommandResult {
-        let is_watching = session.watch.is_some() || session.watched_elsewhere != Slots::None;
+        let is_watching = session.watch.is_some() || session.remote.watched != Slots::None;
         let Some(transaction) = &mut session.transaction else { return Ok(()) };
         let changes_session = changes_session(named_subcommand(spec, args));
         transaction.changes_session |= changes_session;
@@ -182,20 +182,20 @@ impl Executor<'_, '_> {
     /// Refuses a command of a client that must log in first.
     #[inline]
     pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {
-        let must_log_in = !session.is_authenticated && !self.settings.users.default_user().is_open();
+        let must_log_in = !session.login.is_authenticated && !self.settings.users.default_user().is_open();
         match must_log_in && !spec.flags.contains(Flags::NO_AUTH) {
             true => Err(CommandError::NoAuth),
             false => Ok(()),
         }
     }
 
-    /// Checks a command of a user with restrictions, and any command that the audit log lists.
+    /// Checks a command of a user with restrictions, and any command that the audit log lists. Returns whether it does.
     pub(crate) fn check_access(
         &mut self,
         session: &Session,
         command: &'static Command,
         args: &Args<'_>,
-    ) -> CommandResult {
+    ) -> Result<bool, CommandError> {
         self.check_login(session, command.spec)?;
         if !command.spec.subcommands.is_empty() && args.len() > 1 {
             // Libraries probe for newer subcommands. That is no matter for ACL LOG.
@@ -206,21 +206,19 @@ impl Executor<'_, '_> {
             // The permissions would look for keys that are missing.
             return Err(CommandError::Arity(call.name()));
         }
-        if let Some(user) = session.user.as_ref().filter(|_| session.is_restricted)
+        if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted)
             && let Err(denial) = user.check(&call)
         {
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
             return Err(self.node.deny(&session.client, user, &call, denial, context));
         }
-        self.is_audited = call.spec().flags.contains(Flags::AUDITED) && !self.caller.is_node();
-        Ok(())
+        Ok(call.spec().flags.contains(Flags::AUDITED) && !self.terms.caller.is_node())
     }
 
     /// Adds a command for operators to the audit log, after it has run or was sent to other nodes.
     #[inline]
-    pub(crate) fn audit(&mut self, session: &Session, planned: &Planned<'_>) {
-        if self.is_audited {
-            self.is_audited = false;
+    pub(crate) fn audit(&self, session: &mut Session, planned: &Planned<'_>) {
+        if std::mem::take(&mut session.login.is_audited) {
             self.add_to_audit(session, planned);
         }
     }
@@ -238,6 +236,6 @@ impl Executor<'_, '_> {
 /// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
 #[inline(never)]
 pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
-    session.is_authenticated
-        && session.user.as_ref().is_some_and(|user| user.allows_plainly(command.index, command.spec, args))
+    session.login.is_authenticated
+        && session.login.user.as_ref().is_some_and(|user| user.allows_plainly(command.index, command.spec, args))
 }

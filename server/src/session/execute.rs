@@ -2,9 +2,12 @@
 //!
 //! The steps of every command are always inlined, because each call would cost about 1 % of a GET.
 
+use std::sync::Arc;
+
+use crossbeam_utils::CachePadded;
 use rondache_protocol::{
     bus::{
-        forward::{Group, Patience, Status},
+        forward::{Group, Status},
         identity::WriteId,
     },
     command::{self, CommandSpec, ConnectionEffect, Flags, KeyAccess, for_each_key},
@@ -12,7 +15,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{ExpiryRole, Keyspace, Written, shielded::ReadingClient},
+    keyspace::{Busy, Circumstances, ExpiryRole, Keyspace, Shards, Written, shielded::ReadingClient},
     replicate::recent::Retried,
 };
 
@@ -53,9 +56,31 @@ pub(crate) enum Outcome {
     /// steps.
     Pending,
     /// It was not executed, because it belongs to other nodes.
-    Remote(Place),
+    Remote(Detour),
     /// It is a retry of a write, and it is unknown whether the first attempt was executed.
     Unknown,
+}
+
+/// Why a command does not run here and now, and where it runs instead.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Detour {
+    pub(crate) place: Place,
+    /// Whether it is a read that a replica may serve.
+    pub(crate) reads_replica: bool,
+    /// Whether it could run here, except that its slot has too few replicas.
+    pub(crate) lacks_replicas: bool,
+}
+
+impl Outcome {
+    /// The command belongs to the owners of other slots.
+    pub(super) fn remote(place: Place) -> Self {
+        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: false })
+    }
+
+    /// The write waits for new replicas.
+    pub(super) fn lacking_replicas(place: Place) -> Self {
+        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: true })
+    }
 }
 
 /// Executes the commands of one batch.
@@ -63,39 +88,64 @@ pub(crate) struct Executor<'e, 's> {
     pub(crate) node: &'s Node,
     pub(crate) settings: &'e Settings,
     pub(crate) ks: &'e mut Keyspace<'s>,
-    pub(crate) rng: &'e mut fastrand::Rng,
     pub(crate) stats: &'e WorkerStats,
-    /// A reusable buffer for the shards of a command with several keys.
-    pub(crate) shards: Vec<usize>,
     pub(crate) timer: BatchTimer<'e>,
-    /// Whether the node has ever had other members, so that each slot has an owner.
-    pub(crate) is_clustered: bool,
-    /// Where the requests come from.
-    pub(crate) caller: Caller,
-    /// Set while a retry runs that an owner may have executed before: the age of the request in ms.
-    pub(crate) retry: Option<u32>,
-    /// Slots for which an earlier request of the batch waits for another node.
-    pub(crate) refused: &'e mut SlotSet,
-    /// Whether writes have further conditions: replicas in sync (`write-acks`), or a quorum.
-    pub(crate) guards_writes: bool,
-    /// Writes that replicas must acknowledge before the replies are sent.
-    pub(crate) withheld: &'e mut Vec<Withheld>,
-    /// The slots that another node's requests have written to, with their positions.
-    pub(crate) written: &'e mut Vec<Written>,
-    /// Whether reads may run on this node's replicas (`read-from`).
-    pub(crate) reads_copies: bool,
-    /// Whether the running command does.
-    pub(crate) reads_copy: bool,
-    /// Set if the command could run here, except that its slot has too few replicas.
-    pub(crate) lacks_copies: bool,
+    pub(crate) scratch: &'e mut Scratch,
     /// Long strings in the replies. `None`: they are copied into the buffer, because its bytes are processed further.
     pub(crate) long: Option<&'e mut LongReplies>,
-    /// The index of the running request among those of another node.
-    pub(crate) nth: Option<usize>,
-    /// Whether the running command belongs into the audit log.
-    pub(crate) is_audited: bool,
-    /// See [`observed_bytes_min`].
-    pub(crate) observed_bytes_min: u64,
+    pub(crate) terms: Terms,
+    /// Set if the running command is another node's request.
+    pub(crate) served: Option<ServedRequest>,
+}
+
+/// What holds for all commands of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    /// Where the requests come from.
+    pub(crate) caller: Caller,
+    /// Whether the node has ever had other members, so that each slot has an owner.
+    pub(crate) is_clustered: bool,
+    /// Whether writes have further conditions: replicas in sync (`write-acks`), or a quorum.
+    pub(crate) guards_writes: bool,
+    /// Whether reads may run on this node's replicas (`read-from`).
+    pub(crate) reads_replicas: bool,
+    /// Whether commands delete the expired keys that they find.
+    pub(crate) role: ExpiryRole,
+    /// The size of request or reply from which [`Executor::observe`] must be called. It is 0 while hot keys are detected,
+    /// so that one comparison guards both tasks.
+    observed_bytes_min: u64,
+}
+
+/// A request of another node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ServedRequest {
+    /// Its index among the requests of its group.
+    pub(crate) nth: usize,
+    /// Set if an owner may have executed it before: its age in ms.
+    pub(crate) retry: Option<u32>,
+}
+
+/// The buffers of a thread's batches, and what a batch leaves in them for its caller.
+#[derive(Default)]
+pub(crate) struct Scratch {
+    pub(super) rng: fastrand::Rng,
+    /// The shards of a command with several keys.
+    shards: Vec<usize>,
+    /// Slots for which an earlier request of the batch waits for another node. Later requests for them must wait, too.
+    pub(crate) refused: SlotSet,
+    /// Writes that replicas must acknowledge before the replies are sent.
+    pub(crate) withheld: Vec<Withheld>,
+    /// The slots that another node's requests have written to, with their positions.
+    pub(crate) written: Vec<Written>,
+}
+
+impl Scratch {
+    /// Removes what the last batch has left.
+    pub(crate) fn clear(&mut self) {
+        self.refused.clear();
+        self.withheld.clear();
+        self.written.clear();
+    }
 }
 
 /// A command that was looked up, with its hashed keys.
@@ -107,7 +157,38 @@ pub(crate) struct Planned<'a> {
 }
 
 impl<'e, 's> Executor<'e, 's> {
-    /// Executes a command and appends its reply to `out`. Messages for the client may precede and follow it.
+    /// An executor that runs every command here, and does not wait for replicas. Its [`Terms`] may be changed before the
+    /// first command.
+    pub(crate) fn new(node: &'s Node, settings: &'e Settings, ks: &'e mut Keyspace<'s>, tools: &'e mut Tools) -> Self {
+        let logged_bytes_min = settings.request_log.amount_min().min(settings.reply_log.amount_min());
+        let terms = Terms {
+            caller: Caller::Replication,
+            is_clustered: false,
+            guards_writes: false,
+            reads_replicas: false,
+            role: ks.circumstances().role,
+            observed_bytes_min: if settings.hot_keys.top_k > 0 { 0 } else { logged_bytes_min },
+        };
+        let Tools { stats, shared_runs, scratch } = tools;
+        let timer = BatchTimer::start(settings, shared_runs);
+        Self { node, settings, ks, stats, timer, scratch, long: None, terms, served: None }
+    }
+
+    /// The circumstances of a session's next command.
+    #[inline(always)]
+    pub(super) fn circumstances_of(&self, session: &Session) -> Circumstances {
+        let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
+        Circumstances { db, client_id, touch, role: self.terms.role, ..Circumstances::at(self.ks.now_ms()) }
+    }
+
+    /// The age in ms of the running request, if an owner may have executed it before.
+    #[inline]
+    pub(super) fn retry(&self) -> Option<u32> {
+        self.served?.retry
+    }
+
+    /// Executes a command that [`Keyspace::begin`] has begun, and appends its reply to `out`. Messages for the client may
+    /// precede and follow it.
     #[inline(always)]
     pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
@@ -124,8 +205,6 @@ impl<'e, 's> Executor<'e, 's> {
     #[inline(always)]
     fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
-        self.reads_copy = false;
-        self.ks.circumstances.db = session.db;
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
                 return self.end_foreign(session);
@@ -136,11 +215,13 @@ impl<'e, 's> Executor<'e, 's> {
         if !spec.accepts(args.len()) {
             return self.fail(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
-        if (session.is_restricted && !checks::is_plainly_allowed(session, command, args)
-            || spec.flags.contains(Flags::AUDITED))
-            && let Err(error) = self.check_access(session, command, args)
+        if session.login.is_restricted && !checks::is_plainly_allowed(session, command, args)
+            || spec.flags.contains(Flags::AUDITED)
         {
-            return self.fail(session, Some(index), error, out);
+            match self.check_access(session, command, args) {
+                Ok(is_audited) => session.login.is_audited = is_audited,
+                Err(error) => return self.fail(session, Some(index), error, out),
+            }
         }
         if !session.is_plain || self.node.watches_commands() {
             match self.check_mode(session, command, index, args, out) {
@@ -149,25 +230,21 @@ impl<'e, 's> Executor<'e, 's> {
                 Err(error) => return self.fail(session, Some(index), error, out),
             }
         }
-        let role = self.ks.expiry_role;
         match self.admit(session, spec, planned, out) {
             Ok(None) => {}
             Ok(Some(outcome)) => return outcome,
             // The error would mean that nothing was executed. But the first attempt may have been, by this node or
             // another.
-            Err(_) if self.retry.is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
+            Err(_) if self.retry().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
             Err(error) => return self.fail(session, Some(index), error, out),
         }
         let reply_from = out.len();
         self.ks.forget_written();
         let (result, blocked) = self.call(session, command, args, planned.hashed, Waiting::Arriving, out);
-        self.ks.expiry_role = role;
-        if self.ks.needs_owner {
-            self.ks.needs_owner = false;
-            return self.send_to_owner(session, index, planned, reply_from, out);
-        }
-        if matches!(result, Err(CommandError::Pending)) {
-            return self.put_off(spec, planned, reply_from, out);
+        match result {
+            Err(CommandError::NeedsOwner) => return self.send_to_owner(session, command, planned, reply_from, out),
+            Err(CommandError::Pending) => return self.put_off(spec, planned, reply_from, out),
+            _ => {}
         }
         // A blocked command is counted when its wait ends.
         if blocked.is_none() {
@@ -191,8 +268,7 @@ impl<'e, 's> Executor<'e, 's> {
         outcome
     }
 
-    /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not. If
-    /// the command reads a replica, the keyspace has the role of a replica afterwards, and the caller must reset it.
+    /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not.
     #[inline(always)]
     fn admit(
         &mut self,
@@ -202,13 +278,14 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         let is_redirected = session.is_redirected(&self.node.store);
-        self.reads_copy = self.reads_copies && reads_only(spec) && !is_redirected && may_read_copies(session);
+        let reads_replica = self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_copies(session);
+        let remote = |place| Ok(Some(Outcome::Remote(Detour { place, reads_replica, lacks_replicas: false })));
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
         let is_routed = !is_redirected || spec.waits_for_replicas();
-        if self.is_clustered && is_routed && session.transaction.is_none() {
-            match self.place(spec, planned)? {
+        if self.terms.is_clustered && is_routed && session.transaction.is_none() {
+            match self.place(spec, planned, reads_replica)? {
                 Place::Here => {}
-                place => return Ok(Some(Outcome::Remote(place))),
+                place => return remote(place),
             }
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
@@ -223,24 +300,19 @@ impl<'e, 's> Executor<'e, 's> {
             // Invalidations of keys that were evicted for this command must precede its reply.
             session.client.mailbox.take(out);
         }
-        self.ks.gives_up = true;
-        self.hold_keys(spec, planned);
-        self.ks.gives_up = false;
-        if self.ks.has_given_up && self.ks.take_given_up() {
-            return Err(self.node.scripts.busy.refusal_of_shard());
-        }
+        self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
         if is_redirected {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
-                return Ok(Some(Outcome::Remote(Place::Owner(slot))));
+                return remote(Place::Owner(slot));
             }
-        } else if self.is_clustered && session.transaction.is_none() {
+        } else if self.terms.is_clustered && session.transaction.is_none() {
             // Routes change only while their shards are locked, so the result stays valid from here on.
-            match self.place(spec, planned)? {
-                Place::Here if self.reads_copy => self.ks.expiry_role = ExpiryRole::Copy,
+            match self.place(spec, planned, reads_replica)? {
+                Place::Here if reads_replica => self.read_as_replica(),
                 Place::Here => {}
-                place => return Ok(Some(Outcome::Remote(place))),
+                place => return remote(place),
             }
-            if self.retry.is_some()
+            if self.retry().is_some()
                 && spec.flags.contains(Flags::WRITE)
                 && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
                 && let Some(outcome) = self.recall(session, slot, out)
@@ -248,12 +320,15 @@ impl<'e, 's> Executor<'e, 's> {
                 return Ok(Some(outcome));
             }
         }
-        if self.guards_writes && spec.flags.contains(Flags::WRITE) {
-            let waits_at = self.check_write(self.ks.database(), spec, &planned.args)?;
-            self.lacks_copies = waits_at.is_some();
-            return Ok(waits_at.map(Outcome::Remote));
+        if self.terms.guards_writes && spec.flags.contains(Flags::WRITE) {
+            return Ok(self.check_write(self.ks.database(), spec, &planned.args)?.map(Outcome::lacking_replicas));
         }
         Ok(None)
+    }
+
+    /// Lets the running command hide expired keys instead of deleting them.
+    pub(super) fn read_as_replica(&mut self) {
+        self.ks.begin(Circumstances { role: ExpiryRole::Copy, ..*self.ks.circumstances() });
     }
 
     /// See [`Keyspace::remember_unchanged`].
@@ -265,7 +340,7 @@ impl<'e, 's> Executor<'e, 's> {
         reply_from: usize,
         out: &[u8],
     ) {
-        if self.caller.is_node()
+        if self.terms.caller.is_node()
             && spec.flags.contains(Flags::WRITE)
             && self.ks.written().is_empty()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
@@ -284,7 +359,7 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) -> Outcome {
         self.take_back(from, out);
-        if self.caller.is_node()
+        if self.terms.caller.is_node()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
         {
             self.refuse(Place::Owner(slot));
@@ -300,19 +375,16 @@ impl<'e, 's> Executor<'e, 's> {
     fn send_to_owner(
         &mut self,
         session: &mut Session,
-        index: u16,
+        command: &Command,
         planned: &Planned<'_>,
         reply_from: usize,
         out: &mut Vec<u8>,
     ) -> Outcome {
         self.take_back(reply_from, out);
-        self.reads_copy = false;
-        let place = match registry::by_index(index).map(|command| self.place(command.spec, planned)) {
-            Some(Ok(place)) => place,
-            Some(Err(error)) => return self.fail(session, Some(index), error, out),
-            None => Place::Here,
-        };
-        Outcome::Remote(place)
+        match self.place(command.spec, planned, false) {
+            Ok(place) => Outcome::remote(place),
+            Err(error) => self.fail(session, Some(command.index), error, out),
+        }
     }
 
     /// The steps after a command that was executed. Its reply starts at `reply_from`. `answered`: its arguments, unless it
@@ -326,15 +398,15 @@ impl<'e, 's> Executor<'e, 's> {
         reply_from: usize,
         out: &mut Vec<u8>,
     ) {
-        if session.reply_mode != ReplyMode::On {
+        if session.modes.reply_mode != ReplyMode::On {
             self.apply_reply_mode(session, reply_from, out);
         }
         if spec.flags.contains(Flags::WRITE) {
-            if self.is_clustered {
+            if self.terms.is_clustered {
                 self.note_written(session);
             }
             let invalidates = self.invalidates(out);
-            if self.guards_writes || invalidates {
+            if self.terms.guards_writes || invalidates {
                 if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written().is_empty()) {
                     self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
                 }
@@ -360,9 +432,8 @@ impl<'e, 's> Executor<'e, 's> {
         waiting: Waiting,
         out: &mut Vec<u8>,
     ) -> (CommandResult, Option<BlockSpec>) {
-        self.ks.circumstances.db = session.db;
-        let changes_before = self.ks.counts.changes;
-        let (reply_from, bytes_before) = (out.len(), self.reply_bytes(out));
+        self.ks.select(session.db);
+        let bytes_before = self.reply_bytes(out);
         let mut ctx = Ctx {
             reply: self.node.memory.reply_writer(out, session.resp),
             strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
@@ -370,7 +441,7 @@ impl<'e, 's> Executor<'e, 's> {
             session,
             node: self.node,
             settings: self.settings,
-            rng: self.rng,
+            rng: &mut self.scratch.rng,
             stats: self.stats,
             spec: command.spec,
             hashed,
@@ -378,27 +449,21 @@ impl<'e, 's> Executor<'e, 's> {
             waiting,
         };
         let began = self.timer.begin(command.spec);
-        let result = (command.handler)(&mut ctx, args);
-        let blocked = ctx.blocked.take();
-        // Keys that a read has found expired do not count here. Their deletion is a separate effect.
-        let is_write = command.spec.flags.contains(Flags::WRITE);
-        let changed = is_write && result.is_ok() && ctx.ks.counts.changes != changes_before;
-        let slot = table::counter_of(command.index, command.spec, args);
-        // A blocked command has no reply yet. So a retry of it must not find the id of what it has changed already.
-        let forwarded = if blocked.is_some() { ctx.ks.forwarded.take() } else { None };
-        match began {
-            // A blocked command has not been executed yet. It is reported when it is served.
-            _ if blocked.is_some() => {}
-            Some(began) => {
-                let ns = self.timer.end(self.stats, slot, began);
-                timing::tell(self.node, self.settings, ctx.session, command.spec, args, ns);
+        let result = ctx.run(command.handler, args, |ctx| {
+            let counter = table::counter_of(command.index, command.spec, args);
+            match began {
+                // A blocked command has not been executed yet. It is reported when it is served.
+                _ if ctx.blocked.is_some() => {}
+                Some(began) => {
+                    let ns = self.timer.end(ctx.stats, counter, began);
+                    timing::tell(ctx.node, ctx.settings, ctx.session, command.spec, args, ns);
+                }
+                None => self.timer.share(counter),
             }
-            None => self.timer.share(slot),
-        }
-        ctx.conclude(args, changed, reply_from);
-        self.ks.forwarded = forwarded.or(self.ks.forwarded);
+        });
+        let blocked = ctx.blocked;
         let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
-        if reply_len.max(args.encoded_len_bound()) as u64 >= self.observed_bytes_min && blocked.is_none() {
+        if reply_len.max(args.encoded_len_bound()) as u64 >= self.terms.observed_bytes_min && blocked.is_none() {
             self.observe(session, command.spec, args, reply_len);
         }
         (result, blocked)
@@ -408,36 +473,17 @@ impl<'e, 's> Executor<'e, 's> {
     /// node's connection remembers them.
     #[inline]
     pub(super) fn note_written(&mut self, session: &mut Session) {
-        match self.caller.is_node() {
-            true => self.written.extend_from_slice(self.ks.written()),
+        match self.terms.caller.is_node() {
+            true => self.scratch.written.extend_from_slice(self.ks.written()),
             false => session.note_written(self.ks.written()),
         }
-    }
-
-    /// Sets the id of the next request of another node.
-    #[inline]
-    pub(super) fn serve(&mut self, served: &Served) {
-        self.ks.forwarded = Some(served.write_id());
-        self.nth = Some(served.ends.len());
-        self.retry = served.is_retry.then_some(served.age_ms);
-        self.ks.reader = served.reader;
-    }
-
-    /// Says who reads, for the shield.
-    pub(super) fn note_reader(&mut self, session: &Session, patience: Patience) {
-        let wait = session.read_wait;
-        self.ks.reader = ReadingClient {
-            id: session.client.id,
-            patience: if wait.is_over || session.is_shared { Patience::None } else { patience },
-            waited_ms: wait.since_ms.map_or(0, |since_ms| self.ks.now_ms().saturating_sub(since_ms).max(1) as u32),
-        };
     }
 
     /// Records that a request belongs to another node. Later requests for its slots must wait, too.
     #[cold]
     pub(super) fn refuse(&mut self, place: Place) {
         if let Place::Owner(slot) | Place::Unit(slot) = place {
-            self.refused.insert(slot);
+            self.scratch.refused.insert(slot);
         }
     }
 
@@ -454,6 +500,8 @@ impl<'e, 's> Executor<'e, 's> {
         if self.node.watches_commands() {
             self.node.observe_command(session, command.spec, args);
         }
+        // The transaction may contain CLIENT NO-TOUCH.
+        self.ks.begin(Circumstances { touch: !session.modes.no_touch, ..*self.ks.circumstances() });
         let result = self.node.check_growth(self.ks, command.spec.flags);
         let result =
             result.and_then(|()| self.call(session, command, args, HashedKeys::default(), Waiting::Never, out).0);
@@ -475,7 +523,7 @@ impl<'e, 's> Executor<'e, 's> {
             return true;
         }
         self.ks.release();
-        self.node.memory.make_room(self.ks, self.settings, self.rng)
+        self.node.memory.make_room(self.ks, self.settings, &mut self.scratch.rng)
     }
 
     /// Closes the connection of a client that uses another protocol, without a reply: see
@@ -483,7 +531,7 @@ impl<'e, 's> Executor<'e, 's> {
     #[cold]
     pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Outcome {
         self.node.incidents.foreign_request(session.client.addr);
-        session.closes = true;
+        session.modes.closes = true;
         Outcome::Done
     }
 
@@ -535,7 +583,7 @@ impl<'e, 's> Executor<'e, 's> {
         if take_silence(session) {
             self.take_back(reply_from, out);
             // Such a reply is empty while it waits for replicas, and no error may replace it.
-            let of_it = self.withheld.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
+            let of_it = self.scratch.withheld.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
             of_it.for_each(|write| write.reply = reply_from..reply_from);
         }
     }
@@ -544,7 +592,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// `None` if the write was never executed.
     #[cold]
     pub(super) fn recall(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
-        let (id, age_ms) = (self.ks.forwarded?, self.retry?);
+        let (id, age_ms) = (self.ks.circumstances().write_id?, self.retry()?);
         match self.ks.retried(slot, id, age_ms) {
             Retried::NotExecuted => None,
             Retried::Done(reply) => {
@@ -565,72 +613,33 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// An executor that runs every command here, and does not wait for replicas.
-    pub(crate) fn alone(
-        node: &'s Node,
-        settings: &'e Settings,
-        ks: &'e mut Keyspace<'s>,
-        tools: &'e mut Tools,
-    ) -> Self {
-        tools.refused.clear();
-        tools.withheld.clear();
-        tools.written.clear();
-        Self {
-            node,
-            settings,
-            ks,
-            rng: &mut tools.rng,
-            stats: &tools.stats,
-            shards: Vec::new(),
-            timer: BatchTimer::start(settings, &mut tools.shared_runs),
-            is_clustered: false,
-            caller: Caller::Replication,
-            retry: None,
-            refused: &mut tools.refused,
-            guards_writes: false,
-            withheld: &mut tools.withheld,
-            reads_copies: false,
-            reads_copy: false,
-            lacks_copies: false,
-            written: &mut tools.written,
-            long: None,
-            nth: None,
-            is_audited: false,
-            observed_bytes_min: observed_bytes_min(settings),
-        }
-    }
-
     /// Locks the shards of the command's keys, if it has any.
     #[inline(always)]
-    pub(crate) fn hold_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) {
+    fn lock_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<(), Busy> {
         if spec.single_key
             && let Some(first) = &planned.hashed.first
         {
-            self.ks.hold_one(usize::from(first.slot) % SHARDS);
-            return;
+            return self.ks.lock(Shards::One(usize::from(first.slot) % SHARDS));
         }
-        self.shards.clear();
-        if !planned.hashed.all.is_empty() {
-            self.shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
-            self.ks.hold_many(&mut self.shards);
-            return;
+        let (shards, db) = (&mut self.scratch.shards, self.ks.database());
+        shards.clear();
+        shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
+        if !shards.is_empty() {
+            return self.ks.lock(Shards::Many(shards));
         }
-        let db = self.ks.database();
-        add_shards(db, spec, &planned.args, &mut self.shards);
-        if self.shards.is_empty() {
+        add_shards(db, spec, &planned.args, shards);
+        if shards.is_empty() {
             // SCAN and similar commands name no key, and lock one shard at a time.
             self.ks.release();
-        } else if uses_all_slots(db, spec, &planned.args) {
-            self.ks.hold_all();
-        } else {
-            self.ks.hold_many(&mut self.shards);
+            return Ok(());
         }
+        self.ks.lock(if uses_all_slots(db, spec, &planned.args) { Shards::All } else { Shards::Many(shards) })
     }
 
     /// Reports an executed command to the logs of large commands, and to the detection of hot keys.
     #[cold]
     fn observe(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
-        if self.caller == Caller::Replication {
+        if self.terms.caller == Caller::Replication {
             return;
         }
         let (logs, settings) = (&self.node.command_logs, self.settings);
@@ -638,7 +647,7 @@ impl<'e, 's> Executor<'e, 's> {
             logs.large_requests.offer(spec, args, &session.client, args.encoded_len() as u64, settings.request_log);
         }
         logs.large_replies.offer(spec, args, &session.client, reply_len as u64, settings.reply_log);
-        if settings.hot_keys.top_k > 0 && self.rng.u64(..100) < settings.hot_keys.sampling_percent {
+        if settings.hot_keys.top_k > 0 && self.scratch.rng.u64(..100) < settings.hot_keys.sampling_percent {
             let arg = |index| args.get(index);
             let _ = for_each_key(spec, args.len(), arg, |key| {
                 if !key.access.contains(KeyAccess::NOT_KEY) {
@@ -658,7 +667,7 @@ fn reads_only(spec: &CommandSpec) -> bool {
 /// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
 /// invalidations and watches are only correct for values that were read from the owner.
 fn may_read_copies(session: &Session) -> bool {
-    session.tracking.is_none() && session.watch.is_none() && session.watched_elsewhere == Slots::None
+    session.pushes.tracking.is_none() && session.watch.is_none() && session.remote.watched == Slots::None
 }
 
 /// The steps after a command of a connection with special state.
@@ -669,7 +678,7 @@ fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, ou
     // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
     if session.transaction.is_none()
         && !goes_elsewhere
-        && let Some(tracking) = &mut session.tracking
+        && let Some(tracking) = &mut session.pushes.tracking
         && !planned.index.is_some_and(configures)
     {
         tracking.caching = false;
@@ -681,35 +690,24 @@ fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, ou
     }
 }
 
-/// The buffers of an [`Executor`] outside of a batch.
+/// What an [`Executor`] borrows from its thread.
 pub(crate) struct Tools {
-    rng: fastrand::Rng,
-    /// These commands do not count in the node's statistics.
-    stats: WorkerStats,
+    pub(crate) stats: Arc<CachePadded<WorkerStats>>,
     shared_runs: SharedRuns,
-    refused: SlotSet,
-    withheld: Vec<Withheld>,
-    written: Vec<Written>,
+    pub(crate) scratch: Scratch,
 }
 
 impl Tools {
-    /// `seed` determines the commands' random choices.
+    /// `seed` determines the commands' random choices. The commands do not count in the node's statistics.
     pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            rng: fastrand::Rng::with_seed(seed),
-            stats: WorkerStats::default(),
-            shared_runs: SharedRuns::new(),
-            refused: SlotSet::default(),
-            withheld: Vec::new(),
-            written: Vec::new(),
-        }
+        Self::counting(seed, Arc::default())
     }
-}
 
-/// The size of request or reply from which [`Executor::observe`] must be called. It is 0 while hot keys are detected,
-/// so that one comparison guards both tasks.
-pub(crate) fn observed_bytes_min(settings: &Settings) -> u64 {
-    if settings.hot_keys.top_k > 0 { 0 } else { settings.request_log.amount_min().min(settings.reply_log.amount_min()) }
+    /// As [`Tools::new`], for commands that count in `stats`.
+    pub(crate) fn counting(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
+        let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
+        Self { stats, shared_runs: SharedRuns::new(), scratch }
+    }
 }
 
 /// Requests from another node, while they are executed.

@@ -5,18 +5,19 @@ use std::{
     sync::Arc,
 };
 
+use rondache_protocol::bus::forward::{Group, Manner};
 use rondache_protocol::resp::{
     request::{RequestLimits, RequestParser},
     writer::RespVersion,
 };
 use rondache_store::{
-    keyspace::{Circumstances, ExpiryRole, Keyspace},
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
     replicate::testing::{EffectTap, ToldEffect},
 };
 
 use super::{
-    batch::{Batch, BatchEnd, BatchMode, Input},
-    execute::{Executor, Tools},
+    batch::{Batch, BatchEnd, BatchMode, Delay, Input},
+    execute::{Executor, Served, Tools},
 };
 use crate::{
     clients::{
@@ -26,6 +27,7 @@ use crate::{
     command::ctx::HandlerList,
     config::{cluster::ReadFrom, settings::Settings},
     node::Node,
+    system::clock,
 };
 
 /// The number of rounds in [`Harness::run_nonsense`].
@@ -120,11 +122,8 @@ impl Harness {
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
-        let (now_ms, role) = (self.now_ms, self.role);
-        run_on(&self.node, &mut self.session, &mut self.tools, words, |keyspace| {
-            keyspace.circumstances.now_ms = now_ms;
-            keyspace.expiry_role = role;
-        })
+        let circumstances = Circumstances { role: self.role, ..Circumstances::at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
     /// The effects since the last call, in order of execution. Each is a line of words.
@@ -179,13 +178,13 @@ fn show(effect: &ToldEffect) -> String {
     effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Executes a command on a node and returns its reply. `prepare` sets the context.
+/// Executes a command on a node and returns its reply. Of the circumstances, the time, the role and the write id count.
 pub(crate) fn run_on(
     node: &Arc<Node>,
     session: &mut Session,
     tools: &mut Tools,
     words: &[&[u8]],
-    prepare: impl FnOnce(&mut Keyspace<'_>),
+    circumstances: Circumstances,
 ) -> Vec<u8> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -194,15 +193,18 @@ pub(crate) fn run_on(
         request.extend_from_slice(b"\r\n");
     }
     let settings = node.settings.load();
-    let circumstances = Circumstances { db: session.db, now_ms: NOW_MS, client_id: session.client.id, touch: true };
-    let mut keyspace = Keyspace::new(&node.store, &node.hub, circumstances);
-    prepare(&mut keyspace);
-    if keyspace.expiry_role == ExpiryRole::Owner {
-        keyspace.set_rules(&settings.shield);
-    }
-    let mut executor = Executor::alone(node, &settings, &mut keyspace, tools);
-    executor.guards_writes = super::acks::must_guard_writes(node, &settings);
-    executor.reads_copies = settings.cluster.read_from != ReadFrom::Owner;
+    let options = Options {
+        rules: Some(&settings.shield).filter(|_| circumstances.role == ExpiryRole::Owner),
+        retention: circumstances.write_id.map(|_| settings.cluster.retention(clock::boot_ms())).unwrap_or_default(),
+        ..Options::default()
+    };
+    let mut keyspace = Keyspace::with_options(&node.store, &node.hub, circumstances, options);
+    tools.scratch.clear();
+    let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
+    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.terms.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
+    let group = |first| Group { manner: Manner::default(), count: 1, first, requests: &[] };
+    let mut served = circumstances.write_id.map(|first| Served::new(Vec::new(), &group(first), 0, usize::MAX));
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
     let end = Batch::default().run(
@@ -210,12 +212,12 @@ pub(crate) fn run_on(
         session,
         Input { parser: &mut parser, buf: &request, from: &mut 0 },
         &mut out,
-        &mut BatchMode::Alone,
+        &mut served.as_mut().map_or(BatchMode::Alone, BatchMode::Serve),
     );
     session.read_wait.continues = false;
     match end {
         BatchEnd::Blocked(_) => b"(blocked)".to_vec(),
-        BatchEnd::Pending(_) => b"(pending)".to_vec(),
+        BatchEnd::Before(Delay::Pending(_)) => b"(pending)".to_vec(),
         _ => out,
     }
 }

@@ -43,37 +43,47 @@ pub(crate) enum Place {
 
 impl Executor<'_, '_> {
     /// Decides where a command runs. The result may change until the shards are locked, so this must be called again
-    /// afterwards.
+    /// afterwards. `reads_replica`: it may run on this node's replicas, too.
     #[inline(always)]
-    pub(crate) fn place(&self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<Place, CommandError> {
+    pub(crate) fn place(
+        &self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reads_replica: bool,
+    ) -> Result<Place, CommandError> {
         if spec.single_key
             && let Some(first) = &planned.hashed.first
             && spec.group != Group::PubSub
         {
-            return Ok(self.place_at(first.slot));
+            return Ok(self.place_at(first.slot, reads_replica));
         }
-        self.place_rarer(spec, planned)
+        self.place_rarer(spec, planned, reads_replica)
     }
 
     #[inline]
-    fn place_at(&self, slot: u16) -> Place {
-        if self.runs(slot) { Place::Here } else { Place::Owner(slot) }
+    fn place_at(&self, slot: u16, reads_replica: bool) -> Place {
+        if self.runs(slot, reads_replica) { Place::Here } else { Place::Owner(slot) }
     }
 
     /// Whether this node executes a slot's commands, and no earlier request of the batch waits for the slot's owner.
     #[inline]
-    fn runs(&self, slot: u16) -> bool {
+    fn runs(&self, slot: u16, reads_replica: bool) -> bool {
         let routing = &self.node.cluster.routing;
-        (routing.is_mine(slot) || self.reads_copy && routing.is_replica(slot)) && !self.refused.contains(slot)
+        (routing.is_mine(slot) || reads_replica && routing.is_replica(slot)) && !self.scratch.refused.contains(slot)
     }
 
-    fn place_rarer(&self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<Place, CommandError> {
+    fn place_rarer(
+        &self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reads_replica: bool,
+    ) -> Result<Place, CommandError> {
         let (db, args) = (self.ks.database(), &planned.args);
         if let Some(place) = self.place_walk(db, spec, args)? {
             return Ok(place);
         }
         let mut runs_here = true;
-        match slots_of(db, spec, args, |slot| runs_here &= self.runs(slot)) {
+        match slots_of(db, spec, args, |slot| runs_here &= self.runs(slot, reads_replica)) {
             Slots::None => Ok(Place::Here),
             Slots::One(_) if runs_here => Ok(Place::Here),
             Slots::One(slot) => Ok(Place::Owner(slot)),
@@ -97,14 +107,14 @@ impl Executor<'_, '_> {
     ) -> Result<Option<Place>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
             _ if slot_of_database(db, spec).is_some() => return Ok(None),
-            Spread::AllNodes(_) if self.caller.is_node() => Place::Here,
+            Spread::AllNodes(_) if self.terms.caller.is_node() => Place::Here,
             Spread::AllNodes(Merge::Replicas) => {
                 generic::wait::check(args)?;
                 if self.node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here }
             }
             Spread::AllNodes(Merge::Keyspace) if !info::is_asked_for(args) => Place::Here,
             Spread::AllNodes(merge) => Place::Everywhere(merge),
-            Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot),
+            Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot, false),
             Spread::Never => {
                 return Err(CommandError::err(format_args!(
                     "{} is not allowed in a cluster: every node would have to run it at once",
@@ -127,9 +137,9 @@ impl Executor<'_, '_> {
     pub(crate) fn place_unit(&self, slots: Slots, watched: Slots) -> Result<Place, CommandError> {
         match slots {
             // One unit decides for all whether watched keys have changed.
-            Slots::Many if watched == Slots::Many || self.caller.is_node() => Err(CROSS_SLOT),
+            Slots::Many if watched == Slots::Many || self.terms.caller.is_node() => Err(CROSS_SLOT),
             Slots::Many => Ok(Place::Units),
-            Slots::One(slot) if !self.runs(slot) => Ok(Place::Unit(slot)),
+            Slots::One(slot) if !self.runs(slot, false) => Ok(Place::Unit(slot)),
             _ => Ok(Place::Here),
         }
     }

@@ -48,7 +48,7 @@ pub(crate) enum Place {
 }
 
 /// Where a command runs whose keys are all in `slot`.
-pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16, now_ms: u64) -> Place {
+pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> Place {
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
@@ -57,22 +57,22 @@ pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16, 
         }
         Route::Mine => return Place::Here,
         Route::Parked | Route::Down => return Place::Proxied(slot),
-        Route::Peer(_) if !session.reads_copies || !reads => {}
+        Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
         // Only the owner wakes clients that wait for a key.
         Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Place::OnCopy,
         Route::Peer(_) if session.caller.is_on_replica_port() => return Place::Proxied(slot),
         Route::Peer(_) => {}
     }
-    moved(node, session, slot, now_ms).map_or(Place::Proxied(slot), Place::Refused)
+    moved(node, session, slot).map_or(Place::Proxied(slot), Place::Refused)
 }
 
 /// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
 /// uses it.
-fn moved(node: &Node, session: &Session, slot: u16, now_ms: u64) -> Option<CommandError> {
+fn moved(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
     let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
     let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
     let addrs = owner.addrs.for_clients(session.client.uses_tls())?;
-    (!node.cluster.grace.covers(slot, now_ms)).then(|| moved_to(slot, addrs.redirect))
+    Some(moved_to(slot, addrs.redirect))
 }
 
 /// `MOVED` from the replica port to the redirect port of the same node.
@@ -117,8 +117,7 @@ fn same(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandErro
 }
 
 impl Executor<'_, '_> {
-    /// Applies the rules to a command whose shards are locked. If it reads a replica, the keyspace has the role of a
-    /// replica afterwards, and the caller must reset it. `Some`: forward the command to the owner of this slot, or wait
+    /// Applies the rules to a command whose shards are locked. `Some`: forward the command to the owner of this slot, or wait
     /// until there is one, as on the main port.
     pub(super) fn check_redirect(
         &mut self,
@@ -127,12 +126,12 @@ impl Executor<'_, '_> {
         planned: &Planned<'_>,
     ) -> Result<Option<u16>, CommandError> {
         let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
-        match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot, self.ks.now_ms()) {
+        match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
             // An earlier request of the batch waits for the slot's owner, and must be executed first.
-            Place::Here | Place::OnCopy if self.refused.contains(slot) => Ok(Some(slot)),
+            Place::Here | Place::OnCopy if self.scratch.refused.contains(slot) => Ok(Some(slot)),
             Place::Here => Ok(None),
             Place::OnCopy => {
-                self.ks.expiry_role = ExpiryRole::Copy;
+                self.read_as_replica();
                 Ok(None)
             }
             Place::Proxied(slot) => Ok(Some(slot)),
@@ -157,12 +156,11 @@ impl Executor<'_, '_> {
         }
         let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
-        let now_ms = self.ks.now_ms();
-        match place_of(self.node, session, flags, slot, now_ms) {
+        match place_of(self.node, session, flags, slot) {
             Place::Here => Ok(ExpiryRole::Owner),
             Place::OnCopy => Ok(ExpiryRole::Copy),
             Place::Proxied(slot) => {
-                Err(moved(self.node, session, slot, now_ms).unwrap_or_else(|| why_proxied(self.node, slot)))
+                Err(moved(self.node, session, slot).unwrap_or_else(|| why_proxied(self.node, slot)))
             }
             Place::Refused(error) => Err(error),
         }
@@ -247,8 +245,6 @@ mod tests {
         let mut harness = sharing("bar", false);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Parked, false);
         assert!(harness.run("GET foo").starts_with("-TRYAGAIN "));
-        harness.node().cluster.grace.begin(slot_of(b"bar"), u64::MAX);
-        assert!(harness.run("GET bar").starts_with("-TRYAGAIN "));
     }
 
     #[test]

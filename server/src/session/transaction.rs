@@ -4,6 +4,7 @@ use rondache_protocol::{
     command::{Flags, index_of},
     slot::Database,
 };
+use rondache_store::keyspace::{Busy, ExpiryRole, Shards};
 
 use super::{
     execute::{Executor, Outcome},
@@ -50,7 +51,7 @@ fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item 
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
-        if !self.is_clustered || session.is_redirected(&self.node.store) {
+        if !self.terms.is_clustered || session.is_redirected(&self.node.store) {
             return Ok(Place::Here);
         }
         let watched = session.watched_slots(&self.node.store);
@@ -59,7 +60,7 @@ impl Executor<'_, '_> {
             let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
             has_own_part |= own == Slots::None && concerns_entry_node(queued.command.spec);
         }
-        if has_own_part && slots != Slots::None && !self.caller.is_node() {
+        if has_own_part && slots != Slots::None && !self.terms.caller.is_node() {
             // The commands without keys form a unit that runs here.
             slots = Slots::Many;
         }
@@ -79,12 +80,9 @@ impl Executor<'_, '_> {
             return Err(CommandError::err("EXEC without MULTI"));
         };
         session.refresh_mode();
-        let role = self.ks.expiry_role;
-        let result = self.exec_queue(session, &transaction, out);
-        self.ks.expiry_role = role;
-        let executed = match result {
+        let executed = match self.exec_queue(session, &transaction, out) {
             // The first attempt may have been executed.
-            Err(_) if self.retry.is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
+            Err(_) if self.retry().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
             executed => executed,
         };
         self.ks.release();
@@ -106,12 +104,12 @@ impl Executor<'_, '_> {
         if transaction.is_broken {
             return Err(CommandError::ExecAbort);
         }
-        if session.is_restricted && transaction.users_version != session.users_version {
+        if session.login.is_restricted && transaction.users_version != session.login.users_version {
             self.check_queue(session, transaction)?;
         }
         match self.place_transaction(session, transaction)? {
             Place::Here => {}
-            place => return Ok(Outcome::Remote(place)),
+            place => return Ok(Outcome::remote(place)),
         }
         let mut commands = Vec::with_capacity(transaction.len());
         commands.extend(looked_up(transaction, self.node.store.database(session.db)));
@@ -125,21 +123,16 @@ impl Executor<'_, '_> {
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
             // Before the transaction's shards are locked, because WAIT needs the shards of earlier writes.
             self.ks.release();
-            session.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
+            session.remote.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
         }
-        self.ks.gives_up = true;
-        self.hold_for(session, &commands);
-        self.ks.gives_up = false;
-        if self.ks.take_given_up() {
-            return Err(self.node.scripts.busy.refusal_of_shard());
-        }
-        if self.is_clustered {
+        self.lock_queue(session, &commands).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
+        if self.terms.is_clustered {
             // Routes change only while their shards are locked, so the result stays valid from here on.
             match self.place_transaction(session, transaction)? {
                 Place::Here => {}
-                place => return Ok(Outcome::Remote(place)),
+                place => return Ok(Outcome::remote(place)),
             }
-            if self.retry.is_some()
+            if self.retry().is_some()
                 && let Some(slot) = first_only_slot(&commands)
                 && let Some(executed) = self.recall(session, slot, out)
             {
@@ -148,10 +141,12 @@ impl Executor<'_, '_> {
         }
         if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
-            self.ks.expiry_role = self.check_redirect_queued(session, queued)?;
+            if self.check_redirect_queued(session, queued)? == ExpiryRole::Copy {
+                self.read_as_replica();
+            }
         }
         // Keys that are watched at a node that no longer owns them may have changed unnoticed.
-        let is_stale = session.watched_elsewhere != Slots::None
+        let is_stale = session.remote.watched != Slots::None
             || session.watch.as_ref().is_some_and(|watch| watch.flag.is_raised() || self.any_expired(watch));
         if is_stale {
             self.reply(session, out).null_array();
@@ -163,7 +158,7 @@ impl Executor<'_, '_> {
     /// Checks the permissions for the queued commands again, because users have changed since MULTI.
     #[cold]
     fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
-        let Some(user) = &session.user else { return Ok(()) };
+        let Some(user) = &session.login.user else { return Ok(()) };
         let mut db = session.db;
         for queued in looked_up(transaction, self.node.store.database(session.db)) {
             let call = Call::new(queued.command.index, &queued.args, db);
@@ -191,10 +186,9 @@ impl Executor<'_, '_> {
         commands: &[Queued<'_>],
         out: &mut Vec<u8>,
     ) -> Result<Outcome, CommandError> {
-        let is_guarded = self.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
+        let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
         if is_guarded && let Some(place) = self.check_writes(commands)? {
-            self.lacks_copies = true;
-            return Ok(Outcome::Remote(place));
+            return Ok(Outcome::lacking_replicas(place));
         }
         let reply_from = out.len();
         self.ks.forget_written();
@@ -204,14 +198,14 @@ impl Executor<'_, '_> {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
         }
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
-        if self.caller.is_node()
+        if self.terms.caller.is_node()
             && self.ks.written().is_empty()
             && commands.iter().any(|queued| queued.has(Flags::WRITE))
             && let Some(slot) = first_only_slot(commands)
         {
             self.ks.remember_unchanged(slot, &out[reply_from..]);
         }
-        if self.is_clustered {
+        if self.terms.is_clustered {
             self.note_written(session);
         }
         let invalidates = self.invalidates(out);
@@ -233,28 +227,28 @@ impl Executor<'_, '_> {
         Ok(None)
     }
 
-    /// Holds the shards of all queued commands and watched keys: all shards where one of them walks the keyspace, and on a node
+    /// Locks the shards of all queued commands and watched keys: all shards where one of them walks the keyspace, and on a node
     /// that is alone for scripts, which may use any keys there.
-    fn hold_for(&mut self, session: &Session, commands: &[Queued<'_>]) {
+    fn lock_queue(&mut self, session: &Session, commands: &[Queued<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {
             if uses_all_slots(queued.db, queued.command.spec, &queued.args)
-                || queued.has(Flags::RUNS_COMMANDS) && !self.is_clustered
+                || queued.has(Flags::RUNS_COMMANDS) && !self.terms.is_clustered
             {
-                return self.ks.hold_all();
+                return self.ks.lock(Shards::All);
             }
             add_shards(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());
         }
-        self.ks.hold_many(&mut shards);
+        self.ks.lock(Shards::Many(&mut shards))
     }
 
     /// Whether a watched key that existed when the watch started has expired since.
     fn any_expired(&mut self, watch: &Watch) -> bool {
         watch.keys.iter().any(|((db, bytes), was_live)| {
-            self.ks.circumstances.db = *db;
+            self.ks.select(*db);
             let key = self.ks.key(bytes);
             *was_live && !self.ks.exists(&key) && self.ks.stored(&key).is_some()
         })

@@ -161,7 +161,7 @@ impl Keyspace<'_> {
         let mut dropped = Dropped::default();
         let now_ms = self.now_ms();
         let evictor = &self.store().evictor;
-        let mut wakes = std::mem::take(&mut self.wakes);
+        let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
         let mut flushed_slots = Vec::with_capacity(SHARDS * size_of::<u16>());
         // A whole database is emptied with its shard locked, maybe in a transaction. So its effect is recorded like that
@@ -175,7 +175,7 @@ impl Keyspace<'_> {
                 return;
             }
             if let Some(loads) = &mut shard.loads {
-                loads.note_flush(|_| true, Moment::at(now_ms));
+                loads.note_flush(Moment::at(now_ms));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 raise_watchers(shard, |shard, of, key| {
@@ -201,7 +201,7 @@ impl Keyspace<'_> {
                 append_flush(shard, shard_index, db, now_ms, &mut wakes);
             }
         });
-        self.wakes = wakes;
+        self.effects.wakes = wakes;
         self.ready.append(&mut ready);
         if self.interest.tracking() {
             self.observer.invalidated_all(self.circumstances.client_id, db);
@@ -311,7 +311,7 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { db: 0, now_ms: 1000, client_id: 0, touch: true })
+        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, db: usize, name: &str) {

@@ -78,12 +78,12 @@ impl Sweeper {
         if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(Moment::at(now_ms))) {
             *loads = None;
         }
-        let (retention, limits) = (ks.retention, ks.store().changes());
+        let (retention, limits) = (ks.options.retention, ks.store().changes());
         if let Some(slots) = &mut ks.shard_mut(self.shard).slots {
             slots.recent.trim(retention);
             slots.trim_changes(limits);
         }
-        if ks.expiry_role == ExpiryRole::Copy || ks.shard(self.shard).owned_slots().is_empty() {
+        if ks.circumstances.role == ExpiryRole::Copy || ks.shard(self.shard).owned_slots().is_empty() {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
@@ -108,15 +108,17 @@ impl Sweeper {
         let (due, due_lens) = &mut self.due;
         due.clear();
         due_lens.clear();
-        let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.rules);
+        let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.options.rules);
+        let tracking = Some(ks.observer).filter(|_| ks.interest.tracking());
         let database = ks.shard_mut(self.shard).db_mut(db);
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
         }
         // Deadlines that are set during the sweep also lower the new bound.
-        let mut sweep = database.sweep.take().unwrap_or_else(|| {
-            database.deadline_min_ms = u64::MAX;
-            Sweep { position: 0, rest_min_ms: u64::MAX }
+        let mut sweep = database.sweep.take().unwrap_or_else(|| Sweep {
+            position: 0,
+            rest_min_ms: u64::MAX,
+            from_ms: std::mem::replace(&mut database.deadline_min_ms, u64::MAX),
         });
         let mut next = Some(sweep.position);
         for _ in 0..CHUNK_BUCKETS {
@@ -132,7 +134,15 @@ impl Sweeper {
                         due.extend_from_slice(entry.key());
                         due_lens.push(entry.key().len());
                     }
-                    Some(deadline_ms) => sweep.rest_min_ms = sweep.rest_min_ms.min(deadline_ms),
+                    Some(deadline_ms) => {
+                        sweep.rest_min_ms = sweep.rest_min_ms.min(deadline_ms);
+                        // The value has become stale. If all clients keep it in their own caches, none of them loads it.
+                        if let Some(observer) =
+                            tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
+                        {
+                            observer.invalidated(0, db, entry.key());
+                        }
+                    }
                     None => {}
                 }
             });
@@ -233,7 +243,7 @@ mod tests {
     };
 
     fn keyspace(store: &Store, now_ms: u64) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { db: 0, now_ms, client_id: 0, touch: true })
+        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(now_ms) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, deadline_ms: u64) {
@@ -320,7 +330,7 @@ mod tests {
         let mut ks = keyspace(&store, 1000);
         put(&mut ks, "a", 1001);
         ks.circumstances.now_ms = 2000;
-        ks.expiry_role = ExpiryRole::Copy;
+        ks.circumstances.role = ExpiryRole::Copy;
         round(&mut Sweeper::default(), &mut ks);
         assert_eq!(ks.len(), 1);
     }

@@ -78,6 +78,7 @@ pub struct Store {
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
     wide_shards: shield::loads::WideShards,
+    invalidated: shield::prefixes::InvalidatedPrefixes,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
@@ -99,6 +100,7 @@ impl Store {
             is_overdue: AtomicBool::new(false),
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
+            invalidated: Default::default(),
             wide_shards: shield::loads::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),

@@ -210,7 +210,7 @@ impl Keyspace<'_> {
 
     /// Deletes expired keys. Their shard must be locked.
     fn expire_keys(&mut self, due: &[Box<[u8]>]) {
-        if self.expiry_role == ExpiryRole::Owner {
+        if self.circumstances.role == ExpiryRole::Owner {
             for bytes in due {
                 let key = self.key(bytes);
                 if self.decides_on(&key) && self.live_or_stale(&key).is_none() {
@@ -290,7 +290,7 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { db: 0, now_ms: 1000, client_id: 0, touch: true })
+        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {

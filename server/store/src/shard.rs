@@ -47,6 +47,8 @@ pub(crate) struct Sweep {
     pub(crate) position: u32,
     /// The earliest deadline among the remaining keys that were examined.
     pub(crate) rest_min_ms: u64,
+    /// The lower bound of the deadlines before this sweep. An earlier sweep has seen the keys that expired before it.
+    pub(crate) from_ms: u64,
 }
 
 /// The hashes of one table that have fields with a deadline.

@@ -38,9 +38,9 @@ impl Keyspace<'_> {
     /// Deletes no expired keys, because this node may be a replica.
     fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
         let database = self.database();
-        let role = std::mem::replace(&mut self.expiry_role, ExpiryRole::Copy);
+        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Copy);
         self.for_each_entry_of_shard(shard, |entry| visit(database.slot_of(entry.key()), entry.key()));
-        self.expiry_role = role;
+        self.circumstances.role = role;
     }
 }
 
@@ -58,8 +58,7 @@ mod tests {
     #[test]
     fn keys_are_found_by_their_slot() {
         let store = Store::new(1);
-        let mut ks =
-            Keyspace::new(&store, &NoObserver, Circumstances { db: 0, now_ms: 1000, client_id: 0, touch: true });
+        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) });
         let deadlines = [Ttl::Clear, Ttl::Clear, Ttl::At(999)];
         for (name, ttl) in ["{a}1", "{a}2", "{a}3"].iter().zip(deadlines) {
             let key = ks.key(name.as_bytes());

@@ -14,6 +14,7 @@ use redis::{Connection, Value};
 use rondache_test_kit::{
     lines::{call, receive, receive_as, send, send_waiting, wait_until_blocked},
     process::NodeProcess,
+    wire::Wire,
 };
 
 /// A node with a rule whose waits are much longer than these tests. `options` differ from the defaults.
@@ -122,6 +123,16 @@ fn sweep_removes_a_value_only_when_it_is_no_longer_stale() {
     }
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
+}
+
+#[test]
+fn client_that_caches_a_value_learns_when_it_becomes_stale() {
+    let (node, mut client) = shielded("STALE 1h");
+    let (mut caches, _) = Wire::connect_resp3(node.addr());
+    caches.call("CLIENT TRACKING ON BCAST NOLOOP", "+OK\r\n");
+    caches.call("SET page:1 old PX 50", "+OK\r\n");
+    caches.read_until("page:1\r\n");
+    assert_eq!(call::<usize>(&mut client, "DBSIZE"), 1);
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl Hub {
 
     /// Removes all registrations of a connection, at its end and for RESET.
     pub fn forget(&self, session: &mut Session) {
-        if let Some(subscriptions) = session.subscriptions.take() {
+        if let Some(subscriptions) = session.pushes.subscriptions.take() {
             self.channels.forget(session.client.id, &subscriptions);
         }
         self.tracking.disable(session);

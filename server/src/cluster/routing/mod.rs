@@ -5,12 +5,10 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`grace`] | slots that the redirect port still serves after they have moved |
 //! | [`guard`] | keeps a node that was frozen from serving slots that it may have lost |
 //! | [`read_routes`] | which replicas serve reads |
 
 pub mod awaited;
-pub mod grace;
 pub mod guard;
 pub mod read_routes;
 

@@ -126,7 +126,7 @@ fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `READONLY`
 fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.session.reads_copies = true;
+    ctx.session.modes.reads_replicas = true;
     ctx.session.client.facts.lock().is_readonly = true;
     ctx.reply.ok();
     Ok(())
@@ -134,7 +134,7 @@ fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `READWRITE`
 fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.session.reads_copies = false;
+    ctx.session.modes.reads_replicas = false;
     ctx.session.client.facts.lock().is_readonly = false;
     ctx.reply.ok();
     Ok(())

@@ -108,7 +108,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     {
         return Ok(());
     }
-    if !ctx.session.is_authenticated && !ctx.settings.users.default_user().is_open() {
+    if !ctx.session.login.is_authenticated && !ctx.settings.users.default_user().is_open() {
         return Err(CommandError::coded(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
@@ -199,7 +199,7 @@ fn echo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `QUIT`
 fn quit(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.session.closes = true;
+    ctx.session.modes.closes = true;
     ctx.reply.ok();
     Ok(())
 }
@@ -215,10 +215,10 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     let session = &mut *ctx.session;
     session.set_resp(RespVersion::V2);
     session.db = 0;
-    session.no_touch = false;
-    session.reads_copies = false;
+    session.modes.no_touch = false;
+    session.modes.reads_replicas = false;
     session.client.facts.lock().is_readonly = false;
-    session.reply_mode = ReplyMode::On;
+    session.modes.reply_mode = ReplyMode::On;
     session.log_out(&ctx.node.settings.load().users);
     {
         let mut facts = session.client.facts.lock();

@@ -157,17 +157,13 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         };
         (value, entry.deadline_ms())
     });
-    ctx.ks.circumstances.db = to_db;
-    let copied = match source {
-        Some((value, deadline_ms)) if replaces || !ctx.ks.exists(&to) => {
-            ctx.ks.remove(&to);
-            ctx.ks.put_taken(&to, value, deadline_ms);
-            ctx.changed(&to, EventClass::GENERIC, "copy_to");
-            true
-        }
-        _ => false,
-    };
-    ctx.ks.circumstances.db = from_db;
+    let copied = ctx.ks.in_database(to_db, |ks| {
+        let Some((value, deadline_ms)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
+        ks.remove(&to);
+        ks.put_taken(&to, value, deadline_ms);
+        ks.changed(&to, EventClass::GENERIC, "copy_to");
+        true
+    });
     ctx.reply.integer(i64::from(copied));
     Ok(())
 }
@@ -182,16 +178,14 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(SAME_OBJECT);
     }
     let (key, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(1)));
-    ctx.ks.circumstances.db = to_db;
-    let is_taken = ctx.ks.exists(&to);
-    ctx.ks.circumstances.db = from_db;
+    let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
     if let Some((value, deadline_ms)) = moved {
         ctx.changed(&key, EventClass::GENERIC, "move_from");
-        ctx.ks.circumstances.db = to_db;
-        ctx.ks.put_taken(&to, value, deadline_ms);
-        ctx.changed(&to, EventClass::GENERIC, "move_to");
-        ctx.ks.circumstances.db = from_db;
+        ctx.ks.in_database(to_db, |ks| {
+            ks.put_taken(&to, value, deadline_ms);
+            ks.changed(&to, EventClass::GENERIC, "move_to");
+        });
         ctx.reply.integer(1);
     } else {
         ctx.reply.integer(0);

@@ -54,7 +54,7 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Refuses patterns of a user that may not read every key, because they can lead to any key.
 fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (Some(at), Some(user), Some(command)) = (pattern_at(args), &ctx.session.user, lookup(args.get(0))) else {
+    let (Some(at), Some(user), Some(command)) = (pattern_at(args), &ctx.session.login.user, lookup(args.get(0))) else {
         return Ok(());
     };
     if user.may_read_all_keys(&Call::new(command, args, ctx.session.db)) {
@@ -85,7 +85,7 @@ fn store(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, store_at: usize, list: List) {
         }
     } else {
         if ctx.ks.records_effects() {
-            ctx.ks.effect_of_replacing(&key);
+            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
             let mut push: Vec<&[u8]> = vec![b"RPUSH", key.bytes];
             push.extend(list.iter());
             ctx.ks.effect(&key, &push);

@@ -28,7 +28,7 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             check(args)?;
         }
         // The number was determined before the transaction locked its shards.
-        ctx.reply.integer(ctx.session.acknowledged);
+        ctx.reply.integer(ctx.session.remote.acknowledged);
         return Ok(());
     }
     if let Some(slots) = counted_slots(args) {
@@ -45,7 +45,7 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// of other nodes count as slots without replicas, because no node can be asked while a transaction runs. No shard may
 /// be locked.
 pub(crate) fn acknowledged(node: &Node, session: &Session, args: &Args<'_>) -> i64 {
-    match (counted_slots(args), &session.written) {
+    match (counted_slots(args), &session.remote.written) {
         (Some(slots), _) => count(node, slots.into_iter()),
         (None, Some(written)) => count(node, written.iter()),
         (None, None) => 0,

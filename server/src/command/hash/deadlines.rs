@@ -93,7 +93,7 @@ fn expire_fields(
     let deadline_ms = ctx.deadline_ms(expiry);
     let now_ms = ctx.now_ms();
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
-    let is_past = deadline_ms <= now_ms && ctx.ks.expiry_role == ExpiryRole::Owner;
+    let is_past = deadline_ms <= now_ms && ctx.ks.circumstances().role == ExpiryRole::Owner;
     let expire_field = |hash: &mut Hash, field: &[u8]| {
         let old_ms = match hash.deadline(field, now_ms) {
             FieldDeadline::Missing => return Outcome::Missing,
@@ -141,7 +141,7 @@ fn report(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]], outcomes: &[Ou
 /// Reports fields that were deleted because they got a deadline in the past.
 fn report_expired(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) {
     record(ctx, key, &[b"HDEL", key.bytes], fields);
-    ctx.ks.counts.expired_fields += fields.len() as u64;
+    ctx.ks.count_expired(0, fields.len() as u64);
     ctx.changed(key, EventClass::HASH, "hexpired");
     ctx.ks.remove_if_empty::<Hash>(key);
 }
@@ -319,7 +319,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => None,
     };
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
-    let may_be_past = ctx.ks.expiry_role == ExpiryRole::Owner;
+    let may_be_past = ctx.ks.circumstances().role == ExpiryRole::Owner;
     if may_be_past && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms()) {
         delete_fields(ctx, &key, &request.fields)?;
     } else {

@@ -3,6 +3,7 @@
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::{
     key::Key,
+    keyspace::Keyspace,
     observer::EventClass,
     types::hash::{FieldDeadline, FieldValue, Hash},
     util::number::{self, LongDouble},
@@ -25,8 +26,15 @@ pub(super) fn hget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let value = ctx.ks.read_object::<Hash>(&key)?.and_then(|hash| hash.get(args.get(2), now_ms));
-    ctx.reply.optional_bulk(value);
+    reply_field(ctx.ks, &mut ctx.reply, value);
     Ok(())
+}
+
+fn reply_field(ks: &Keyspace<'_>, reply: &mut ReplyWriter<'_>, value: Option<&[u8]>) {
+    if value.is_none() {
+        ks.note_missing_field();
+    }
+    reply.optional_bulk(value);
 }
 
 /// `HMGET key field [field …]`
@@ -37,7 +45,7 @@ pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let fields = args.from(2);
     ctx.reply.array(fields.len());
     for field in fields {
-        ctx.reply.optional_bulk(hash.and_then(|hash| hash.get(field, now_ms)));
+        reply_field(ctx.ks, &mut ctx.reply, hash.and_then(|hash| hash.get(field, now_ms)));
     }
     Ok(())
 }

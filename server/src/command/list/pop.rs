@@ -199,7 +199,7 @@ fn move_element(
         ctx.ks.remove(source);
     }
     // A move counts as one change.
-    ctx.ks.counts.changes -= 1;
+    ctx.ks.forget_change();
     ctx.changed(source, EventClass::LIST, from.pop_event());
     if was_last {
         ctx.ks.event(source, EventClass::GENERIC, "del");

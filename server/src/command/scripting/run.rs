@@ -21,6 +21,7 @@ use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyWriter, RespVersion},
 };
+use rondache_store::keyspace::{Busy, Shards};
 use rondache_store::{SHARDS, util::number};
 
 use crate::{
@@ -301,7 +302,7 @@ fn run(
         resp: RespVersion::V2,
         reads_only: callee.reads_only || callee.flags.contains(ScriptFlags::NO_WRITES),
         allows_oom: callee.flags.contains(ScriptFlags::ALLOW_OOM),
-        user: ctx.session.user.as_ref().filter(|user| !user.is_unrestricted()).cloned(),
+        user: ctx.session.login.user.as_ref().filter(|user| !user.is_unrestricted()).cloned(),
         is_clustered,
         slot: keys().next(),
         declared,
@@ -345,10 +346,7 @@ fn run(
 /// # Errors
 /// Another script has held a shard for too long.
 fn hold_all(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    ctx.ks.gives_up = true;
-    ctx.ks.hold_all();
-    ctx.ks.gives_up = false;
-    if ctx.ks.take_given_up() { Err(ctx.node.scripts.busy.refusal_of_shard()) } else { Ok(()) }
+    ctx.ks.lock(Shards::All).map_err(|Busy| ctx.node.scripts.busy.refusal_of_shard())
 }
 
 /// Restores the client's database. The script may have called SELECT.
@@ -357,7 +355,7 @@ fn select(ctx: &mut Ctx<'_, '_>, db: usize) {
         ctx.session.db = db;
         ctx.session.client.facts.lock().db = db;
     }
-    ctx.ks.circumstances.db = db;
+    ctx.ks.select(db);
 }
 
 /// An error for a script that called a command it may not call.

@@ -224,16 +224,14 @@ fn stringmatch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `DEBUG DIGEST`: equal content gives an equal digest, whatever its encoding and order.
 fn digest_all(ctx: &mut Ctx<'_, '_>) {
-    let selected = ctx.ks.circumstances.db;
     let now_ms = ctx.ks.now_ms();
     let mut digest = 0;
     for db in 0..DATABASES {
-        ctx.ks.circumstances.db = db;
+        ctx.ks.select(db);
         ctx.ks.for_each_entry(|entry| {
             digest ^= digest_parts(&[&db.to_le_bytes(), entry.key(), &digest_value(entry, now_ms).to_le_bytes()]);
         });
     }
-    ctx.ks.circumstances.db = selected;
     ctx.reply.simple(&digest_text(digest));
 }
 
@@ -312,17 +310,12 @@ fn protocol(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `DEBUG RELOAD [NOSAVE] [NOFLUSH] [MERGE]`: rebuilds every value from its serialized form, like a server that loads a
 /// snapshot, but without a file. So the options have no effect.
 fn reload(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    let selected = ctx.ks.circumstances.db;
     for db in 0..DATABASES {
-        ctx.ks.circumstances.db = db;
+        ctx.ks.select(db);
         for name in key_names(ctx) {
-            if let Err(error) = rebuild(ctx, &name) {
-                ctx.ks.circumstances.db = selected;
-                return Err(error);
-            }
+            rebuild(ctx, &name)?;
         }
     }
-    ctx.ks.circumstances.db = selected;
     ctx.reply.ok();
     Ok(())
 }

@@ -273,7 +273,7 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let node = ctx.node;
     let sum = |of: &dyn Fn(&WorkerStats) -> u64| node.stats.sum(of);
     // The counts of the present batch are not in the worker's counters yet.
-    let batch = ctx.ks.counts;
+    let batch = ctx.ks.counts();
     report.field("total_connections_received", node.stats.connections.load(Relaxed));
     report.field("total_commands_processed", sum(&|worker| worker.executed.get()));
     report.field("instantaneous_ops_per_sec", node.rates.commands.load(Relaxed));

@@ -76,7 +76,7 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
     };
     let flushed = ctx.ks.flush(db);
     let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
-    if ctx.ks.forwarded.is_some() && !is_whole {
+    if ctx.ks.circumstances().write_id.is_some() && !is_whole {
         // The entry node needs the flushed slots, to detect one that moved meanwhile and was missed.
         ctx.reply.bulk(flushed.slots());
     } else {
@@ -122,7 +122,7 @@ fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("nothing is kept on disk here, so SHUTDOWN SAVE cannot be done; use NOSAVE"));
     }
     tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
-    ctx.session.closes = true;
+    ctx.session.modes.closes = true;
     if asks("now") {
         ctx.node.shutdown.cancel();
     } else {

@@ -195,7 +195,7 @@ fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
 
 /// The sources may belong to other slots, which this slot's replicas may not have. So the effect contains the members.
 fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, result: &Set) {
-    ctx.ks.effect_of_replacing(key);
+    ctx.ks.effect(key, &[b"DEL", key.bytes]);
     let members: Vec<Vec<u8>> = result.iter().map(|item| item.to_vec()).collect();
     let words = [&b"SADD"[..], key.bytes];
     let effect: Vec<&[u8]> = words.into_iter().chain(members.iter().map(Vec::as_slice)).collect();

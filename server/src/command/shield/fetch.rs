@@ -68,8 +68,8 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fetch = parse(args)?;
     ctx.ks.read(&key);
-    if !ctx.waiting.is_atomic() && ctx.ask_owner(&key) {
-        return Ok(());
+    if !ctx.waiting.is_atomic() {
+        ctx.require_owner(&key)?;
     }
     let verdict = if ctx.waiting.is_atomic() { None } else { ctx.ks.fetch(&key, ctx.reader(), fetch) };
     note_verdict(ctx, &key, verdict);

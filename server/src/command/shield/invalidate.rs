@@ -25,7 +25,8 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     }
     // Nothing is read from a client between two steps. So the number of its bytes names its request.
     let client = &ctx.session.client;
-    let id = ctx.ks.forwarded.map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
+    let id =
+        ctx.ks.circumstances().write_id.map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
     let walks = &ctx.node.invalidations;
     walks.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
     let begun = walks.remove(&id).map(|(_, (walk, _))| walk).filter(|walk| walk.prefix() == prefix);
@@ -34,7 +35,7 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         walks.insert(id, (walk, now_ms));
         return Err(CommandError::Pending);
     }
-    if ctx.ks.forwarded.is_some() && ctx.ks.database().whole_slot().is_none() {
+    if ctx.ks.circumstances().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
         // The entry node needs the slots, to detect one that moved meanwhile and was missed.
         ctx.reply.bulk(&Vec::from_iter(walk.slots().chain(walk.deleted().to_le_bytes())));
     } else {

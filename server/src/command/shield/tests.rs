@@ -105,7 +105,9 @@ fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
 
 #[test]
 fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
-    for deletion in ["DEL page:1", "UNLINK page:1", "GETDEL page:1", "EXPIRE page:1 0", "INVALIDATE page:"] {
+    for deletion in
+        ["DEL page:1", "UNLINK page:1", "GETDEL page:1", "EXPIRE page:1 0", "INVALIDATE page:", "SET page:1 new XX"]
+    {
         let mut harness = shielded("");
         harness.run("GET page:1");
         harness.now_ms += 500;
@@ -367,11 +369,30 @@ fn every_read_of_a_missing_key_may_begin_a_load() {
 #[test]
 fn lease_follows_the_loads_of_hashes() {
     let mut harness = shielded("");
-    for (pause_ms, line) in [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")] {
+    for (pause_ms, line) in
+        [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")]
+    {
         harness.now_ms += pause_ms;
         harness.run(line);
     }
     assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
+}
+
+#[test]
+fn read_of_a_missing_field_may_begin_a_load() {
+    let mut harness = shielded("");
+    ["HSET page:1 a 1", "HGET page:1 b", "DEL page:1", "HSET page:1 b old"]
+        .iter()
+        .for_each(|line| drop(harness.run(line)));
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 9000);
+}
+
+#[test]
+fn value_that_the_origin_has_lost_does_not_come_back() {
+    let mut harness = with_stale_value();
+    let token = token(&mut harness, "page:1");
+    assert_eq!(harness.run(&format!("RELEASE page:1 {token} ABSENT 1")), ":1|");
+    assert_eq!([harness.run("FETCH page:1"), harness.run("DBSIZE")], ["*3|$-1|$-1|:1000|", ":1|"]);
 }
 
 #[test]
@@ -473,13 +494,14 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
         harness.run(&format!("SELECT {db}"));
         (0..3000).for_each(|number| drop(harness.run(&format!("MSET gone:{number} v"))));
         ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
-        let token = token(&mut harness, "gone:new");
+        let (token, other) = (token(&mut harness, "gone:new"), token(&mut harness, "other"));
         assert_eq!([harness.run("INVALIDATE gone:"), finish(&mut harness, "INVALIDATE gone:")], [PENDING, ":3001|"]);
         assert_eq!(harness.run(&format!("FILL gone:new {token} old")), NIL);
+        assert_eq!(harness.run(&format!("FILL other {other} v")), "+OK|");
         harness.run("SET page:1 v EX 100");
-        assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "its load is under another rule");
+        assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "it has another prefix");
         assert_eq!(harness.effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
-        assert_eq!(harness.run("DBSIZE"), ":2|");
+        assert_eq!(harness.run("DBSIZE"), ":3|");
         assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
     }
 }

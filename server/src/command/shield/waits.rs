@@ -23,7 +23,7 @@ impl Ctx<'_, '_> {
 
     /// The client of the running read.
     pub(crate) fn reader(&self) -> ReadingClient {
-        let reader = self.ks.reader;
+        let reader = self.ks.circumstances().reader;
         let has_waited_enough =
             self.session.read_wait.is_over || u64::from(reader.waited_ms) >= self.load_wait_ms_max();
         if has_waited_enough { ReadingClient { patience: Patience::None, ..reader } } else { reader }
@@ -32,7 +32,7 @@ impl Ctx<'_, '_> {
     /// Whether the read has already waited for a load.
     #[inline]
     pub(crate) fn has_waited(&self) -> bool {
-        self.waiting == Waiting::Served || self.ks.reader.waited_ms > 0
+        self.waiting == Waiting::Served || self.ks.circumstances().reader.waited_ms > 0
     }
 
     /// Lets the client wait for a value that another client is loading. The handler must return the result.
@@ -41,7 +41,7 @@ impl Ctx<'_, '_> {
     /// [`CommandError::Pending`], if the read is one of several.
     pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) -> CommandResult {
         self.ks.forget_lookups(0, 1);
-        if self.ks.reader.patience != Patience::Blocks {
+        if self.ks.circumstances().reader.patience != Patience::Blocks {
             return Err(CommandError::Pending);
         }
         self.blocked = Some(BlockSpec {
@@ -56,25 +56,32 @@ impl Ctx<'_, '_> {
         Ok(())
     }
 
-    /// Called after each command that takes no lease. A client that has found a key missing may load it, and a write of a
+    /// Called after each command. A client that has found a key missing may load it, and a write of a
     /// hash may be the end of such a load.
     #[inline]
-    pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) {
-        let has_missed = self.ks.take_missed() && self.spec.flags.contains(Flags::READONLY);
+    pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
+        let has_missed =
+            self.ks.take_missed() && self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
         match self.spec.group {
             Group::Hash if changed => self.ks.protect_hash(&self.key(args, 1)),
-            Group::String | Group::Hash | Group::Generic if has_missed => self.note_misses(args),
+            Group::String | Group::Hash | Group::Generic if has_missed => return self.note_misses(args),
             _ => {}
         }
+        Ok(())
     }
 
     #[cold]
-    fn note_misses(&mut self, args: &Args<'_>) {
+    fn note_misses(&mut self, args: &Args<'_>) -> CommandResult {
         for found in keys_of(self.spec, args.len(), |index| args.get(index)).unwrap_or_default() {
             let key = self.key(args, found.index);
-            if self.settings.shield.protecting(key.bytes).is_some() && !self.ks.exists(&key) && !self.ask_owner(&key) {
+            let is_missed = self.spec.group == Group::Hash || !self.ks.exists(&key);
+            if is_missed && self.settings.shield.protecting(key.bytes).is_some() {
+                if !self.waiting.is_atomic() {
+                    self.require_owner(&key)?;
+                }
                 self.ks.note_miss(&key, false);
             }
         }
+        Ok(())
     }
 }

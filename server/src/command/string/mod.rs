@@ -226,9 +226,9 @@ fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             Ok(is_hit) => hits += u64::from(is_hit),
             // A key of another type counts as missing.
             Err(CommandError::WrongType(_)) => ctx.reply.null(),
-            Err(pending) => {
+            Err(runs_again) => {
                 ctx.ks.forget_lookups(hits, index as u64 - 1 - hits);
-                return Err(pending);
+                return Err(runs_again);
             }
         }
     }

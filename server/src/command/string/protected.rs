@@ -21,7 +21,7 @@ use crate::{
 /// Replies to a read of a key that is missing or near its end. Returns whether the client has got a live value.
 #[cold]
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
-    match decide(ctx, key) {
+    match decide(ctx, key)? {
         None => return Ok(reply_found(ctx, key, false)?.is_some()),
         Some(Verdict::Value) => return Ok(reply_found(ctx, key, true)?.is_some() && ctx.ks.exists(key)),
         Some(Verdict::Wait(wait_ms)) => ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?,
@@ -46,20 +46,20 @@ pub(crate) fn reply_found(
 }
 
 /// Decides what a client gets. `None`: what is there.
-fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Option<Verdict> {
-    ctx.settings.shield.protecting(key.bytes)?;
+fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<Verdict>, CommandError> {
+    if ctx.settings.shield.protecting(key.bytes).is_none() {
+        return Ok(None);
+    }
     if ctx.waiting.is_atomic() {
         if !ctx.ks.exists(key) {
             ctx.ks.note_miss(key, true);
         }
-        return None;
+        return Ok(None);
     }
-    if ctx.ask_owner(key) {
-        return None;
-    }
+    ctx.require_owner(key)?;
     let verdict = ctx.ks.read_protected(key, ctx.reader());
     note_verdict(ctx, key, verdict);
-    verdict
+    Ok(verdict)
 }
 
 /// Records what the shield has decided for a read. A client with a lease must not wait, because others wait for it.

@@ -33,7 +33,7 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let options = SetOptions::parse(args, 3)?;
-    if options.marks.is_some() && ctx.ks.expiry_role == ExpiryRole::Owner {
+    if options.marks.is_some() && ctx.ks.circumstances().role == ExpiryRole::Owner {
         return Err(CommandError::Syntax);
     }
     let expiry = options.expiry(ctx)?;
@@ -154,6 +154,10 @@ fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
 
 /// Whether the key fulfils SET's condition.
 pub(super) fn holds(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, condition: Condition<'_>) -> Result<bool, CommandError> {
+    if matches!(condition, Condition::Present | Condition::Equals(_)) && ctx.ks.is_shielding() && !ctx.ks.exists(key) {
+        // The writer has changed the origin, and another client may be loading the old value.
+        ctx.ks.note_removal(key);
+    }
     Ok(match condition {
         Condition::None => true,
         Condition::Absent => is_absent(ctx, key),

@@ -439,7 +439,7 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str
 }
 
 fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
-    ctx.ks.effect_of_replacing(key);
+    ctx.ks.effect(key, &[b"DEL", key.bytes]);
     let mut entries = set.iter();
     while entries.len() > 0 {
         let chunk: Vec<_> =

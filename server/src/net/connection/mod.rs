@@ -7,10 +7,12 @@
 //! 4. What the socket does not accept is kept. Until it is sent, no further request of this connection is executed, so
 //!    a client that does not read its replies cannot use more and more memory.
 //!
-//! `handshake` begins a connection with TLS. `receiving` handles long arguments, and `waiting` blocked commands.
+//! `handshake` begins a connection with TLS. `receiving` handles long arguments, `remote` requests for other nodes, and
+//! `waiting` commands that are blocked or delayed.
 
 mod handshake;
 mod receiving;
+mod remote;
 mod waiting;
 
 use std::{
@@ -18,40 +20,25 @@ use std::{
     io,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::BufMut;
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
-use rondache_store::keyspace::{Circumstances, Keyspace};
 
-use self::{
-    receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg},
-    waiting::READ_WHILE_BLOCKED_MAX,
-};
+use self::receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg};
 use super::{housekeeping, listener::Accepted, standin, transport::Transport, unsent::Unsent};
 use crate::{
-    acl::{call::Call, log::Context as Where},
     clients::{client::Client, mailbox::CloseReason, session::Session, transaction::forget_watch},
-    command::registry,
     config::settings::OutputLimit,
-    node::{
-        Node,
-        blocked::{Blocked, UNBLOCKED},
-        withheld::{self, Withheld},
-    },
+    node::Node,
     remote::{
-        batch::RemoteBatch,
-        entry::{Entry, Progress},
+        entry::Entry,
         links::RemoteBatchKey,
-        socket::start_tasks,
         worker::{READ_BUF_LEN, Worker, with_worker},
     },
-    request::{
-        args::{Args, LongArg},
-        keys::Slots,
-    },
-    session::batch::{BatchEnd, BatchMode, Input},
+    request::args::LongArg,
+    session::batch::{BatchEnd, BatchMode, Delay, Input},
     system::clock,
 };
 
@@ -84,24 +71,8 @@ pub(crate) struct Connection {
     counted_bytes: usize,
     /// Whether the node is shutting down. Then only replies are still sent.
     is_draining: bool,
-    /// The next step when the remote requests that the connection waits for have their replies.
-    after_remote: Turn,
-}
-
-/// The next step after a turn.
-enum Turn {
-    Wait,
-    Write,
-    Block(Blocked),
-    /// Wait, because CLIENT PAUSE delays the next command.
-    Pause,
-    /// Wait for this time, and run the next command again.
-    Pending(Duration),
-    /// Wait, because the process was frozen. The node must first find out whether it still owns its slots.
-    Frozen,
-    /// Wait for the replies of other nodes. Then do what [`Connection::after_remote`] says.
-    Elsewhere(RemoteBatchKey),
-    End,
+    /// The remote requests of the last batch. Their replies are awaited before anything else.
+    remote: Option<RemoteBatchKey>,
 }
 
 impl Connection {
@@ -132,7 +103,7 @@ impl Connection {
             has_more: false,
             counted_bytes: 0,
             is_draining: false,
-            after_remote: Turn::Wait,
+            remote: None,
         })
     }
 
@@ -147,49 +118,31 @@ impl Connection {
     async fn serve(&mut self) {
         loop {
             self.session.client.awaits_replies.store(false, Ordering::Relaxed);
-            let mut turn = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await;
+            let mut end = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await;
             self.session.client.awaits_replies.store(true, Ordering::Relaxed);
-            if let Turn::Elsewhere(remote) = turn {
-                if !self.wait_elsewhere(remote).await {
-                    break;
-                }
-                turn = std::mem::replace(&mut self.after_remote, Turn::Wait);
+            if let Some(key) = self.remote.take()
+                && !self.wait_for_remote(key, &mut end).await
+            {
+                return;
             }
-            match turn {
-                Turn::Wait | Turn::Elsewhere(_) => {}
-                Turn::Write => {
-                    if !self.write_unsent().await {
-                        break;
-                    }
-                }
-                Turn::Block(blocked) => {
-                    if !self.write_unsent().await || !self.wait_blocked(blocked).await {
-                        break;
-                    }
-                }
-                Turn::Pause => {
-                    if !self.write_unsent().await || !self.wait_paused().await {
-                        break;
-                    }
-                }
-                Turn::Pending(pause) => {
-                    if !self.write_unsent().await {
-                        break;
-                    }
-                    self.wait_pending(pause).await;
-                }
-                Turn::Frozen => self.node.cluster.guard.wait_open().await,
-                Turn::End => {
-                    self.write_unsent().await;
-                    break;
-                }
+            if !self.unsent.is_empty() && !self.write_unsent().await {
+                return;
+            }
+            let goes_on = match end {
+                BatchEnd::Drained | BatchEnd::Flush => true,
+                BatchEnd::Blocked(blocked) => self.wait_blocked(blocked).await,
+                BatchEnd::Before(delay) => self.wait_for(delay).await,
+                BatchEnd::Close => false,
+            };
+            if !goes_on {
+                return;
             }
         }
     }
 
     /// One turn: takes messages, reads once, executes the complete requests, and sends the replies. Pending if there is
     /// neither input nor a message.
-    fn poll_turn(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<Turn> {
+    fn poll_turn(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<BatchEnd> {
         let mut out = std::mem::take(&mut worker.out);
         let mut read_buf = std::mem::take(&mut worker.read_buf);
         out.clear();
@@ -209,13 +162,13 @@ impl Connection {
         worker: &mut Worker,
         read_buf: &mut [u8],
         out: &mut Vec<u8>,
-    ) -> Poll<Turn> {
+    ) -> Poll<BatchEnd> {
         if let Some(reason) = self.take_mail(out) {
             return Poll::Ready(self.finish(worker, reason, out));
         }
         let turn = self.read_and_execute(cx, worker, read_buf, out);
         self.node.hub.tracking.flush();
-        if let Poll::Ready(Turn::Elsewhere(remote)) = turn {
+        if let Some(remote) = self.remote {
             // The replies of this node wait for those of other nodes.
             worker.links.remote(remote).into_iter().for_each(|remote| std::mem::swap(&mut remote.local, out));
             return turn;
@@ -227,15 +180,15 @@ impl Connection {
         if !out.is_empty() && (self.is_over_limit(worker, out.len()) || !self.send(worker, out)) {
             self.unsent.clear();
             worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
-            return Poll::Ready(Turn::End);
+            return Poll::Ready(BatchEnd::Close);
         }
         match turn {
-            Poll::Ready(Turn::Wait) | Poll::Pending if !self.unsent.is_empty() => Poll::Ready(Turn::Write),
+            Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
             // There are more messages than are taken at once.
-            Poll::Pending if self.session.client.mailbox.is_filled() => Poll::Ready(Turn::Wait),
+            Poll::Pending if self.session.client.mailbox.is_filled() => Poll::Ready(BatchEnd::Drained),
             // The registered waker is always that of this task, and stays until it is used.
             Poll::Pending if self.session.client.mailbox.is_armed() => Poll::Pending,
-            Poll::Pending if self.session.client.mailbox.register(cx.waker()) => Poll::Ready(Turn::Wait),
+            Poll::Pending if self.session.client.mailbox.register(cx.waker()) => Poll::Ready(BatchEnd::Drained),
             ready => ready,
         }
     }
@@ -246,7 +199,7 @@ impl Connection {
         worker: &mut Worker,
         read_buf: &mut [u8],
         out: &mut Vec<u8>,
-    ) -> Poll<Turn> {
+    ) -> Poll<BatchEnd> {
         if self.has_more {
             self.has_more = false;
             return Poll::Ready(self.execute_pending(worker, out));
@@ -260,7 +213,7 @@ impl Connection {
         let read_buf = if self.had_long_arg && has_direct_reads { &mut read_buf[..FIRST_READ_LEN] } else { read_buf };
         let read = if is_fresh { self.poll_read_into(cx, read_buf) } else { self.poll_read_more(cx) };
         let len = match std::task::ready!(read) {
-            Ok(0) | Err(_) => return Poll::Ready(Turn::End),
+            Ok(0) | Err(_) => return Poll::Ready(BatchEnd::Close),
             Ok(len) => len,
         };
         self.count_received(worker, len);
@@ -276,8 +229,8 @@ impl Connection {
     }
 
     fn count_received(&self, worker: &Worker, len: usize) {
-        worker.runner.stats.reads.add(1);
-        worker.runner.stats.bytes_in.add(len as u64);
+        worker.runner.tools.stats.reads.add(1);
+        worker.runner.tools.stats.bytes_in.add(len as u64);
         Client::add(&self.session.client.bytes_in, len as u64);
     }
 
@@ -291,7 +244,7 @@ impl Connection {
         }
     }
 
-    fn execute_pending(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> Turn {
+    fn execute_pending(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> BatchEnd {
         let mut pending = std::mem::take(&mut self.pending);
         let mut from = 0;
         worker.runner.batch.long = self.long_arg.take();
@@ -308,7 +261,7 @@ impl Connection {
         }
         if self.pending.len() > worker.runner.settings.query_buffer_len_max {
             tracing::warn!(client = self.session.client.id, "closing a client that reached the query buffer limit");
-            return Turn::End;
+            return BatchEnd::Close;
         }
         turn
     }
@@ -329,7 +282,7 @@ impl Connection {
         }
     }
 
-    fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
+    fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> BatchEnd {
         // If a command is held up by a script, the stand-in must not answer the requests behind it.
         self.session.client.awaits_replies.store(true, Ordering::Relaxed);
         worker.runner.settings.refresh(&self.node.settings);
@@ -337,23 +290,28 @@ impl Connection {
         standin::catch_up(&self.node, &mut self.session);
         self.session.client.active_ms.store(clock::unix_ms(), Ordering::Relaxed);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
-        if self.node.cluster.routing.is_clustered() {
-            return self.execute_clustered(worker, buf, from, out);
-        }
-        let input = Input { parser: &mut self.parser, buf, from };
-        let end = worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone);
-        self.turn_after(end)
-    }
-
-    fn turn_after(&mut self, end: Option<BatchEnd>) -> Turn {
-        self.has_more = !matches!(end, Some(BatchEnd::Drained | BatchEnd::Close) | None);
-        match end {
-            Some(BatchEnd::Drained | BatchEnd::Flush) => Turn::Wait,
-            Some(BatchEnd::Blocked(blocked)) => Turn::Block(blocked),
-            Some(BatchEnd::Paused) => Turn::Pause,
-            Some(BatchEnd::Pending(pause)) => Turn::Pending(pause),
-            Some(BatchEnd::Close) | None => Turn::End,
-        }
+        let end = if !self.node.cluster.routing.is_clustered() {
+            let input = Input { parser: &mut self.parser, buf, from };
+            worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
+        } else if self.node.cluster.guard.may_run(clock::boot_ms()) {
+            let end;
+            (end, self.remote) = Entry::new(&self.node, &mut self.session, worker).collect(
+                &mut self.parser,
+                buf,
+                from,
+                out,
+                Instant::now,
+            );
+            if self.remote.is_none() {
+                self.release_if_done(worker);
+            }
+            end
+        } else {
+            self.parser.restart();
+            BatchEnd::Before(Delay::Thaw)
+        };
+        self.has_more = !matches!(end, BatchEnd::Drained | BatchEnd::Close);
+        end
     }
 
     fn take_mail(&mut self, out: &mut Vec<u8>) -> Option<CloseReason> {
@@ -363,20 +321,20 @@ impl Connection {
         self.session.client.mailbox.take(out)
     }
 
-    fn finish(&mut self, worker: &mut Worker, reason: CloseReason, out: &[u8]) -> Turn {
+    fn finish(&mut self, worker: &mut Worker, reason: CloseReason, out: &[u8]) -> BatchEnd {
         tracing::debug!(client = self.session.client.id, ?reason, "closing a connection");
         self.unsent.append(out, worker.runner.long.as_mut());
         if reason == CloseReason::Shutdown {
             // Commands that were executed get their replies. The worker waits for that, up to a limit.
             self.is_draining = true;
-            return Turn::End;
+            return BatchEnd::Close;
         }
         if reason != CloseReason::OutputLimit {
             // The socket accepts most of a last message at once. The connection is closed anyway.
             let _ = self.unsent.send(&self.transport);
         }
         self.unsent.clear();
-        Turn::End
+        BatchEnd::Close
     }
 
     /// Sends what the socket accepts at once, and keeps the rest. Returns `false` if the connection is closed.
@@ -403,8 +361,8 @@ impl Connection {
     }
 
     fn count_sent(&self, worker: &Worker, sent: usize) {
-        worker.runner.stats.writes.add(1);
-        worker.runner.stats.bytes_out.add(sent as u64);
+        worker.runner.tools.stats.writes.add(1);
+        worker.runner.tools.stats.bytes_out.add(sent as u64);
         Client::add(&self.session.client.bytes_out, sent as u64);
     }
 
@@ -478,12 +436,10 @@ impl Connection {
 
     /// Removes the client's state at other nodes and in the store.
     fn close(&mut self, worker: &mut Worker) {
-        if self.session.is_held_elsewhere {
+        if self.session.remote.is_held {
             worker.links.release(self.session.client.id);
         }
-        let circumstances = Circumstances { db: 0, now_ms: clock::unix_ms(), client_id: 0, touch: false };
-        let mut ks = Keyspace::new(&self.node.store, &self.node.hub, circumstances);
-        crate::clients::transaction::forget_watch(&mut self.session, &mut ks);
+        forget_watch(&mut self.session, &mut self.node.keyspace());
     }
 }
 
@@ -497,256 +453,6 @@ impl Drop for Connection {
         standin::forget(&self.session.client);
         self.node.hub.forget(&mut self.session);
         self.node.clients.remove(self.session.client.id);
-    }
-}
-
-/// An event while a connection waits for its remote requests.
-enum Event {
-    /// The replies were sent. `false`: the connection is closed.
-    Done(bool),
-    /// This node's own writes must first be acknowledged by replicas.
-    Confirm(Vec<Withheld>),
-    /// The first replies must be sent.
-    Partial,
-    /// The wait of a blocking command must end, with an error or like its timeout.
-    Unblock(bool),
-    /// The client has sent something, or there is a message for it.
-    Input,
-}
-
-/// How a connection waits for its remote requests.
-#[derive(Default)]
-struct RemoteWait {
-    is_blocking: bool,
-    /// See [`RemoteBatch::reads`].
-    yields_to_input: bool,
-    /// Whether the owner was told that the client is killed.
-    is_killed: bool,
-}
-
-impl RemoteWait {
-    fn of(remote: &RemoteBatch) -> Self {
-        Self { is_blocking: remote.may_take_long(), yields_to_input: remote.reads.is_some(), is_killed: false }
-    }
-}
-
-impl Connection {
-    /// Executes a batch on a node that is in a cluster.
-    fn execute_clustered(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> Turn {
-        if !self.node.cluster.guard.may_run(clock::boot_ms()) {
-            // The process was frozen. The node must first find out whether it still owns its slots.
-            (self.has_more, self.after_remote) = (true, Turn::Wait);
-            self.parser.restart();
-            return Turn::Frozen;
-        }
-        let mut entry = Entry::new(&self.node, &mut self.session, worker);
-        let (end, remote) = entry.collect(&mut self.parser, buf, from, out, Instant::now);
-        let turn = self.turn_after(end);
-        let Some(remote) = remote else {
-            self.release_if_done(worker);
-            return turn;
-        };
-        self.after_remote = turn;
-        Turn::Elsewhere(remote)
-    }
-
-    /// Waits until every request of the batch has its reply, and sends the replies. Returns `false` if the connection
-    /// is closed.
-    async fn wait_elsewhere(&mut self, key: RemoteBatchKey) -> bool {
-        let client = self.session.client.clone();
-        let mut wait =
-            with_worker(|worker| worker.links.remote(key).map(|remote| RemoteWait::of(remote))).unwrap_or_default();
-        if wait.is_blocking {
-            client.begin_wait_elsewhere();
-        }
-        let is_alive = loop {
-            let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
-            let event = poll_fn(|cx| with_worker(|worker| self.poll_event(cx, worker, key, &mut wait, may_read))).await;
-            let goes_on = match event {
-                Event::Done(is_alive) => break is_alive,
-                Event::Confirm(mut withheld) => {
-                    withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
-                    with_worker(|worker| {
-                        worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&withheld))
-                    });
-                    true
-                }
-                Event::Partial => self.send_ready(key).await,
-                Event::Unblock(with_error) => {
-                    with_worker(|worker| match worker.links.remote(key) {
-                        Some(remote) if remote.wait.is_some() => remote.end_wait(with_error),
-                        Some(remote) if remote.first_ready.is_some() => remote.stop_probing(with_error),
-                        _ => worker.links.unblock(client.id, with_error),
-                    });
-                    true
-                }
-                Event::Input => self.take_input_while_blocked(may_read).await,
-            };
-            if !goes_on {
-                break false;
-            }
-        };
-        with_worker(|worker| drop(worker.links.remove(key)));
-        is_alive && (self.unsent.is_empty() || self.write_unsent().await) && !self.session.closes
-    }
-
-    fn poll_event(
-        &mut self,
-        cx: &mut Context<'_>,
-        worker: &mut Worker,
-        key: RemoteBatchKey,
-        wait: &mut RemoteWait,
-        may_read: bool,
-    ) -> Poll<Event> {
-        let client = &self.session.client;
-        // Register first, then check. Otherwise an event in between would be missed.
-        let has_mail = wait.is_blocking && client.mailbox.register(cx.waker());
-        if has_mail && client.mailbox.is_killed() {
-            // The connection stays until the owner has ended the wait, so that an element which it has taken meanwhile
-            // still reaches the client.
-            if worker.links.remote(key).is_none_or(|remote| remote.has_waiting()) {
-                return Poll::Ready(Event::Done(false));
-            }
-            if !std::mem::replace(&mut wait.is_killed, true) {
-                return Poll::Ready(Event::Unblock(true));
-            }
-            return self.poll_remote(cx, worker, key);
-        }
-        if let ready @ Poll::Ready(_) = self.poll_remote(cx, worker, key) {
-            return ready;
-        }
-        if wait.yields_to_input && self.transport.poll_more(cx).is_ready() {
-            wait.yields_to_input = false;
-            worker.links.hurry(key, self.session.client.id);
-            cx.waker().wake_by_ref();
-        }
-        if !wait.is_blocking {
-            return Poll::Pending;
-        }
-        if let Some(with_error) = self.session.client.take_unblock() {
-            return Poll::Ready(Event::Unblock(with_error));
-        }
-        if self.is_denied_now(worker, key) {
-            return Poll::Ready(Event::Unblock(true));
-        }
-        let has_input = has_mail || may_read && self.transport.poll_readable(cx).is_ready();
-        if has_input { Poll::Ready(Event::Input) } else { Poll::Pending }
-    }
-
-    /// Sends the first replies of a batch. The time that the client takes for them does not count against the deadline.
-    async fn send_ready(&mut self, key: RemoteBatchKey) -> bool {
-        let began = Instant::now();
-        let is_sent = with_worker(|worker| {
-            let mut out = Vec::new();
-            worker.links.remote(key).into_iter().for_each(|remote| remote.take_ready(&mut out));
-            !self.is_over_limit(worker, out.len()) && self.send(worker, &out)
-        });
-        self.note_buffers();
-        let is_sent = is_sent && self.write_unsent().await;
-        with_worker(|worker| {
-            let deadline = worker.links.remote(key).and_then(|remote| remote.deadline.as_mut());
-            deadline.into_iter().for_each(|deadline| *deadline += began.elapsed());
-        });
-        is_sent
-    }
-
-    /// Whether the client's user has just lost the permission for the command that waits at another node.
-    fn is_denied_now(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
-        worker.runner.settings.refresh(&self.node.settings);
-        if !self.session.follow(&worker.runner.settings.users) {
-            return false;
-        }
-        let (Some(user), Some(remote)) = (&self.session.user, worker.links.remote(key)) else { return false };
-        // A command that may block is the only one of its batch.
-        let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
-        let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
-        let args = remote.first_ready.as_ref().map_or(Args::new(request, &ranges), |waiting| waiting.args());
-        let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
-        let call = Call::new(command.index, &args, self.session.db);
-        let Err(denial) = user.check(&call) else { return false };
-        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.shown());
-        true
-    }
-
-    fn poll_remote(&mut self, cx: &mut Context<'_>, worker: &mut Worker, key: RemoteBatchKey) -> Poll<Event> {
-        let node = self.node.clone();
-        let mut entry = Entry::new(&node, &mut self.session, worker);
-        let progress = entry.go_on(key, Instant::now());
-        if let Some(blocked) = entry.came_home.take() {
-            self.after_remote = Turn::Block(blocked);
-        }
-        start_tasks(&node, worker);
-        match progress {
-            Progress::Gone => Poll::Ready(Event::Done(false)),
-            Progress::Written(withheld) => Poll::Ready(Event::Confirm(withheld)),
-            Progress::Partial => Poll::Ready(Event::Partial),
-            Progress::Through => Poll::Ready(Event::Done(self.finish_remote(worker, key))),
-            Progress::Waiting => {
-                match worker.links.remote(key).map(|remote| &mut remote.waker) {
-                    Some(Some(waker)) => waker.clone_from(cx.waker()),
-                    Some(none) => *none = Some(cx.waker().clone()),
-                    None => {}
-                }
-                Poll::Pending
-            }
-        }
-    }
-
-    /// Sends the replies of a complete batch.
-    fn finish_remote(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
-        let Some(remote) = worker.links.remove(key) else { return false };
-        let mut out = std::mem::take(&mut worker.out);
-        out.clear();
-        let is_straight = remote.is_straight();
-        if !is_straight {
-            remote.assemble(&mut out);
-        }
-        let mut replies = if is_straight { remote.replies.as_slice() } else { &out };
-        if self.session.client.mailbox.is_killed() {
-            replies = replies.strip_suffix(UNBLOCKED).unwrap_or(replies);
-        }
-        if remote.keeps_watch {
-            self.forget_watch();
-        }
-        if let Some(db) = remote.selected_db() {
-            self.session.db = db;
-            self.session.client.facts.lock().db = db;
-        }
-        self.session.note_written(&remote.written);
-        // Before the reply is sent. After it the client may block again, and a CLIENT UNBLOCK must then end that new
-        // wait.
-        self.session.client.end_wait_elsewhere();
-        let is_sent = replies.is_empty() || !self.is_over_limit(worker, replies.len()) && self.send(worker, replies);
-        if !is_sent {
-            self.unsent.clear();
-        }
-        if out.capacity() <= OUT_KEPT_MAX {
-            worker.out = out;
-        }
-        self.note_buffers();
-        worker.links.give_back(remote);
-        self.release_if_done(worker);
-        is_sent
-    }
-
-    /// Ends the watch after its transaction.
-    fn forget_watch(&mut self) {
-        let circumstances = Circumstances {
-            db: self.session.db,
-            now_ms: clock::unix_ms(),
-            client_id: self.session.client.id,
-            touch: false,
-        };
-        let mut ks = Keyspace::new(&self.node.store, &self.node.hub, circumstances);
-        forget_watch(&mut self.session, &mut ks);
-    }
-
-    /// Notifies other nodes if the client has no more state there.
-    fn release_if_done(&mut self, worker: &mut Worker) {
-        if self.session.is_held_elsewhere && self.session.watched_elsewhere == Slots::None {
-            self.session.is_held_elsewhere = false;
-            worker.links.release(self.session.client.id);
-        }
     }
 }
 

@@ -15,8 +15,8 @@ use std::{
 
 use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 
-use super::{Connection, Turn};
-use crate::{remote::worker::Worker, request::args::LongArg};
+use super::Connection;
+use crate::{remote::worker::Worker, request::args::LongArg, session::batch::BatchEnd};
 
 /// The size of the first read if the client's last request had a long argument. Another one is likely, and its bytes
 /// should not go through the read buffer, from which they would have to be copied.
@@ -71,24 +71,24 @@ impl Connection {
         worker: &mut Worker,
         read_buf: &mut [u8],
         out: &mut Vec<u8>,
-    ) -> Poll<Turn> {
-        let Some(IncomingArg { string, .. }) = &mut self.incoming else { return Poll::Ready(Turn::Wait) };
+    ) -> Poll<BatchEnd> {
+        let Some(IncomingArg { string, .. }) = &mut self.incoming else { return Poll::Ready(BatchEnd::Drained) };
         let missing = string.missing();
         let len = loop {
             if std::task::ready!(self.transport.poll_readable(cx)).is_err() {
-                return Poll::Ready(Turn::End);
+                return Poll::Ready(BatchEnd::Close);
             }
             match self.transport.try_receive(string, read_buf) {
-                Ok(0) => return Poll::Ready(Turn::End),
+                Ok(0) => return Poll::Ready(BatchEnd::Close),
                 Ok(len) => break len,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(_) => return Poll::Ready(Turn::End),
+                Err(_) => return Poll::Ready(BatchEnd::Close),
             }
         };
         self.count_received(worker, len);
         self.finish_arg();
         if self.incoming.is_some() {
-            return Poll::Ready(Turn::Wait);
+            return Poll::Ready(BatchEnd::Drained);
         }
         self.pending.extend_from_slice(&read_buf[..len - missing]);
         Poll::Ready(self.execute_pending(worker, out))

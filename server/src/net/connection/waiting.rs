@@ -1,7 +1,7 @@
 //! Waits for a blocked command, or for the end of CLIENT PAUSE. During the wait the client gets messages, and a closed
 //! connection is noticed.
 
-use std::{future::poll_fn, io, task::Poll, time::Duration};
+use std::{future::poll_fn, io, task::Poll};
 
 use tokio::time::Instant;
 
@@ -16,6 +16,7 @@ use crate::{
     },
     remote::batch::write_failure,
     remote::worker::with_worker,
+    session::batch::Delay,
     system::clock,
 };
 
@@ -76,17 +77,24 @@ impl Connection {
         self.write_unsent().await
     }
 
-    /// Waits before a pending command runs again. Anything that the client sends ends the wait of its reads.
-    pub(super) async fn wait_pending(&mut self, pause: Duration) {
-        let wait = &mut self.session.read_wait;
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = poll_fn(|cx| self.transport.poll_more(cx)), if !wait.is_over => wait.is_over = true,
+    /// Waits until the next command may run. Returns `false` if the connection is closed, or must be.
+    pub(super) async fn wait_for(&mut self, delay: Delay) -> bool {
+        let reads = &mut self.session.read_wait;
+        match delay {
+            Delay::Replies => {}
+            Delay::Pause => return self.wait_paused().await,
+            Delay::Thaw => self.node.cluster.guard.wait_open().await,
+            Delay::Pending(pause) => tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                // Anything that the client sends ends the wait of its reads.
+                () = poll_fn(|cx| self.transport.poll_more(cx)), if !reads.is_over => reads.is_over = true,
+            },
         }
+        true
     }
 
     /// Waits until CLIENT PAUSE allows the next command. Returns `false` if the connection is closed, or must be.
-    pub(super) async fn wait_paused(&mut self) -> bool {
+    async fn wait_paused(&mut self) -> bool {
         let node = self.node.clone();
         let _waiting = node.pause.enter();
         self.session.client.facts.lock().is_blocked = true;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rondache_protocol::{bus::forward::Manner, slot::Database};
 
-use super::batch::{NewRequest, RemoteBatch, State, write_failure};
+use super::{Kind, NewRequest, RemoteBatch, State, write_failure};
 use crate::node::blocked::UNBLOCKED;
 use crate::request::{
     args::{Args, OwnedArgs},
@@ -67,7 +67,7 @@ impl FirstReady {
 impl RemoteBatch {
     /// Adds the probe of the present key.
     pub(crate) fn push_probe(&mut self) {
-        let Some(waiting) = self.first_ready.take() else { return };
+        let Kind::FirstReady(waiting) = std::mem::take(&mut self.kind) else { return };
         let args = waiting.args();
         let key = args.get(waiting.key);
         self.push(NewRequest { slot: waiting.db.slot_of(key), ..waiting.new_request }, None, |requests| {
@@ -75,13 +75,12 @@ impl RemoteBatch {
             write_request([args.get(0), key, args.get(args.len() - 1)].into_iter(), requests);
             write_request([&b"EXEC"[..]].into_iter(), requests);
         });
-        self.first_ready = Some(waiting);
+        self.kind = Kind::FirstReady(waiting);
     }
 
-    /// Takes the result of a probe. Returns the time of the next one. `None` if the command has its reply now, or if
-    /// the batch has no such command.
+    /// Takes the result of a probe. Returns the time of the next one. `None` if the command has its reply now.
     pub(crate) fn take_probe(&mut self, now: Instant) -> Option<Instant> {
-        let mut waiting = self.first_ready.take()?;
+        let Kind::FirstReady(mut waiting) = std::mem::take(&mut self.kind) else { return None };
         let mut reply = Vec::new();
         match self.reply(0) {
             Ok(of_exec) => reply.extend_from_slice(of_exec.strip_prefix(b"*1\r\n").unwrap_or(of_exec)),
@@ -91,7 +90,7 @@ impl RemoteBatch {
             if let Some(last_reply) = waiting.stopped_with {
                 reply = last_reply.to_vec();
             } else if let Some(at) = waiting.advance(now) {
-                self.first_ready = Some(waiting);
+                self.kind = Kind::FirstReady(waiting);
                 return Some(at);
             }
         }
@@ -102,7 +101,7 @@ impl RemoteBatch {
 
     /// Ends the wait (CLIENT UNBLOCK). A probe that is on its way is awaited, or its element would be lost.
     pub(crate) fn stop_probing(&mut self, with_error: bool) {
-        let Some(waiting) = &mut self.first_ready else { return };
+        let Kind::FirstReady(waiting) = &mut self.kind else { return };
         waiting.stopped_with = Some(if with_error { UNBLOCKED } else { waiting.null() });
         if self.items.first().is_some_and(|probe| probe.state == State::Waiting && !probe.may_have_run) {
             self.replies = waiting.null().to_vec();

@@ -7,9 +7,16 @@
 //! Requests that ran on this node leave their replies in one buffer, `local`. Each remote request ([`RemoteRequest`])
 //! knows at which position of that buffer its own reply belongs. When every item has a reply, [`RemoteBatch::assemble`]
 //! merges them in the order of the requests.
+//!
+//! That is all for a plain batch. Each other [`Kind`] has a module with its state and its steps.
 
+pub(crate) mod blocking;
+pub(crate) mod everywhere;
+pub(crate) mod first_ready;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transaction;
+pub(crate) mod wait;
 
 use std::{
     ops::Range,
@@ -22,15 +29,12 @@ use rondache_protocol::{
 };
 use rondache_store::keyspace::Written;
 
-use super::{
-    first_ready::FirstReady,
-    merge::{Flushed, Gather},
-    units::{Units, is_complete},
-    wait::WaitFor,
+use self::{
+    blocking::Blocking, everywhere::Everywhere, first_ready::FirstReady, transaction::Transaction, wait::WaitFor,
 };
+use super::merge::Gather;
 use crate::{
     cluster::routing::{PeerIndex, Route, Routing},
-    config::cluster::LOSS_NOTICED_MS,
     node::withheld::Withheld,
     request::failure::ForwardFailure,
     session::batch::pause_after,
@@ -40,7 +44,7 @@ use crate::{
 /// The remote requests of one batch.
 ///
 /// Bound: a batch's length in requests; the client's query buffer limit in bytes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RemoteBatch {
     /// The requests as the client sent them.
     pub(crate) requests: Vec<u8>,
@@ -50,62 +54,98 @@ pub(crate) struct RemoteBatch {
     /// The replies to the items.
     pub(crate) replies: Vec<u8>,
     pub(crate) gathers: Vec<Gather>,
+    /// Items that have neither a reply nor a failure.
+    pub(crate) unresolved: usize,
     /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is the index of an
     /// item.
     pub(crate) withheld: Vec<Withheld>,
     /// The slots' positions after the items' writes.
     pub(crate) written: Vec<Written>,
-    /// Set for a WAIT.
-    pub(crate) wait: Option<WaitFor>,
-    /// Set for a command that waits for keys of several slots.
-    pub(crate) first_ready: Option<Box<FirstReady>>,
-    /// Frames that were sent and have no reply yet.
-    pub(crate) open: usize,
-    /// Frames sent so far.
-    pub(crate) frames: u16,
-    /// Items that have neither a reply nor a failure.
-    pub(crate) unresolved: usize,
+    /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
+    pub(crate) replies_len_max: Option<usize>,
+    pub(crate) schedule: Schedule,
+    pub(crate) kind: Kind,
+}
+
+/// When a batch is sent, sent again, and given up.
+#[derive(Debug)]
+pub(crate) struct Schedule {
     /// When the requests arrived. For a blocked command that lost its owner: shortly before that.
     pub(crate) began: Instant,
     /// The end of all attempts. `None`: no limit (blocking commands).
     pub(crate) deadline: Option<Instant>,
-    /// The timeout of a blocking command. `None`: it has none.
-    pub(crate) timeout: Option<Duration>,
-    /// When a blocking command with a timeout must have ended at its owner. No reply will come after that.
-    pub(crate) ends_by: Option<Instant>,
-    /// Whether a blocking command waits at its owner.
-    pub(crate) is_at_owner: bool,
+    /// Whether the deadline was extended once for items that waited behind abandoned writes.
+    pub(crate) is_extended: bool,
     /// When rejected items are sent again, unless routes change earlier.
     pub(crate) retry_at: Option<Instant>,
-    pub(crate) waker: Option<std::task::Waker>,
-    /// Indexes of the items that the last dispatch left to this node's store.
-    pub(crate) here: Vec<usize>,
+    /// Set if an item is pending: the pause before it is sent again.
+    pub(crate) pause: Option<Duration>,
+    /// How often items were rejected or lost. Determines the pause before the next attempt.
+    pub(crate) tries: u32,
+    /// Frames sent so far.
+    pub(crate) frames: u16,
     /// The counter of route changes at the last dispatch.
     pub(crate) seen_changes: u64,
     /// Its share of the worker's count of waiting bytes.
     pub(crate) parked_bytes: usize,
-    /// Whether a node was skipped that should have been asked.
-    pub(crate) has_left_out: bool,
-    /// How often items were rejected or lost. Determines the pause before the next attempt.
-    pub(crate) tries: u32,
-    /// Whether the deadline was extended once for items that waited behind abandoned writes.
-    pub(crate) is_extended: bool,
-    /// Set for a transaction over several slots.
-    pub(crate) units: Option<Box<Units>>,
-    /// The database that the connection uses from now on, if this is a transaction and is executed.
-    pub(crate) selects: Option<usize>,
-    /// Set if it has reads that may wait for other clients' loads. Anything that the client sends ends that wait.
+    pub(crate) waker: Option<std::task::Waker>,
+}
+
+impl Schedule {
+    /// The schedule of requests that have arrived at `began`.
+    pub(crate) fn new(began: Instant, deadline: Option<Instant>) -> Self {
+        let (retry_at, pause, waker) = (None, None, None);
+        Self {
+            began,
+            deadline,
+            is_extended: false,
+            retry_at,
+            pause,
+            tries: 0,
+            frames: 0,
+            seen_changes: 0,
+            parked_bytes: 0,
+            waker,
+        }
+    }
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self::new(clock::instant(), None)
+    }
+}
+
+/// What a batch consists of. All kinds but the first are a single command, with steps of their own.
+#[derive(Debug)]
+pub(crate) enum Kind {
+    /// Requests that each have their reply after one round.
+    Plain(Plain),
+    /// A command that may block at its owner.
+    Blocking(Blocking),
+    /// WAIT
+    Wait(WaitFor),
+    /// A command that waits for keys of several slots.
+    FirstReady(Box<FirstReady>),
+    /// A command for all owners.
+    Everywhere(Everywhere),
+    /// A transaction that spans slots, selects a database, or keeps its watch.
+    Transaction(Transaction),
+}
+
+impl Default for Kind {
+    fn default() -> Self {
+        Self::Plain(Plain::default())
+    }
+}
+
+/// The state of [`Kind::Plain`].
+#[derive(Debug, Default)]
+pub(crate) struct Plain {
+    /// Set if there are reads that may wait for other clients' loads. Anything that the client sends ends that wait.
     pub(crate) reads: Option<Reads>,
-    /// Set if an item is pending: the pause before it is sent again.
-    pub(crate) pause: Option<Duration>,
-    /// What the earlier rounds of a flush have done.
-    pub(crate) flushed: Flushed,
-    /// Whether it is a transaction whose watched keys the session still observes until it has run.
-    pub(crate) keeps_watch: bool,
-    /// Whether it has a WATCH of a client that watched no keys at other nodes before.
+    /// Whether there is a WATCH of a client that watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
-    /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
-    pub(crate) replies_len_max: Option<usize>,
 }
 
 /// The wait of a batch's reads.
@@ -117,46 +157,6 @@ pub(crate) struct Reads {
     pub(crate) has_waited: bool,
     /// Whether they wait no longer.
     pub(crate) is_over: bool,
-}
-
-impl Default for RemoteBatch {
-    fn default() -> Self {
-        Self {
-            requests: Vec::new(),
-            items: Vec::new(),
-            local: Vec::new(),
-            replies: Vec::new(),
-            gathers: Vec::new(),
-            withheld: Vec::new(),
-            written: Vec::new(),
-            wait: None,
-            first_ready: None,
-            open: 0,
-            frames: 0,
-            unresolved: 0,
-            began: clock::instant(),
-            deadline: None,
-            timeout: None,
-            ends_by: None,
-            is_at_owner: false,
-            retry_at: None,
-            waker: None,
-            here: Vec::new(),
-            seen_changes: 0,
-            parked_bytes: 0,
-            has_left_out: false,
-            tries: 0,
-            is_extended: false,
-            units: None,
-            selects: None,
-            reads: None,
-            pause: None,
-            flushed: Flushed::default(),
-            keeps_watch: false,
-            begins_watch: false,
-            replies_len_max: None,
-        }
-    }
 }
 
 /// If more replies than this have arrived, those that are next in order are sent before further requests.
@@ -208,29 +208,39 @@ impl RemoteBatch {
         }
     }
 
+    /// The wait of its reads for other clients' loads, if they may wait.
+    pub(crate) fn reads(&self) -> Option<Reads> {
+        if let Kind::Plain(plain) = &self.kind { plain.reads } else { None }
+    }
+
+    fn reads_mut(&mut self) -> Option<&mut Reads> {
+        if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
+    }
+
     /// Records that an item has no reply yet, and must be sent again.
     pub(crate) fn put_off(&mut self, index: usize, now: Instant) {
         self.resolve(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
-        self.reads.iter_mut().for_each(|reads| reads.has_waited |= is_read);
-        self.pause = Some(pause_after(if is_read { self.waited_ms(now) } else { 0 }));
+        self.reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
+        self.schedule.pause = Some(pause_after(if is_read { self.waited_ms(now) } else { 0 }));
     }
 
     /// How long the reads have waited for other clients' loads (ms).
     pub(crate) fn waited_ms(&self, now: Instant) -> u32 {
-        self.reads
+        self.reads()
             .map_or(0, |reads| reads.waited_before_ms + if reads.has_waited { self.age_ms(now).max(1) } else { 0 })
     }
 
     /// The time since the requests arrived (ms).
     pub(crate) fn age_ms(&self, now: Instant) -> u32 {
-        u32::try_from(now.saturating_duration_since(self.began).as_millis()).unwrap_or(u32::MAX)
+        u32::try_from(now.saturating_duration_since(self.schedule.began).as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Ends the wait of the reads: the client has got a lease, or has sent more.
     pub(crate) fn end_read_wait(&mut self) {
-        let Some(reads) = self.reads.as_mut().filter(|reads| !reads.is_over) else { return };
-        (reads.is_over, self.retry_at) = (true, None);
+        let Some(reads) = self.reads_mut().filter(|reads| !reads.is_over) else { return };
+        reads.is_over = true;
+        self.schedule.retry_at = None;
         self.items.iter_mut().for_each(|item| item.manner.patience = Patience::None);
     }
 
@@ -247,7 +257,6 @@ impl RemoteBatch {
                 item.may_have_run |= was_sent && item.is_write;
             }
         }
-        self.open = self.open.saturating_sub(1);
     }
 
     /// Whether an item waits to be sent, or to run here.
@@ -262,42 +271,16 @@ impl RemoteBatch {
             let route = routing.route(item.slot);
             item.seen != Some(route) && route != Route::Parked
         };
-        self.seen_changes != routing.changes()
+        self.schedule.seen_changes != routing.changes()
             && self
                 .items
                 .iter()
                 .any(|item| item.state == State::Waiting && item.target == Target::Owner && is_new(item))
     }
 
-    /// A blocked command has lost its owner. If that owner executed it without the reply arriving here, that was
-    /// shortly before now.
-    pub(crate) fn note_loss(&mut self, now: Instant) {
-        let noticed_within = Duration::from_millis(LOSS_NOTICED_MS);
-        self.began = self.began.max(now.checked_sub(noticed_within).unwrap_or(now));
-    }
-
-    /// Whether its only request is a blocking one that was sent to a peer in this frame.
-    pub(crate) fn waits_at(&self, peer: PeerIndex, frame: u16) -> bool {
-        matches!(self.items.as_slice(), [item] if item.is_blocking && item.state == State::Sent { peer, frame })
-    }
-
-    /// Replaces the bytes of its only request, in case that it must be sent again.
-    pub(crate) fn rewrite(&mut self, request: &[u8]) {
-        self.requests.clear();
-        self.requests.extend_from_slice(request);
-        if let [item] = self.items.as_mut_slice() {
-            item.request = 0..request.len();
-        }
-    }
-
-    /// Whether it contains a command that may block at its owner.
-    pub(crate) fn is_blocking(&self) -> bool {
-        self.items.iter().any(|item| item.is_blocking)
-    }
-
     /// Whether the batch may wait for longer than `request-deadline`.
     pub(crate) fn may_take_long(&self) -> bool {
-        self.is_blocking() || self.wait.is_some() || self.first_ready.is_some()
+        matches!(self.kind, Kind::Blocking(_) | Kind::Wait(_) | Kind::FirstReady(_))
     }
 
     /// Redirects a read to the slot's owner, because the replica cannot serve it.
@@ -316,24 +299,9 @@ impl RemoteBatch {
         }
     }
 
-    /// Starts the next stage of a transaction over several slots. Returns `false` if there is none, or if it must not
-    /// run.
-    pub(crate) fn start_stage(&mut self) -> bool {
-        let Some(mut units) = self.units.take() else { return false };
-        let has_started = units.start_stage(self);
-        self.units = Some(units);
-        has_started
-    }
-
-    /// The database that the connection uses from now on, if its transaction has changed that.
-    pub(crate) fn selected_db(&self) -> Option<usize> {
-        let db = self.selects?;
-        (0..self.items.len()).all(|index| self.reply(index).is_ok_and(is_complete)).then_some(db)
-    }
-
     /// Wakes the waiting connection.
     pub(crate) fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
+        if let Some(waker) = self.schedule.waker.take() {
             waker.wake();
         }
     }
@@ -349,15 +317,8 @@ impl RemoteBatch {
         self.gathers.clear();
         self.withheld.clear();
         self.written.clear();
-        (self.wait, self.first_ready) = (None, None);
-        self.here.clear();
-        (self.open, self.frames, self.unresolved, self.tries) = (0, 0, 0, 0);
-        (self.parked_bytes, self.has_left_out) = (0, false);
-        (self.is_extended, self.keeps_watch, self.begins_watch) = (false, false, false);
-        (self.reads, self.pause, self.flushed) = (None, None, Flushed::default());
-        (self.deadline, self.retry_at, self.waker) = (None, None, None);
-        (self.timeout, self.ends_by, self.is_at_owner) = (None, None, false);
-        (self.units, self.selects, self.replies_len_max) = (None, None, None);
+        (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
+        self.schedule = Schedule::new(self.schedule.began, None);
     }
 }
 
@@ -593,50 +554,9 @@ pub(crate) fn write_failure(failure: ForwardFailure, is_resp3: bool, out: &mut V
 }
 
 impl RemoteBatch {
-    /// Skips dead nodes. The new owners of their slots have to be asked instead.
-    pub(crate) fn leave_out(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
-        for item in &mut self.items {
-            if let (State::Waiting, Target::Node(peer)) = (item.state, item.target)
-                && is_dead(peer)
-            {
-                item.state = State::Failed(ForwardFailure::BetweenOwners);
-                self.unresolved -= 1;
-                self.has_left_out = true;
-            }
-        }
-    }
-
-    /// If slots changed owners while all nodes were asked, asks all of `owners` once more and returns `true`. In this
-    /// case the batch consists of this one command.
-    pub(crate) fn ask_again(&mut self, now: Instant, owners: impl FnOnce() -> Vec<PeerIndex>) -> bool {
-        let [gather] = self.gathers.as_slice() else { return false };
-        let is_late = self.deadline.is_some_and(|deadline| deadline <= now);
-        if is_late || !self.has_left_out && !gather.has_gaps(self, 0) {
-            return false;
-        }
-        self.flushed = gather.flushed(self, 0);
-        self.has_left_out = false;
-        self.items.retain(|item| !matches!((item.state, item.target), (State::Failed(_), Target::Node(_))));
-        for owner in owners() {
-            let is_known = self.items.iter().any(|item| item.target == Target::Node(owner));
-            if let Some(item) = self.items.first().filter(|_| !is_known).cloned() {
-                self.items.push(RemoteRequest { target: Target::Node(owner), ..item });
-            }
-        }
-        for item in &mut self.items {
-            (item.state, item.number, item.may_have_run) = (State::Waiting, 0, false);
-        }
-        self.replies.clear();
-        self.unresolved = self.items.len();
-        self.gathers[0].parts = self.items.len();
-        true
-    }
-}
-
-impl RemoteBatch {
     /// Appends all replies to `out`, in the order of the requests.
     pub(crate) fn assemble(&self, out: &mut Vec<u8>) {
-        if let (Some(units), Some(first)) = (&self.units, self.items.first()) {
+        if let (Some(units), Some(first)) = (self.units(), self.items.first()) {
             let (before, behind) = self.local.split_at(first.at.min(self.local.len()));
             out.extend_from_slice(before);
             if !first.is_silent {
@@ -651,7 +571,7 @@ impl RemoteBatch {
     /// The number of items at the beginning whose replies may be sent before the others have theirs.
     pub(crate) fn ready_len(&self) -> usize {
         let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
-        let open = self.items.iter().find(is_open).filter(|_| self.units.is_none() && self.withheld.is_empty());
+        let open = self.items.iter().find(is_open).filter(|_| self.units().is_none() && self.withheld.is_empty());
         let is_before = |item: &&RemoteRequest| {
             open.is_some_and(|open| !is_open(item) && (item.gather.is_none() || item.gather != open.gather))
         };
@@ -707,7 +627,7 @@ impl RemoteBatch {
         let mut end = 0;
         self.local.is_empty()
             && self.gathers.is_empty()
-            && self.units.is_none()
+            && self.units().is_none()
             && self.items.iter().all(|item| match item.state {
                 State::Done { from, len } if from == end && !item.is_silent => {
                     end += len;

@@ -29,7 +29,7 @@ fn done(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
 
 #[test]
 fn flush_that_missed_a_slot_is_sent_to_every_owner_again() {
-    let mut remote = RemoteBatch::default();
+    let mut remote = RemoteBatch { kind: Kind::Everywhere(Everywhere::default()), ..RemoteBatch::default() };
     let here = NewRequest { target: Target::Here, ..new_request(0) };
     remote.push(here, Some(0), |requests| requests.extend_from_slice(b"FLUSHALL"));
     remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
@@ -51,7 +51,7 @@ fn flush_that_missed_a_slot_is_sent_to_every_owner_again() {
 
 #[test]
 fn new_owner_is_asked_in_place_of_a_dead_node() {
-    let mut remote = RemoteBatch::default();
+    let mut remote = RemoteBatch { kind: Kind::Everywhere(Everywhere::default()), ..RemoteBatch::default() };
     let here = NewRequest { target: Target::Here, ..new_request(0) };
     remote.push(here, Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
     remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
@@ -116,7 +116,6 @@ fn lost_write_has_an_unknown_outcome_only_if_it_was_sent() {
     remote.push(new_request(0), None, |_| {});
     remote.push(new_request(0), None, |_| {});
     for (index, was_sent) in [(0_u16, true), (1, false)] {
-        remote.open += 1;
         remote.items[usize::from(index)].state = State::Sent { peer: PeerIndex(0), frame: index };
         remote.lose(index, was_sent);
     }
@@ -129,7 +128,6 @@ fn lost_write_has_an_unknown_outcome_only_if_it_was_sent() {
 fn too_long_frame_fails_only_its_own_requests() {
     let mut remote = RemoteBatch::default();
     (0..4).for_each(|_| remote.push(new_request(0), None, |_| {}));
-    remote.open = 2;
     for (index, frame) in [(0, 0), (1, 1), (2, 1)] {
         remote.items[index].state = State::Sent { peer: PeerIndex(frame), frame };
     }
@@ -138,7 +136,7 @@ fn too_long_frame_fails_only_its_own_requests() {
     assert_eq!(remote.reply(1), Err(ForwardFailure::TooLong));
     assert_eq!(remote.reply(2), Err(ForwardFailure::OutcomeUnknown), "another owner may have executed it");
     assert!(matches!(remote.items[0].state, State::Sent { .. }) && remote.items[3].state == State::Waiting);
-    assert_eq!((remote.open, remote.unresolved), (1, 2));
+    assert_eq!(remote.unresolved, 2);
 }
 
 /// The result of one part of a split command.

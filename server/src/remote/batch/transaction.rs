@@ -19,10 +19,8 @@ use rondache_protocol::{
     slot::Database,
 };
 
-use super::{
-    batch::{NO_SLOT, NewRequest, RemoteBatch, Target},
-    merge::{Gather, is_done, may_have_run},
-};
+use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
+use crate::remote::merge::{Gather, is_done, may_have_run};
 use crate::request::{
     args::Args,
     encode::{header, write_request, write_split},
@@ -32,6 +30,40 @@ use crate::request::{
 
 /// The reply to commands whose stage was not started.
 const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
+
+/// The state of [`Kind::Transaction`].
+#[derive(Debug, Default)]
+pub(crate) struct Transaction {
+    /// Set if it spans several slots.
+    pub(crate) units: Option<Box<Units>>,
+    /// The database that the connection uses from now on, if the transaction is executed.
+    pub(crate) selects: Option<usize>,
+    /// Whether the session observes its watched keys until it has run.
+    pub(crate) keeps_watch: bool,
+}
+
+impl RemoteBatch {
+    /// The units of a transaction over several slots.
+    pub(super) fn units(&self) -> Option<&Units> {
+        if let Kind::Transaction(transaction) = &self.kind { transaction.units.as_deref() } else { None }
+    }
+
+    /// Starts the next stage of a transaction over several slots. Returns `false` if there is none, or if it must not run.
+    pub(crate) fn start_stage(&mut self) -> bool {
+        let mut kind = std::mem::take(&mut self.kind);
+        let has_started = match &mut kind {
+            Kind::Transaction(Transaction { units: Some(units), .. }) => units.start_stage(self),
+            _ => false,
+        };
+        self.kind = kind;
+        has_started
+    }
+
+    /// Whether all parts of a transaction were executed.
+    pub(crate) fn is_committed(&self) -> bool {
+        (0..self.items.len()).all(|index| self.reply(index).is_ok_and(is_complete))
+    }
+}
 
 /// When a unit runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -301,7 +333,10 @@ mod tests {
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
         units.fill(Database::default(), queued, |_, args, requests| write_request(args.from(0), requests));
-        let mut remote = RemoteBatch { units: Some(Box::new(units)), ..RemoteBatch::default() };
+        let mut remote = RemoteBatch {
+            kind: Kind::Transaction(Transaction { units: Some(Box::new(units)), ..Transaction::default() }),
+            ..RemoteBatch::default()
+        };
         assert!(remote.start_stage());
         remote
     }

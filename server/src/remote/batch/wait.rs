@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 
-use super::batch::{NewRequest, RemoteBatch};
+use super::{Kind, NewRequest, RemoteBatch};
 use crate::node::blocked::UNBLOCKED;
 use crate::request::args::Args;
 
@@ -50,23 +50,23 @@ impl RemoteBatch {
     /// Called when all owners have replied to a WAIT. Returns when to ask them again. `None` if the WAIT is complete,
     /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
     pub(crate) fn count_again(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
-        let mut wait = self.wait?;
+        let Kind::Wait(mut wait) = self.kind else { return None };
         wait.counted = self.gathers.first().map_or(0, |gather| gather.least(self, 0));
         if wait.counted >= wait.wanted || is_alone || wait.is_over(now) {
-            self.wait = Some(wait);
+            self.kind = Kind::Wait(wait);
             self.end_wait(false);
             return None;
         }
         let pause = PAUSE_MIN * 2_u32.saturating_pow(wait.counts.min(8));
         wait.counts += 1;
-        self.wait = Some(wait);
+        self.kind = Kind::Wait(wait);
         let at = now + pause.min(PAUSE_MAX);
         Some(wait.until.map_or(at, |until| until.min(at)))
     }
 
     /// Ends a WAIT whose time is over although an owner has not replied yet.
     pub(crate) fn end_late_wait(&mut self, now: Instant) -> bool {
-        let is_late = self.wait.is_some_and(|wait| wait.is_over(now));
+        let is_late = matches!(self.kind, Kind::Wait(wait) if wait.is_over(now));
         if is_late {
             self.end_wait(false);
         }
@@ -75,7 +75,8 @@ impl RemoteBatch {
 
     /// Ends a WAIT with the last count, or with an error (CLIENT UNBLOCK).
     pub(crate) fn end_wait(&mut self, with_error: bool) {
-        let Some(wait) = self.wait.take() else { return };
+        let Kind::Wait(wait) = self.kind else { return };
+        self.kind = Kind::default();
         self.items.clear();
         self.gathers.clear();
         self.unresolved = 0;

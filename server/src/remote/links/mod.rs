@@ -210,7 +210,7 @@ impl Links {
         if link.out.len() < LINK_QUEUE_BYTES_MAX / 2 && !link.wants_room.is_empty() {
             for key in std::mem::take(&mut link.wants_room) {
                 if let Some(remote) = self.remote(key) {
-                    remote.retry_at = None;
+                    remote.schedule.retry_at = None;
                     remote.wake();
                 }
             }
@@ -374,7 +374,7 @@ impl Links {
         (place.generation, place.count_min) = (key.next_generation(), None);
         self.free.push(key.index);
         // Cleared, so that the bytes are subtracted only once.
-        self.parked_bytes -= std::mem::take(&mut remote.parked_bytes);
+        self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
         Some(remote)
     }
 
@@ -457,16 +457,15 @@ struct OpenFrame {
 }
 
 impl Links {
-    /// Sends the waiting items to where the routes lead. Items for this node's store are left in [`RemoteBatch::here`].
-    /// Items whose slot has no reachable owner keep waiting, or fail if there will be no failover.
+    /// Sends the waiting items to where the routes lead. The indexes of items for this node's store are
+    /// added to `here`. Items whose slot has no reachable owner keep waiting, or fail if there will be no failover.
     ///
     /// Requests for one slot never overtake each other: the first that has to wait delays the others.
-    pub(crate) fn dispatch(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant) {
+    pub(crate) fn dispatch(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant, here: &mut Vec<usize>) {
         let Some(mut remote) = self.borrow(key) else { return };
-        remote.here.clear();
-        remote.retry_at = None;
+        remote.schedule.retry_at = None;
         // Read before the routes, so that a change in between counts as not seen.
-        remote.seen_changes = routing.changes();
+        remote.schedule.seen_changes = routing.changes();
         self.decided.clear();
         let mut frames: Vec<OpenFrame> = Vec::new();
         let mut is_held_up = false;
@@ -505,7 +504,7 @@ impl Links {
                     if item.number == 0 {
                         item.number = self.reserve_numbers(key, 1);
                     }
-                    remote.here.push(index);
+                    here.push(index);
                 }
                 Decision::Peer(peer) => self.append(key, &mut remote, index, peer, &mut frames, now),
             }
@@ -620,9 +619,8 @@ impl Links {
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
         // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
         let (origin, next) = (self.origin, self.reserve_numbers(key, remote.items.len()));
-        let number = remote.frames;
-        remote.frames = remote.frames.wrapping_add(1);
-        remote.open += 1;
+        let number = remote.schedule.frames;
+        remote.schedule.frames = remote.schedule.frames.wrapping_add(1);
         let id = key.frame_id(number);
         let link = self.link(peer);
         let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
@@ -744,14 +742,13 @@ impl Links {
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
-        remote.open = remote.open.saturating_sub(1);
         let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let Answered { has_progress, is_refused, lacks_copies } = answered;
         if lacks_copies {
             // This may take as long as a full copy of the slot. So the batch's bytes are counted as waiting.
             self.pause(key, now);
             self.remote(key).into_iter().for_each(RemoteBatch::wake);
-        } else if remote.pause.is_some() {
+        } else if remote.schedule.pause.is_some() {
             remote.wake();
         } else if remote.has_waiting() {
             if is_refused || !has_progress {
@@ -759,7 +756,7 @@ impl Links {
                 remote.wake();
                 self.tick_by(at);
             } else {
-                remote.retry_at = None;
+                remote.schedule.retry_at = None;
                 remote.wake();
             }
         } else if remote.unresolved == 0 {
@@ -809,7 +806,7 @@ impl Links {
             let (key, frame) = RemoteBatchKey::of_frame(id);
             if let Some(remote) = self.remote(key) {
                 remote.lose(frame, end <= written);
-                remote.retry_at = None;
+                remote.schedule.retry_at = None;
                 remote.wake();
             }
         }
@@ -832,10 +829,10 @@ const TICK_IDLE: Duration = Duration::from_millis(50);
 
 /// Sets the pause before the next attempt. Returns its end.
 fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {
-    let pause = RETRY_PAUSE_MIN * 2_u32.saturating_pow(remote.tries.min(8));
+    let pause = RETRY_PAUSE_MIN * 2_u32.saturating_pow(remote.schedule.tries.min(8));
     let at = now + pause.min(RETRY_PAUSE_MAX);
-    remote.retry_at = Some(at);
-    remote.tries += 1;
+    remote.schedule.retry_at = Some(at);
+    remote.schedule.tries += 1;
     at
 }
 
@@ -852,10 +849,10 @@ impl Links {
     /// starts again. The wait of a read is limited by its owner.
     pub(crate) fn pause_pending(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
         let Some(remote) = self.remote(key) else { return };
-        let Some(pause) = remote.pause.take() else { return };
-        remote.deadline = Some(now + patience);
-        if remote.reads.is_none_or(|reads| !reads.is_over) {
-            let at = *remote.retry_at.get_or_insert(now + pause);
+        let Some(pause) = remote.schedule.pause.take() else { return };
+        remote.schedule.deadline = Some(now + patience);
+        if remote.reads().is_none_or(|reads| !reads.is_over) {
+            let at = *remote.schedule.retry_at.get_or_insert(now + pause);
             self.tick_by(at);
         }
     }
@@ -864,12 +861,12 @@ impl Links {
     pub(crate) fn ask_anew(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
         self.tick_by(at);
         let mut remote = self.borrow(key)?;
-        self.parked_bytes -= std::mem::take(&mut remote.parked_bytes);
+        self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
         remote.items.clear();
         remote.gathers.clear();
         remote.requests.clear();
         remote.replies.clear();
-        (remote.retry_at, remote.tries) = (Some(at), 0);
+        (remote.schedule.retry_at, remote.schedule.tries) = (Some(at), 0);
         self.put_back(key, remote);
         self.remote(key)
     }
@@ -877,12 +874,12 @@ impl Links {
     /// Lets items that could not be sent wait for another route, or for a pause.
     fn hold_up(&mut self, remote: &mut RemoteBatch, now: Instant) {
         // A transaction over several slots grows with each stage.
-        let new_bytes = remote.requests.len().saturating_sub(remote.parked_bytes);
+        let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
         if new_bytes > 0 {
             if self.parked_bytes + new_bytes > PARKED_BYTES_MAX {
                 return remote.give_up_waiting(ForwardFailure::TooManyWait);
             }
-            remote.parked_bytes += new_bytes;
+            remote.schedule.parked_bytes += new_bytes;
             self.parked_bytes += new_bytes;
         }
         let at = schedule_retry(remote, now);
@@ -914,8 +911,8 @@ impl Links {
         self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
-            let is_late = remote.deadline.is_some_and(|deadline| deadline <= now);
-            match remote.retry_at {
+            let is_late = remote.schedule.deadline.is_some_and(|deadline| deadline <= now);
+            match remote.schedule.retry_at {
                 Some(at) if at > now => self.next_tick = self.next_tick.min(at),
                 Some(_) if remote.has_waiting() => remote.wake(),
                 _ => {}

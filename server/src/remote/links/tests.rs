@@ -67,8 +67,9 @@ fn states(links: &mut Links, key: RemoteBatchKey) -> Vec<bool> {
 fn requests_for_one_peer_are_sent_in_one_frame() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1, 100, 2]);
-    links.dispatch(key, &routing, now);
-    assert_eq!(links.remote(key).unwrap().here, [1]);
+    let mut here = Vec::new();
+    links.dispatch(key, &routing, now, &mut here);
+    assert_eq!(here, [1]);
     let (id, groups) = take_frame(&mut links);
     assert_eq!(groups, [(1, false, "1;2;".to_owned())]);
     links.take_reply(PEER, &reply(id, &[Status::Done, Status::Done]), now).unwrap();
@@ -79,11 +80,11 @@ fn requests_for_one_peer_are_sent_in_one_frame() {
 fn rejected_write_keeps_its_number_and_is_not_marked_as_a_retry() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1, 2]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     links.take_reply(PEER, &reply(id, &[Status::Done, Status::NotMine]), now).unwrap();
-    assert!(links.remote(key).unwrap().retry_at > Some(now));
-    links.dispatch(key, &routing, now);
+    assert!(links.remote(key).unwrap().schedule.retry_at > Some(now));
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert_eq!(take_frame(&mut links).1, [(2, false, "2;".to_owned())]);
 }
 
@@ -92,12 +93,12 @@ fn lost_write_is_retried_with_later_requests_of_its_slot() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1, 1, 2, 1]);
     links.remote(key).unwrap().items[3].is_write = false;
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     links.take_reply(PEER, &reply(id, &[Status::Done, Status::Lost, Status::Done, Status::Done]), now).unwrap();
     assert_eq!(states(&mut links, key), [true, false, true, false]);
     assert_eq!(links.remote(key).unwrap().unresolved, 2);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert_eq!(take_frame(&mut links).1, [(2, true, "1;".to_owned()), (4, false, "1;".to_owned())]);
 }
 
@@ -105,15 +106,15 @@ fn lost_write_is_retried_with_later_requests_of_its_slot() {
 fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let first = remote(&mut links, &[1]);
-    links.dispatch(first, &routing, now);
+    links.dispatch(first, &routing, now, &mut Vec::new());
     let (_, groups) = take_frame(&mut links);
     let second = remote(&mut links, &[2]);
-    links.dispatch(second, &routing, now);
+    links.dispatch(second, &routing, now, &mut Vec::new());
     links.lose(PEER, now);
     let later = now + RECONNECT_PAUSE;
-    links.dispatch(first, &routing, later);
+    links.dispatch(first, &routing, later, &mut Vec::new());
     assert_eq!(take_frame(&mut links).1, [(groups[0].0, true, "1;".to_owned())]);
-    links.dispatch(second, &routing, later);
+    links.dispatch(second, &routing, later, &mut Vec::new());
     assert!(!take_frame(&mut links).1[0].1);
 }
 
@@ -121,13 +122,13 @@ fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
 fn request_does_not_overtake_an_earlier_one_of_its_slot() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1, 1]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     links.remote(key).unwrap().items[1].state = State::Waiting;
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert!(links.queued(PEER).is_empty(), "the first is still under way");
     links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert_eq!(take_frame(&mut links).1[0].2, "1;");
 }
 
@@ -137,14 +138,14 @@ fn batches_wait_while_the_queue_is_full() {
     let full = remote(&mut links, &[1]);
     links.remote(full).unwrap().requests.resize(LINK_QUEUE_BYTES_MAX, 0);
     links.remote(full).unwrap().items[0].request = 0..LINK_QUEUE_BYTES_MAX;
-    links.dispatch(full, &routing, now);
+    links.dispatch(full, &routing, now, &mut Vec::new());
     let key = remote(&mut links, &[2]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert!(links.remote(key).unwrap().has_waiting());
     let len = links.queued(PEER).len();
     links.sent(PEER, len);
-    assert_eq!(links.remote(key).unwrap().retry_at, None);
-    links.dispatch(key, &routing, now);
+    assert_eq!(links.remote(key).unwrap().schedule.retry_at, None);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert_eq!(take_frame(&mut links).1[0].2, "2;");
 }
 
@@ -154,34 +155,35 @@ fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
     routing.set(1, Route::Down, false);
     routing.set_refuses(true);
     let key = remote(&mut links, &[1, 2, 1, 100]);
-    links.dispatch(key, &routing, now);
+    let mut here = Vec::new();
+    links.dispatch(key, &routing, now, &mut here);
     let (id, groups) = take_frame(&mut links);
     assert_eq!(groups[0].2, "2;");
     links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
     assert_eq!(states(&mut links, key), [false, true, false, false]);
     let remote = links.remote(key).unwrap();
     assert_eq!((remote.reply(0), remote.reply(2)), (Err(ForwardFailure::Down), Err(ForwardFailure::Down)));
-    assert_eq!(remote.here, [3]);
+    assert_eq!(here, [3]);
 }
 
 #[test]
 fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let sent = remote(&mut links, &[1]);
-    links.dispatch(sent, &routing, now);
+    links.dispatch(sent, &routing, now, &mut Vec::new());
     take_frame(&mut links);
     links.lose(PEER, now);
     routing.set(1, Route::Down, false);
     routing.publish();
     let unsent = remote(&mut links, &[1]);
     for key in [sent, unsent] {
-        links.dispatch(key, &routing, now);
+        links.dispatch(key, &routing, now, &mut Vec::new());
         assert!(links.remote(key).unwrap().has_waiting() && !links.remote(key).unwrap().has_new_route(&routing));
     }
     routing.set_refuses(true);
     for (key, why) in [(sent, ForwardFailure::OutcomeUnknown), (unsent, ForwardFailure::Down)] {
         assert!(links.remote(key).unwrap().has_new_route(&routing));
-        links.dispatch(key, &routing, now);
+        links.dispatch(key, &routing, now, &mut Vec::new());
         assert_eq!(links.remote(key).unwrap().reply(0), Err(why));
         assert_eq!(links.remote(key).unwrap().unresolved, 0);
     }
@@ -191,7 +193,7 @@ fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
 fn reply_for_an_ended_batch_is_ignored_and_an_unexpected_reply_is_an_error() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     let ended = links.remove(key).unwrap();
     links.give_back(ended);
@@ -207,7 +209,7 @@ fn sent_requests_get_replies_when_too_many_bytes_wait() {
     routing.set(2, Route::Parked, false);
     links.parked_bytes = PARKED_BYTES_MAX;
     let key = remote(&mut links, &[1, 2]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     assert_eq!(links.remote(key).unwrap().reply(1), Err(ForwardFailure::TooManyWait));
     links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
@@ -218,7 +220,7 @@ fn sent_requests_get_replies_when_too_many_bytes_wait() {
 fn requests_that_run_here_have_unique_numbers() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[100, 1, 101]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let mut numbers: Vec<_> = links.remote(key).unwrap().items.iter().map(|item| item.number).collect();
     numbers.sort_unstable();
     numbers.dedup();
@@ -230,7 +232,7 @@ fn requests_that_run_here_have_unique_numbers() {
 fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1]);
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     links.take_reply(PEER, &reply(id, &[Status::NotMine]), now).unwrap();
     routing.set(2, Route::Mine, false);
@@ -239,7 +241,7 @@ fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
     routing.set(1, Route::Peer(PeerIndex(1)), false);
     routing.publish();
     assert!(links.remote(key).unwrap().has_new_route(&routing));
-    links.dispatch(key, &routing, now);
+    links.dispatch(key, &routing, now, &mut Vec::new());
     assert!(!links.remote(key).unwrap().has_new_route(&routing));
     assert!(!links.queued(PeerIndex(1)).is_empty());
 }
@@ -251,8 +253,8 @@ fn timer_task_runs_when_the_first_pause_ends() {
     let planned = links.next_tick();
     routing.set(1, Route::Parked, false);
     let key = remote(&mut links, &[1]);
-    links.dispatch(key, &routing, now);
-    let pause_ends = links.remote(key).unwrap().retry_at.unwrap();
+    links.dispatch(key, &routing, now, &mut Vec::new());
+    let pause_ends = links.remote(key).unwrap().schedule.retry_at.unwrap();
     assert!(pause_ends < planned);
     assert_eq!(links.next_tick(), pause_ends);
     links.tick(&routing, now);
@@ -284,7 +286,7 @@ fn waiting_bytes_are_subtracted_exactly_once() {
     routing.set(1, Route::Parked, false);
     for _ in 0..3 {
         let key = remote(&mut links, &[1]);
-        links.dispatch(key, &routing, now);
+        links.dispatch(key, &routing, now, &mut Vec::new());
         assert_eq!(links.parked_bytes, "1;".len());
         // The next stage of a transaction.
         links.remote(key).unwrap().requests.extend_from_slice(b"2;");
@@ -293,7 +295,7 @@ fn waiting_bytes_are_subtracted_exactly_once() {
         assert_eq!(links.parked_bytes, 0);
         // The same `RemoteBatch` again, this time without waiting.
         let key = remote(&mut links, &[2]);
-        links.dispatch(key, &routing, now);
+        links.dispatch(key, &routing, now, &mut Vec::new());
         let ended = links.remove(key).unwrap();
         links.give_back(ended);
         assert_eq!(links.parked_bytes, 0);
@@ -321,7 +323,7 @@ fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
     let send = |links: &mut Links| {
         links.tick(&routing, now);
         let key = remote(links, &[1]);
-        links.dispatch(key, &routing, now);
+        links.dispatch(key, &routing, now, &mut Vec::new());
         (key, WriteId { origin: 7, number: links.remote(key).unwrap().items[0].number })
     };
     let (waiting, first) = send(&mut links);

@@ -54,7 +54,7 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     world.0[0].run(&format!("SET {SLOT_KEY} v PX 1000"));
     world.replicate(slot(), 0, 1);
     let sweep = |node: &TestNode| {
-        let circumstances = Circumstances { db: 0, now_ms: NOW_MS + 2000, client_id: 0, touch: false };
+        let circumstances = Circumstances::at(NOW_MS + 2000);
         let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, circumstances);
         let mut sweeper = rondache_store::expire::Sweeper::default();
         let mut expired = 0;

@@ -63,7 +63,7 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     }
     is_fast &= steps.report("digest");
 
-    let circumstances = Circumstances { db: 0, now_ms: NOW_MS, client_id: 0, touch: false };
+    let circumstances = Circumstances::at(NOW_MS);
     let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
     for _ in 0..100_000 {
         assert!(steps.time(|| ks.evict_s3fifo(Candidates { scope: Scope::All, replica: None }, &mut rng)));

@@ -94,8 +94,7 @@ impl TestNode {
     /// Runs a command at this time. Its words are separated by spaces.
     fn run_at(&mut self, now_ms: u64, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply =
-            run_on(&self.node, &mut self.session, &mut self.tools, &words, |ks| ks.circumstances.now_ms = now_ms);
+        let reply = run_on(&self.node, &mut self.session, &mut self.tools, &words, Circumstances::at(now_ms));
         show_reply(&reply)
     }
 

@@ -122,7 +122,7 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     assert_eq!(world.0[0].events(), []);
     let replica = &mut world.0[1];
     let node = replica.node.clone();
-    let circumstances = Circumstances { db: 0, now_ms: NOW_MS, client_id: 0, touch: false };
+    let circumstances = Circumstances::at(NOW_MS);
     let mut keyspace = Keyspace::new(&node.store, &NoObserver, circumstances);
     let key = keyspace.key(KEY.as_bytes());
     keyspace.hold_one(key.shard());

@@ -22,11 +22,9 @@ impl TestNode {
     /// Runs a write as if another node had forwarded it, with this number in its write id.
     fn forwarded(&mut self, number: u64, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let retention = self.retention();
-        run_on(&self.node, &mut self.session, &mut self.tools, &words, |ks| {
-            ks.retention = retention;
-            ks.forwarded = Some(WriteId { origin: 9, number });
-        });
+        let circumstances =
+            Circumstances { write_id: Some(WriteId { origin: 9, number }), ..Circumstances::at(NOW_MS) };
+        run_on(&self.node, &mut self.session, &mut self.tools, &words, circumstances);
     }
 
     fn retention(&self) -> Retention {
@@ -34,9 +32,9 @@ impl TestNode {
     }
 
     fn retried(&self, number: u64) -> Retried {
-        let circumstances = Circumstances { db: 0, now_ms: NOW_MS, client_id: 0, touch: false };
-        let mut keyspace = Keyspace::new(&self.node.store, &NoObserver, circumstances);
-        keyspace.retention = self.retention();
+        let circumstances = Circumstances::at(NOW_MS);
+        let options = rondache_store::keyspace::Options { retention: self.retention(), ..Default::default() };
+        let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, circumstances, options);
         keyspace.hold_one(usize::from(slot()) % rondache_store::SHARDS);
         keyspace.retried(slot(), WriteId { origin: 9, number }, 0)
     }

@@ -234,7 +234,8 @@ impl Client {
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
         let (end, remote) = entry.collect(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
-        if let BatchEnd::Blocked(blocked) = end.expect("no command panics") {
+        assert!(!matches!(end, BatchEnd::Close), "a command has panicked");
+        if let BatchEnd::Blocked(blocked) = end {
             return State::Blocked(call, blocked, now.ms);
         }
         match remote {
@@ -268,7 +269,7 @@ impl Client {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Partial => unreachable!("simulated values are short"),
             Progress::Written(withheld) => State::Confirming(call, key, confirming(node, withheld)),
-            Progress::Through | Progress::Gone => {
+            Progress::Through => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
                 remote.assemble(&mut out);

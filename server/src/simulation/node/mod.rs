@@ -36,6 +36,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     evict::Scope,
+    keyspace::Circumstances,
     replicate::Role,
     shield::rules::{self, Rules},
 };
@@ -442,7 +443,7 @@ impl SimNode {
     /// Runs a command on this node's own data, at a time before all deadlines.
     pub(super) fn run_in(&self, session: &mut Session, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, |ks| ks.circumstances.now_ms = 0);
+        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, Circumstances::at(0));
         replies_of(&reply).remove(0)
     }
 

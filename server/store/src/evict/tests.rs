@@ -16,7 +16,7 @@ const POLICIES: [Policy; 3] = [
 ];
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, Circumstances { db: 0, now_ms: 0, client_id: 0, touch: false })
+    Keyspace::new(store, &NoObserver, Circumstances::at(0))
 }
 
 fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {

@@ -23,7 +23,7 @@ impl<'s> Keyspace<'s> {
         let place = self.locate(key)?;
         if let Some(db) = self.db(key) {
             self.note_access(db.table.entry(place));
-            if self.counts_frequency {
+            if self.lookups.counts_frequency {
                 db.table.bucket(place.bucket).touch(place.lane);
             }
         }

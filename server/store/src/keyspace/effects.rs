@@ -5,16 +5,38 @@
 //! of the command families apply the effects to a second node, and compare.
 
 use super::*;
-use crate::replicate::{EMPTY_EFFECT, append::Forwarded, changes::Listed};
+use crate::replicate::{
+    EMPTY_EFFECT,
+    append::{Forwarded, Wakes},
+    changes::Listed,
+    pending::PendingEffects,
+};
+
+/// The effects of a keyspace on their way to the replicas' streams.
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// Those of the running command.
+    pending: PendingEffects,
+    /// Replication senders to wake at the end of the batch.
+    pub(crate) wakes: Wakes,
+    /// Whether a transaction is running. Its effects must stay together.
+    pub(super) is_transaction: bool,
+    /// The slots that were written to since this was last taken, with their positions.
+    written: Vec<Written>,
+}
 
 impl<'s> Keyspace<'s> {
     /// Records an effect, which replaces the command's own words. Several calls append several effects.
     ///
     /// A handler needs this if the command is not deterministic (relative TTLs, random choices), or if it writes to
     /// keys of several slots. Then it must record one effect per key.
+    ///
+    /// If the key has expired, it is removed first. Otherwise its expiry could follow this effect, and delete at the
+    /// replicas what the effect has stored. So a handler may record its effects before or after it changes the key.
     pub fn effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
-            self.pending.is_explicit = true;
+            self.locate(key);
+            self.effects.pending.is_explicit = true;
             self.list_change(key, ChangeKind::Lapse);
             self.pend(key.slot, args.iter().copied());
         }
@@ -29,14 +51,14 @@ impl<'s> Keyspace<'s> {
         let kind = if self.circumstances.client_id == 0 { ChangeKind::Lapse } else { kind };
         let (store, at_ms, db) = (self.store, self.change_time_ms(), self.circumstances.db as u8);
         // An owner counts the effect after the command, and a replica before.
-        let is_uncounted = self.expiry_role == ExpiryRole::Owner;
+        let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
         shard.list_change(Listed { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
     }
 
     pub(crate) fn change_time_ms(&self) -> u32 {
-        match self.retention.now_boot_ms {
+        match self.options.retention.now_boot_ms {
             0 => self.store.changes().now_ms(),
             now_ms => now_ms as u32,
         }
@@ -45,7 +67,7 @@ impl<'s> Keyspace<'s> {
     /// Records that a client has deleted a key or a field that is not there. A node that this one is cut off from may
     /// still have it.
     pub fn note_absent(&mut self, key: &Key<'_>) {
-        if self.expiry_role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
+        if self.circumstances.role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
             self.list_change(key, ChangeKind::Absent);
         }
     }
@@ -58,16 +80,9 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Records the deletion of a key whose new content follows in further effects, before it is stored. An expired key
-    /// is removed now. Otherwise its expiry would follow these effects, and delete the new content at the replicas.
-    pub fn effect_of_replacing(&mut self, key: &Key<'_>) {
-        self.locate(key);
-        self.effect(key, &[b"DEL", key.bytes]);
-    }
-
     /// Records that the command has no effect on replicas.
     pub fn no_effect(&mut self) {
-        self.pending.is_explicit = true;
+        self.effects.pending.is_explicit = true;
     }
 
     /// Whether effects are needed. Handlers check it before they build an expensive effect. A replica that applies
@@ -75,7 +90,7 @@ impl<'s> Keyspace<'s> {
     #[inline]
     #[must_use]
     pub fn records_effects(&self) -> bool {
-        self.store.records_effects() && self.expiry_role == ExpiryRole::Owner
+        self.store.records_effects() && self.circumstances.role == ExpiryRole::Owner
     }
 
     /// Records an effect that does not result from the running command, such as an expiry.
@@ -86,25 +101,29 @@ impl<'s> Keyspace<'s> {
     }
 
     fn pend<'a>(&mut self, slot: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
-        self.pending.push((slot, self.circumstances.db, self.circumstances.now_ms), words);
+        self.effects.pending.push((slot, self.circumstances.db, self.circumstances.now_ms), words);
     }
 
     /// Called after a command: appends its effects to the streams of the slots' replicas. If the handler has recorded
     /// none and the command has changed something, the effect is the command itself. `reply` is stored for retries of
-    /// the command.
-    pub fn commit_effects<'a, W>(&mut self, changed: bool, verbatim: impl FnOnce() -> Option<(u16, W)>, reply: &[u8])
-    where
+    /// the command. A blocked command has none yet, so a retry of it must not find its id.
+    pub fn commit_effects<'a, W>(
+        &mut self,
+        changed: bool,
+        verbatim: impl FnOnce() -> Option<(u16, W)>,
+        reply: Option<&[u8]>,
+    ) where
         W: ExactSizeIterator<Item = &'a [u8]>,
     {
         if changed
-            && !self.pending.is_explicit
+            && !self.effects.pending.is_explicit
             && self.records_effects()
             && let Some((slot, words)) = verbatim()
         {
             self.pend(slot, words);
         }
-        self.pending.is_explicit = false;
-        if !self.is_transaction {
+        self.effects.pending.is_explicit = false;
+        if !self.effects.is_transaction {
             self.flush_effects(reply);
         }
     }
@@ -112,52 +131,53 @@ impl<'s> Keyspace<'s> {
     /// Starts a transaction. Its effects stay together, so that replicas apply either all of them or none. All of its
     /// shards must stay locked until [`Keyspace::end_transaction`].
     pub fn begin_transaction(&mut self) {
-        self.is_transaction = true;
+        self.effects.is_transaction = true;
     }
 
     /// Ends a transaction, and appends its effects. `reply` is stored for retries.
     pub fn end_transaction(&mut self, reply: &[u8]) {
-        self.is_transaction = false;
-        self.replaced.clear();
-        self.flush_effects(reply);
+        self.effects.is_transaction = false;
+        self.shield.replaced.clear();
+        self.flush_effects(Some(reply));
     }
 
     /// Keeps the effects together of the commands that a running command runs. Returns whether a transaction does that already.
     pub fn begin_nested(&mut self) -> bool {
-        std::mem::replace(&mut self.is_transaction, true)
+        std::mem::replace(&mut self.effects.is_transaction, true)
     }
 
     /// Ends what [`Keyspace::begin_nested`] began, which returned `was_transaction`. The effects are sent when the running command
     /// ends, which has none of its own.
     pub fn end_nested(&mut self, was_transaction: bool) {
-        self.is_transaction = was_transaction;
+        self.effects.is_transaction = was_transaction;
         if !was_transaction {
-            self.replaced.clear();
+            self.shield.replaced.clear();
         }
-        self.pending.is_explicit = true;
+        self.effects.pending.is_explicit = true;
     }
 
     /// The memory of the effects that wait for the end of the running transaction or script, in bytes.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
-        self.pending.bytes()
+        self.effects.pending.bytes()
     }
 
-    /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked.
+    /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked. With a `reply`, they
+    /// are those of the running command, and carry its id.
     #[inline]
-    pub(crate) fn flush_effects(&mut self, reply: &[u8]) {
-        if !self.pending.is_empty() {
+    pub(crate) fn flush_effects(&mut self, reply: Option<&[u8]>) {
+        if !self.effects.pending.is_empty() {
             self.flush_pending(reply);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn flush_pending(&mut self, reply: &[u8]) {
-        let mut pending = std::mem::take(&mut self.pending);
-        let mut wakes = std::mem::take(&mut self.wakes);
-        let retention = self.retention;
-        let forwarded = self.forwarded.map(|id| Forwarded { id, reply, retention });
+    fn flush_pending(&mut self, reply: Option<&[u8]>) {
+        let mut pending = std::mem::take(&mut self.effects.pending);
+        let mut wakes = std::mem::take(&mut self.effects.wakes);
+        let retention = self.options.retention;
+        let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| Forwarded { id, reply, retention });
         for (index, item) in pending.items().iter().enumerate() {
             let slot = item.slot;
             let is_first_of_slot = pending.items()[..index].iter().all(|earlier| earlier.slot != slot);
@@ -170,27 +190,25 @@ impl<'s> Keyspace<'s> {
             }
         }
         pending.clear();
-        (self.pending, self.wakes) = (pending, wakes);
+        (self.effects.pending, self.effects.wakes) = (pending, wakes);
     }
 
     /// Stores the reply of a remote write that has changed nothing. Otherwise a retry would run it again, after later
     /// writes of its pipeline: the DEL of a missing key would delete the value that the next command has set.
     pub fn remember_unchanged(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
-        let Some(id) = self.forwarded.filter(|_| self.holds(shard)) else { return };
-        let (forwarded, now_ms) = (Forwarded { id, reply, retention: self.retention }, self.now_ms());
-        let mut wakes = std::mem::take(&mut self.wakes);
+        let Some(id) = self.circumstances.write_id.filter(|_| self.holds(shard)) else { return };
+        let (forwarded, now_ms) = (Forwarded { id, reply, retention: self.options.retention }, self.now_ms());
+        let mut wakes = std::mem::take(&mut self.effects.wakes);
         self.shard_mut(shard).append_unchanged(slot, forwarded, now_ms, &mut wakes);
-        self.wakes = wakes;
+        self.effects.wakes = wakes;
     }
 
     /// Appends an effect that changes nothing, if the slot's shard is locked. A replica that acknowledges it has all
     /// earlier effects, and still follows this node.
     pub fn append_empty_effect(&mut self, slot: u16) {
-        let forwarded = self.forwarded.take();
         self.pend(slot, std::iter::once(EMPTY_EFFECT));
-        self.flush_effects(&[]);
-        self.forwarded = forwarded;
+        self.flush_effects(None);
     }
 
     /// Appends an effect that follows the running command's, and that no retry of the command must find.
@@ -198,37 +216,35 @@ impl<'s> Keyspace<'s> {
         if !self.records_effects() {
             return;
         }
-        let forwarded = self.forwarded.take();
         self.pend(slot, words.iter().copied());
-        if !self.is_transaction {
-            self.flush_effects(&[]);
+        if !self.effects.is_transaction {
+            self.flush_effects(None);
         }
-        self.forwarded = forwarded;
     }
 
     fn note_written(&mut self, written: Written) {
-        match self.written.last_mut() {
+        match self.effects.written.last_mut() {
             Some(last) if last.slot == written.slot => *last = written,
-            _ => self.written.push(written),
+            _ => self.effects.written.push(written),
         }
     }
 
     /// The slots that were written to since this was last taken or cleared, with their positions.
     #[inline]
     pub fn written(&self) -> &[Written] {
-        &self.written
+        &self.effects.written
     }
 
     /// Clears the list of written slots.
     #[inline]
     pub fn forget_written(&mut self) {
-        self.written.clear();
+        self.effects.written.clear();
     }
 
     /// Takes the written slots whose shards are locked. `visit` gets each with the replicas that must acknowledge the
     /// write: their streams, and the position of the write in each stream.
     pub fn take_written_to(&mut self, mut visit: impl FnMut(Written, Vec<(Arc<Outgoing>, u64)>)) {
-        for written in std::mem::take(&mut self.written) {
+        for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;
             if self.holds(shard) {
                 visit(written, self.shard(shard).replica_places(written.slot));
@@ -259,7 +275,7 @@ impl<'s> Keyspace<'s> {
     /// locked.
     #[must_use]
     pub fn retried(&self, slot: u16, id: WriteId, age_ms: u32) -> Retried {
-        let tried_ms = self.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
+        let tried_ms = self.options.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
         let slots = self.shard(usize::from(slot) % SHARDS).slots.as_ref();
         slots.map_or(Retried::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))
     }
@@ -267,6 +283,6 @@ impl<'s> Keyspace<'s> {
     /// Whether this node decides that the key has expired. The key's shard must be locked.
     #[inline]
     pub(crate) fn decides_on(&self, key: &Key<'_>) -> bool {
-        self.expiry_role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)
+        self.circumstances.role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)
     }
 }

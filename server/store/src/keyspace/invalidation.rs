@@ -53,22 +53,22 @@ impl Keyspace<'_> {
     /// Does one step in the selected database, and returns whether it was the last. No shard may be locked, except that
     /// of a whole database, which stays so.
     pub fn invalidate(&mut self, walk: &mut Invalidation) -> bool {
-        // A retry must go on with the walk, and must not find a reply.
-        let forwarded = self.forwarded.take();
         let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
-        walk.shard = walk.shard.max(shards.start);
+        if walk.shard == 0 && walk.position.is_none() {
+            self.store.invalidated.add(self.circumstances.db, &walk.prefix, self.moment());
+            walk.shard = shards.start;
+        }
         while walk.shard < shards.end && work < STEP_ENTRIES {
             self.hold_one(walk.shard);
             work += self.invalidate_in_shard(walk, STEP_ENTRIES - work);
-            self.flush_effects(&[]);
+            self.flush_effects(None);
         }
         if shards.len() > 1 {
             self.release();
         }
         self.no_effect();
-        self.forwarded = forwarded;
-        self.is_invalidating = walk.shard == shards.end;
-        self.is_invalidating
+        self.shield.is_invalidating = walk.shard == shards.end;
+        self.shield.is_invalidating
     }
 
     /// Visits a part of the locked shard. Returns the work done.
@@ -77,7 +77,6 @@ impl Keyspace<'_> {
         let owned = self.shard(shard).owned_slots();
         if walk.position.is_none() {
             walk.slots[shard] = owned.bits();
-            self.void_loads(shard, &walk.prefix);
         }
         walk.slots[shard] &= owned.bits();
         let (mut found, mut work) = (Vec::<Box<[u8]>>::new(), ENTRIES_PER_DELETION);
@@ -112,15 +111,6 @@ impl Keyspace<'_> {
         work
     }
 
-    /// Puts the loads in doubt that are under way. The shield knows their rules, but not their keys.
-    fn void_loads(&mut self, shard: usize, prefix: &[u8]) {
-        let (Some(rules), now) = (self.rules, self.moment()) else { return };
-        if let Some(loads) = &mut self.shard_mut(shard).loads {
-            let tags: Vec<u16> = rules.below(prefix).map(|rule| rule.tag()).collect();
-            loads.note_flush(|tag| tags.contains(&tag), now);
-        }
-    }
-
     /// A node that this one is cut off from may have further keys with the prefix. A change list cannot name a prefix, so
     /// for that node it is a flush.
     fn list_flush(&mut self, shard: usize) {
@@ -128,7 +118,7 @@ impl Keyspace<'_> {
             return;
         }
         let (limits, at_ms, db) = (self.store.changes(), self.change_time_ms(), self.circumstances.db as u8);
-        self.flush_effects(&[]);
+        self.flush_effects(None);
         for slot in self.shard(shard).owned_slots().indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
             self.shard_mut(shard)

@@ -9,94 +9,126 @@ use crate::LOOK_INTERVAL;
 /// because a script may hold the missing shard and wait for one of these.
 const WAIT_WHILE_HOLDING: Duration = Duration::from_millis(2);
 
+#[derive(Default)]
+enum Held<'s> {
+    #[default]
+    None,
+    One(usize, ShardGuard<'s>),
+    /// Sorted by shard.
+    Many(Vec<(usize, ShardGuard<'s>)>),
+}
+
+/// The locks of a keyspace.
+#[derive(Default)]
+pub(super) struct Locks<'s> {
+    held: Held<'s>,
+    /// A reusable buffer for the next [`Held::Many`].
+    buffer: Vec<(usize, ShardGuard<'s>)>,
+    /// Values that are expensive to free. They are freed after the locks are released.
+    pub(super) garbage: Vec<EntryBox>,
+}
+
+/// The shards to lock.
+#[derive(Debug)]
+pub enum Shards<'a> {
+    /// Exactly this one.
+    One(usize),
+    /// Exactly these. They need not be sorted or distinct.
+    Many(&'a mut Vec<usize>),
+    /// All of them.
+    All,
+}
+
+/// A script has held one of the shards for too long. None is locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy;
+
+/// How long to wait for a shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Patience {
+    Unlimited,
+    UntilBusy,
+}
+
 impl<'s> Keyspace<'s> {
-    /// Locks exactly one shard. Does nothing if it is already the only one.
+    /// Locks shards for a client's command, and releases all others.
+    ///
+    /// # Errors
+    /// [`Busy`]
+    #[inline(always)]
+    pub fn lock(&mut self, shards: Shards<'_>) -> Result<(), Busy> {
+        match shards {
+            Shards::One(shard) => self.lock_one(shard, Patience::UntilBusy),
+            Shards::Many(shards) => self.lock_many(shards, Patience::UntilBusy),
+            Shards::All if self.holds_all() => Ok(()),
+            Shards::All => self.lock_many(&mut (0..SHARDS).collect(), Patience::UntilBusy),
+        }
+    }
+
+    /// Locks exactly one shard, however long that takes. Does nothing if it is already the only one.
     #[inline]
     pub fn hold_one(&mut self, shard: usize) {
-        if let Held::One(held, _) = self.held
-            && held == shard
-        {
-            return;
-        }
-        self.release();
-        self.held = match self.lock(shard) {
-            Some(guard) => Held::One(shard, guard),
-            None => Held::None,
-        };
+        let _ = self.lock_one(shard, Patience::Unlimited);
     }
 
-    /// Locks a shard. Returns `None` if [`Keyspace::gives_up`] is set and a script holds shards for too long.
+    /// Locks the given shards, however long that takes. They need not be sorted or distinct.
+    pub fn hold_many(&mut self, shards: &mut Vec<usize>) {
+        let _ = self.lock_many(shards, Patience::Unlimited);
+    }
+
     #[inline]
-    fn lock(&mut self, shard: usize) -> Option<ShardGuard<'s>> {
-        match self.store.try_lock(shard) {
-            Some(guard) => Some(guard),
-            None => self.wait_for(shard),
+    fn lock_one(&mut self, shard: usize, patience: Patience) -> Result<(), Busy> {
+        if !matches!(self.locks.held, Held::One(held, _) if held == shard) {
+            self.release();
+            let guard = match self.store.try_lock(shard) {
+                Some(guard) => guard,
+                None => self.wait_for(shard, patience)?,
+            };
+            self.locks.held = Held::One(shard, guard);
         }
+        Ok(())
     }
 
     #[cold]
-    fn wait_for(&mut self, shard: usize) -> Option<ShardGuard<'s>> {
-        if !self.gives_up {
-            return Some(self.store.lock(shard));
+    fn wait_for(&self, shard: usize, patience: Patience) -> Result<ShardGuard<'s>, Busy> {
+        if patience == Patience::Unlimited {
+            return Ok(self.store.lock(shard));
         }
         loop {
-            if let Some(guard) = self.store.lock_for(shard, LOOK_INTERVAL) {
-                return Some(guard);
-            }
-            if self.store.is_overdue() {
-                self.has_given_up = true;
-                return None;
+            match self.store.lock_for(shard, LOOK_INTERVAL) {
+                Some(guard) => return Ok(guard),
+                None if self.store.is_overdue() => return Err(Busy),
+                None => {}
             }
         }
-    }
-
-    /// Whether the last command gave up because a script holds shards for too long. Resets the flag.
-    #[cold]
-    pub fn take_given_up(&mut self) -> bool {
-        std::mem::take(&mut self.has_given_up)
     }
 
     /// Locks exactly one shard if it is free. Returns `false` if it is not, and then no shard is locked.
     pub fn try_hold_one(&mut self, shard: usize) -> bool {
         self.release();
-        self.held = self.store.try_lock(shard).map_or(Held::None, |guard| Held::One(shard, guard));
+        self.locks.held = self.store.try_lock(shard).map_or(Held::None, |guard| Held::One(shard, guard));
         self.holds(shard)
     }
 
-    /// Locks the given shards, which need not be sorted or distinct.
-    pub fn hold_many(&mut self, shards: &mut Vec<usize>) {
+    fn lock_many(&mut self, shards: &mut Vec<usize>, patience: Patience) -> Result<(), Busy> {
         shards.sort_unstable();
         shards.dedup();
-        match shards.as_slice() {
-            [one] => self.hold_one(*one),
-            _ => {
-                self.release();
-                let mut guards = std::mem::take(&mut self.spare);
-                while !self.lock_all(shards, &mut guards) {
-                    if self.has_given_up {
-                        return;
-                    }
-                }
-                self.held = Held::Many(guards);
-            }
+        if let [one] = shards[..] {
+            return self.lock_one(one, patience);
         }
-    }
-
-    /// Locks sorted shards in order. Returns `false` if one of them took too long. Then none is locked, and the caller
-    /// must try again.
-    fn lock_all(&mut self, shards: &[usize], guards: &mut Vec<(usize, ShardGuard<'s>)>) -> bool {
-        for &shard in shards {
-            let guard = self.store.try_lock(shard).or_else(|| self.store.lock_for(shard, WAIT_WHILE_HOLDING));
-            match guard {
+        self.release();
+        let mut guards = std::mem::take(&mut self.locks.buffer);
+        while let Some(&shard) = shards.get(guards.len()) {
+            match self.store.try_lock(shard).or_else(|| self.store.lock_for(shard, WAIT_WHILE_HOLDING)) {
                 Some(guard) => guards.push((shard, guard)),
                 None => {
                     guards.clear();
-                    drop(self.lock(shard));
-                    return false;
+                    drop(self.wait_for(shard, patience)?);
                 }
             }
         }
-        true
+        self.locks.held = Held::Many(guards);
+        Ok(())
     }
 
     /// Locks every shard.
@@ -108,7 +140,7 @@ impl<'s> Keyspace<'s> {
 
     /// Whether every shard is held.
     pub fn holds_all(&self) -> bool {
-        matches!(&self.held, Held::Many(guards) if guards.len() == SHARDS)
+        matches!(&self.locks.held, Held::Many(guards) if guards.len() == SHARDS)
     }
 
     /// Locks one more shard. Returns `false` if it is still locked by another thread at the deadline.
@@ -117,14 +149,14 @@ impl<'s> Keyspace<'s> {
             return true;
         }
         let Some(guard) = self.store.lock_until(shard, deadline) else { return false };
-        let mut guards = match std::mem::replace(&mut self.held, Held::None) {
+        let mut guards = match std::mem::replace(&mut self.locks.held, Held::None) {
             Held::None => Vec::new(),
             Held::One(held, guard) => vec![(held, guard)],
             Held::Many(guards) => guards,
         };
         let at = guards.partition_point(|(held, _)| *held < shard);
         guards.insert(at, (shard, guard));
-        self.held = Held::Many(guards);
+        self.locks.held = Held::Many(guards);
         true
     }
 
@@ -132,20 +164,20 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub fn release(&mut self) {
         // Effects that do not belong to a command: evictions and expiries.
-        self.flush_effects(&[]);
-        if let Held::Many(mut guards) = std::mem::replace(&mut self.held, Held::None) {
+        self.flush_effects(None);
+        if let Held::Many(mut guards) = std::mem::replace(&mut self.locks.held, Held::None) {
             guards.clear();
-            self.spare = guards;
+            self.locks.buffer = guards;
         }
-        if !self.garbage.is_empty() {
-            self.garbage.clear();
+        if !self.locks.garbage.is_empty() {
+            self.locks.garbage.clear();
         }
     }
 
     /// Whether the shard is locked by this keyspace.
     #[must_use]
     pub fn holds(&self, shard: usize) -> bool {
-        match &self.held {
+        match &self.locks.held {
             Held::None => false,
             Held::One(held, _) => *held == shard,
             Held::Many(guards) => guards.binary_search_by_key(&shard, |(held, _)| *held).is_ok(),
@@ -181,13 +213,13 @@ impl<'s> Keyspace<'s> {
             guard.publish();
             return result;
         }
-        assert!(matches!(self.held, Held::None), "a shard is locked while others are held: locks would cross");
+        assert!(matches!(self.locks.held, Held::None), "a shard is locked while others are held: locks would cross");
         visit(&mut self.store.lock(shard))
     }
 
     #[inline]
     pub(crate) fn shard(&self, shard: usize) -> &Shard {
-        match &self.held {
+        match &self.locks.held {
             Held::One(held, guard) if *held == shard => guard,
             Held::Many(guards) => match guards.binary_search_by_key(&shard, |(held, _)| *held) {
                 Ok(at) => &guards[at].1,
@@ -205,7 +237,7 @@ impl<'s> Keyspace<'s> {
 
     #[inline]
     pub(crate) fn guard_mut(&mut self, shard: usize) -> &mut ShardGuard<'s> {
-        match &mut self.held {
+        match &mut self.locks.held {
             Held::One(held, guard) if *held == shard => guard,
             Held::Many(guards) => match guards.binary_search_by_key(&shard, |(held, _)| *held) {
                 Ok(at) => &mut guards[at].1,

@@ -23,7 +23,12 @@ use rondache_protocol::{
     slot::Database,
 };
 
-use self::shielded::ReadingClient;
+pub use self::locks::{Busy, Shards};
+use self::{
+    effects::Effects,
+    locks::Locks,
+    shielded::{ReadingClient, Shield},
+};
 use crate::{
     SHARDS, Store,
     entry::{EMBEDDED_LEN_MAX, EntryBox, EntryRef, Marks, Payload, Value},
@@ -31,13 +36,11 @@ use crate::{
     object::{Kind, Object, Typed, WrongType},
     observer::{EventClass, Interest, Observer},
     replicate::{
-        append::Wakes,
         outgoing::Outgoing,
-        pending::PendingEffects,
         recent::{Retention, Retried},
     },
     shard::{Db, Shard, ShardGuard},
-    shield::{load::Load, rules::Rules},
+    shield::rules::Rules,
     string::{LongString, SharedString, StringRef},
     table::Place,
     waiters,
@@ -87,7 +90,7 @@ pub enum AccessPolicy {
     },
 }
 
-/// The context of the running command.
+/// Everything that belongs to one command: see [`Keyspace::begin`].
 #[derive(Clone, Copy, Debug)]
 pub struct Circumstances {
     /// The database that the client selected.
@@ -98,6 +101,43 @@ pub struct Circumstances {
     pub client_id: u64,
     /// Whether reads count as accesses (CLIENT NO-TOUCH disables it).
     pub touch: bool,
+    /// Which node decides that keys have expired.
+    pub role: ExpiryRole,
+    /// The id of a remote write. Its reply is remembered under this id, for retries.
+    pub write_id: Option<WriteId>,
+    /// The client, for the shield.
+    pub reader: ReadingClient,
+}
+
+impl Circumstances {
+    /// Those of the node's own work in database 0, at a Unix time in ms.
+    #[must_use]
+    pub const fn at(now_ms: u64) -> Self {
+        let (role, reader) = (ExpiryRole::Owner, ReadingClient::IMPATIENT);
+        Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
+    }
+}
+
+/// What is the same for all commands of a keyspace.
+#[derive(Clone, Copy, Debug)]
+pub struct Options<'s> {
+    /// The record that an access leaves.
+    pub access_policy: AccessPolicy,
+    /// How long remote writes are remembered.
+    pub retention: Retention,
+    /// Whether large collections are freed by the store's disposer.
+    pub frees_lazily: bool,
+    /// The rules of the shield. `None`: it takes no part, as on a replica.
+    pub rules: Option<&'s Rules>,
+    /// A random word for probabilistic counters and for tokens.
+    pub random: u64,
+}
+
+impl Default for Options<'_> {
+    fn default() -> Self {
+        let (access_policy, retention) = (AccessPolicy::Clock, Retention::default());
+        Self { access_policy, retention, frees_lazily: true, rules: None, random: 0 }
+    }
 }
 
 /// Counters of a keyspace. Its worker collects them after each batch.
@@ -128,117 +168,123 @@ pub struct Written {
     pub at: SlotPosition,
 }
 
-enum Held<'s> {
-    None,
-    One(usize, ShardGuard<'s>),
-    /// Sorted by shard.
-    Many(Vec<(usize, ShardGuard<'s>)>),
-}
-
-/// The shards that a command has locked, and access to their keys.
-pub struct Keyspace<'s> {
-    store: &'s Store,
-    pub(super) observer: &'s dyn Observer,
-    pub(super) interest: &'s Interest,
-    held: Held<'s>,
-    /// A reusable buffer for the next [`Held::Many`].
-    spare: Vec<(usize, ShardGuard<'s>)>,
-    /// The context of the running command.
-    pub circumstances: Circumstances,
-    /// The record that an access leaves.
-    pub access_policy: AccessPolicy,
+/// What reads record, although they change no key.
+#[derive(Default)]
+struct Lookups {
     /// Whether accesses are counted in the slots' two frequency bits (S3-FIFO).
-    pub counts_frequency: bool,
-    /// Which node decides that keys have expired.
-    pub expiry_role: ExpiryRole,
-    /// A random word for probabilistic counters. The caller updates it.
-    pub random: Cell<u64>,
-    /// The counts since they were last taken.
-    pub counts: KeyspaceCounts,
+    counts_frequency: bool,
+    random: Cell<u64>,
     hits: Cell<u64>,
     misses: Cell<u64>,
     /// See [`Keyspace::take_missed`].
     has_missed: Cell<bool>,
     /// Whether a read has found an expired key, which a read cannot delete.
     met_expired: Cell<bool>,
+}
+
+/// The shards that a command has locked, and access to their keys.
+pub struct Keyspace<'s> {
+    store: &'s Store,
+    pub(crate) observer: &'s dyn Observer,
+    pub(crate) interest: &'s Interest,
+    pub(crate) options: Options<'s>,
+    pub(crate) circumstances: Circumstances,
+    locks: Locks<'s>,
+    lookups: Lookups,
+    /// The counts since they were last taken.
+    pub(crate) counts: KeyspaceCounts,
     /// Changed keys that blocked clients wait for.
-    pub(super) ready: Vec<(usize, Box<[u8]>)>,
-    /// The effects of the running command.
-    pending: PendingEffects,
-    /// Replication senders to wake at the end of the batch.
-    pub(super) wakes: Wakes,
-    /// The id of the running remote write. Its reply is remembered under this id, for retries.
-    pub forwarded: Option<WriteId>,
-    /// How long remote writes are remembered.
-    pub retention: Retention,
-    /// Whether a transaction is running. Its effects must stay together.
-    is_transaction: bool,
-    /// The slots that were written to since this was last taken, with their positions.
-    written: Vec<Written>,
-    /// Values that are expensive to free. They are freed after the locks are released.
-    garbage: Vec<EntryBox>,
-    /// Whether large collections go to the store's disposer instead.
-    pub frees_lazily: bool,
-    /// The rules of the shield, if there are any.
-    pub(crate) rules: Option<&'s Rules>,
-    /// The protected keys that the running transaction has deleted, with their memory from before.
-    replaced: Vec<(u64, Load)>,
-    /// A key that lives longer than this is not near its end. 0: there are no rules.
-    near_end_ms: u64,
-    /// The client that runs the command, for the shield.
-    pub reader: ReadingClient,
-    /// Set by a read at a replica that only the owner can answer.
-    pub needs_owner: bool,
-    /// See [`Keyspace::take_invalidating`].
-    is_invalidating: bool,
-    /// The rule with a limit on loads under which a lease has ended last.
-    offering: Option<&'s crate::shield::rules::Rule>,
-    /// Whether commands stop waiting for their shards when a script holds shards for too long. If it is set, call
-    /// [`Keyspace::take_given_up`] after each attempt to lock shards.
-    pub gives_up: bool,
-    /// Whether a command has given up since the last call of [`Keyspace::take_given_up`].
-    pub has_given_up: bool,
+    pub(crate) ready: Vec<(usize, Box<[u8]>)>,
+    pub(crate) effects: Effects,
+    shield: Shield<'s>,
 }
 
 impl<'s> Keyspace<'s> {
-    /// Access to `store`, without a locked shard.
+    /// Access to `store` with the default options, without a locked shard.
     #[must_use]
     pub fn new(store: &'s Store, observer: &'s dyn Observer, circumstances: Circumstances) -> Self {
+        Self::with_options(store, observer, circumstances, Options::default())
+    }
+
+    /// Access to `store`, without a locked shard.
+    #[inline]
+    #[must_use]
+    pub fn with_options(
+        store: &'s Store,
+        observer: &'s dyn Observer,
+        circumstances: Circumstances,
+        options: Options<'s>,
+    ) -> Self {
+        let (counts_frequency, random) = (store.evictor.is_on(), Cell::new(options.random));
         Self {
             store,
             observer,
             interest: observer.interest(),
-            held: Held::None,
-            spare: Vec::new(),
+            options,
             circumstances,
-            access_policy: AccessPolicy::Clock,
-            counts_frequency: store.evictor.is_on(),
-            expiry_role: ExpiryRole::Owner,
-            random: Cell::new(0),
+            locks: Locks::default(),
+            lookups: Lookups { counts_frequency, random, ..Lookups::default() },
             counts: KeyspaceCounts::default(),
-            hits: Cell::new(0),
-            misses: Cell::new(0),
-            has_missed: Cell::new(false),
-            met_expired: Cell::new(false),
             ready: Vec::new(),
-            pending: PendingEffects::default(),
-            wakes: Wakes::default(),
-            forwarded: None,
-            retention: Retention::default(),
-            is_transaction: false,
-            written: Vec::new(),
-            garbage: Vec::new(),
-            frees_lazily: true,
-            rules: None,
-            replaced: Vec::new(),
-            near_end_ms: 0,
-            reader: ReadingClient::default(),
-            needs_owner: false,
-            is_invalidating: false,
-            offering: None,
-            gives_up: false,
-            has_given_up: false,
+            effects: Effects::default(),
+            shield: Shield::new(store, options.rules),
         }
+    }
+
+    /// Begins a command. Nothing of the circumstances of the one before remains.
+    #[inline]
+    pub fn begin(&mut self, circumstances: Circumstances) {
+        self.circumstances = circumstances;
+    }
+
+    /// The circumstances of the running command.
+    #[inline]
+    #[must_use]
+    pub fn circumstances(&self) -> &Circumstances {
+        &self.circumstances
+    }
+
+    /// The options.
+    #[must_use]
+    pub fn options(&self) -> &Options<'s> {
+        &self.options
+    }
+
+    /// Selects a database for the rest of the command.
+    #[inline]
+    pub fn select(&mut self, db: usize) {
+        self.circumstances.db = db;
+    }
+
+    /// Runs `work` in another database.
+    pub fn in_database<R>(&mut self, db: usize, work: impl FnOnce(&mut Self) -> R) -> R {
+        let selected = std::mem::replace(&mut self.circumstances.db, db);
+        let result = work(self);
+        self.circumstances.db = selected;
+        result
+    }
+
+    /// The number of changes to keys since the counts were last taken.
+    #[inline]
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.counts.changes
+    }
+
+    /// Takes back the count of one change.
+    pub fn forget_change(&mut self) {
+        self.counts.changes -= 1;
+    }
+
+    /// Counts keys and fields that a command has deleted by a deadline in the past.
+    pub fn count_expired(&mut self, keys: u64, fields: u64) {
+        self.counts.expired += keys;
+        self.counts.expired_fields += fields;
+    }
+
+    /// Counts a TTL that was shortened by jitter.
+    pub fn count_jittered(&mut self) {
+        self.counts.ttls_jittered += 1;
     }
 
     /// The underlying store.
@@ -319,7 +365,7 @@ impl<'s> Keyspace<'s> {
         let selected = std::mem::replace(&mut self.circumstances.db, db);
         let entry = self.take_at(&key, place);
         // Not in the background, because a write waits for this memory.
-        self.garbage.push(entry);
+        self.locks.garbage.push(entry);
         self.counts.evicted += 1;
         self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
         self.changed_without_client(&key, EventClass::EVICTED, "evicted");
@@ -332,7 +378,7 @@ impl<'s> Keyspace<'s> {
         let entry = self.unlink_at(key, place);
         self.discard(entry);
         self.counts.expired += 1;
-        if self.expiry_role == ExpiryRole::Owner {
+        if self.circumstances.role == ExpiryRole::Owner {
             self.queue_effect(key, &[b"DEL", key.bytes]);
         }
         self.changed_without_client(key, EventClass::EXPIRED, "expired");
@@ -341,23 +387,23 @@ impl<'s> Keyspace<'s> {
     fn discard(&mut self, entry: EntryBox) {
         if matches!(entry.as_ref().value(), Value::String(StringRef::Whole(_) | StringRef::Split(..))) {
             drop(entry);
-        } else if self.frees_lazily
+        } else if self.options.frees_lazily
             && entry.as_ref().value().is_slow_to_free()
             && let Some(dispose) = self.store.disposer.get()
         {
             dispose(crate::databases::Flushed::of_entry(entry));
         } else {
-            self.garbage.push(entry);
+            self.locks.garbage.push(entry);
         }
     }
 
     #[inline]
     fn note_access(&self, entry: EntryRef<'_>) {
-        let access = match self.access_policy {
+        let access = match self.options.access_policy {
             AccessPolicy::Clock => self.fresh_access(),
             AccessPolicy::Lfu { log_factor, decay_minutes } => {
-                let random = self.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
-                self.random.set(random);
+                let random = self.lookups.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+                self.lookups.random.set(random);
                 super::lfu::accessed(entry.access(), self.minute(), log_factor, decay_minutes, random)
             }
         };
@@ -366,7 +412,7 @@ impl<'s> Keyspace<'s> {
 
     /// The access clock of an entry that is new or was just accessed.
     fn fresh_access(&self) -> u32 {
-        match self.access_policy {
+        match self.options.access_policy {
             AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
             AccessPolicy::Lfu { .. } => super::lfu::fresh(self.minute()),
         }
@@ -399,11 +445,11 @@ impl<'s> Keyspace<'s> {
     pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let found = self.look(key, touch);
         if found.is_some() {
-            self.hits.set(self.hits.get() + 1);
+            self.lookups.hits.set(self.lookups.hits.get() + 1);
             return found;
         }
-        self.misses.set(self.misses.get() + 1);
-        self.has_missed.set(true);
+        self.lookups.misses.set(self.lookups.misses.get() + 1);
+        self.lookups.has_missed.set(true);
         if self.interest.events().contains(EventClass::KEY_MISS) {
             self.observer.event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
         }
@@ -422,12 +468,12 @@ impl<'s> Keyspace<'s> {
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
         if self.is_due(entry) {
-            self.met_expired.set(true);
+            self.lookups.met_expired.set(true);
             return None;
         }
         if touch {
             self.note_access(entry);
-            if self.counts_frequency {
+            if self.lookups.counts_frequency {
                 table.bucket(place.bucket).touch(place.lane);
             }
         }
@@ -555,7 +601,7 @@ impl<'s> Keyspace<'s> {
     /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
     /// `keeps_stale`: the command is no write, so the shield's stale values stay.
     pub fn expire_met(&mut self, keys: &[Key<'_>], keeps_stale: bool) -> bool {
-        if !self.met_expired.replace(false) || self.expiry_role == ExpiryRole::Copy {
+        if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Copy {
             return false;
         }
         for key in keys {
@@ -569,7 +615,7 @@ impl<'s> Keyspace<'s> {
     /// Whether a read has found an expired key since the last [`Keyspace::expire_met`].
     #[must_use]
     pub fn has_met_expired(&self) -> bool {
-        self.met_expired.get()
+        self.lookups.met_expired.get()
     }
 
     /// If clients wait to take something from `key`, marks them to be served after the command, as if the key had
@@ -595,11 +641,17 @@ impl<'s> Keyspace<'s> {
         !self.ready.is_empty()
     }
 
+    /// The counts since they were last taken, apart from hits and misses.
+    #[must_use]
+    pub fn counts(&self) -> KeyspaceCounts {
+        self.counts
+    }
+
     /// Takes the counts since the last call.
     pub fn take_counts(&mut self) -> KeyspaceCounts {
         let mut counts = std::mem::take(&mut self.counts);
-        counts.hits += self.hits.take();
-        counts.misses += self.misses.take();
+        counts.hits += self.lookups.hits.take();
+        counts.misses += self.lookups.misses.take();
         counts
     }
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::shield::{
     load::{Fill, Found, Lease, Load, Moment, Reader, Token, Verdict},
     loads::{Loads, name_of},
-    rules::{Options, Rule, Rules, Times},
+    rules::{self, Rule, Rules, Times},
     tally::{HITS_SAMPLED, LoadEnd, Wait},
 };
 
@@ -35,7 +35,7 @@ pub enum Writer {
 }
 
 /// The client that runs a command, for the shield.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct ReadingClient {
     /// Names its connection. 0: unknown.
     pub id: u64,
@@ -65,19 +65,38 @@ pub struct Fetch {
     pub lease_ms: Option<u32>,
 }
 
-impl<'s> Keyspace<'s> {
-    /// Protects keys by these rules from now on.
-    #[inline]
-    pub fn set_rules(&mut self, rules: &'s Rules) {
-        self.rules = Some(rules);
-        self.near_end_ms = rules.near_end_ms().max(self.store.has_tokens.load(Ordering::Relaxed).into());
-    }
+impl ReadingClient {
+    /// An unknown client that cannot wait.
+    pub const IMPATIENT: Self = Self { id: 0, patience: Patience::None, waited_ms: 0 };
+}
 
+/// What a keyspace keeps for the shield.
+pub(super) struct Shield<'s> {
+    /// A key that lives longer than this is not near its end. 0: there are no rules.
+    near_end_ms: u64,
+    /// The protected keys that the running transaction has deleted, with their memory from before.
+    pub(super) replaced: Vec<(u64, Load)>,
+    /// See [`Keyspace::take_invalidating`].
+    pub(super) is_invalidating: bool,
+    /// The rule with a limit on loads under which a lease has ended last.
+    offering: Option<&'s Rule>,
+}
+
+impl Shield<'_> {
+    #[inline]
+    pub(super) fn new(store: &Store, rules: Option<&Rules>) -> Self {
+        let has_tokens = || store.has_tokens.load(Ordering::Relaxed).into();
+        let near_end_ms = rules.map_or(0, |rules| rules.near_end_ms().max(has_tokens()));
+        Self { near_end_ms, replaced: Vec::new(), is_invalidating: false, offering: None }
+    }
+}
+
+impl<'s> Keyspace<'s> {
     /// Whether any keys are protected.
     #[inline]
     #[must_use]
     pub fn is_shielding(&self) -> bool {
-        self.near_end_ms != 0
+        self.shield.near_end_ms != 0
     }
 
     /// Whether the shield may have another reply to a read than what was found.
@@ -89,11 +108,12 @@ impl<'s> Keyspace<'s> {
         }
         let Some(entry) = found else { return true };
         // The count begins anew with each batch, which may have only one read.
-        if self.hits.get().wrapping_add(self.random.get()).is_multiple_of(HITS_SAMPLED) {
+        if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_SAMPLED) {
             self.count_sampled_hit(key);
         }
         entry.deadline_ms().is_some_and(|deadline_ms| {
-            deadline_ms <= self.circumstances.now_ms + self.near_end_ms || entry.marks().contains(Marks::IN_DOUBT)
+            deadline_ms <= self.circumstances.now_ms + self.shield.near_end_ms
+                || entry.marks().contains(Marks::IN_DOUBT)
         })
     }
 
@@ -105,12 +125,12 @@ impl<'s> Keyspace<'s> {
     }
 
     fn rule_of(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        self.rules?.protecting(key.bytes)
+        self.options.rules?.protecting(key.bytes)
     }
 
     /// The rule for a client with a token.
     fn rule_of_fetched(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        Some(self.rules?.of_fetched(key.bytes))
+        Some(self.options.rules?.of_fetched(key.bytes))
     }
 
     pub(super) fn moment(&self) -> Moment {
@@ -126,25 +146,30 @@ impl<'s> Keyspace<'s> {
 
     /// The memory of a key, if there is one.
     fn load_of(&mut self, key: &Key<'_>) -> Option<&mut Load> {
-        let name = name_of(self.circumstances.db, key);
-        self.shard_mut(key.shard()).loads.as_mut()?.get(name)
+        let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
+        let load = self.shard_mut(key.shard()).loads.as_mut()?.get(name_of(db, key))?;
+        invalidated.apply(load, db, key.bytes, rule.times().lease_ms);
+        Some(load)
     }
 
     /// The memory of a key, which is created if there is none. `None`: there is no room.
     fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut Load> {
-        let (name, now) = (name_of(self.circumstances.db, key), self.moment());
-        let random = (self.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        self.loads_mut(key).get_or_add(name, rule, random as u32, now)
+        let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.moment());
+        let name = name_of(db, key);
+        let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let load = self.loads_mut(key).get_or_add(name, rule, || invalidated.new_load(random as u32), now)?;
+        invalidated.apply(load, db, key.bytes, rule.times().lease_ms);
+        Some(load)
     }
 
     /// The string that GET may return for a protected key: the live one, or a stale one.
     #[must_use]
     pub fn live_or_stale(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.stored(key).filter(|entry| end_ms(self.rules, *entry).is_none_or(|end_ms| end_ms > self.now_ms()))
+        self.stored(key).filter(|entry| end_ms(self.options.rules, *entry).is_none_or(|end_ms| end_ms > self.now_ms()))
     }
 
     /// What a read of a protected key finds. `None`: a fresh value, or one of another type.
-    fn find(&self, key: &Key<'_>, options: &Options) -> Option<Found> {
+    fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<Found> {
         let Some(entry) = self.live_or_stale(key) else { return Some(Found::Nothing) };
         entry.value().as_string()?;
         let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(self.now_ms()));
@@ -224,14 +249,19 @@ impl<'s> Keyspace<'s> {
 
     /// Takes back the count of lookups of a read that will run again.
     pub fn forget_lookups(&self, hits: u64, misses: u64) {
-        self.hits.set(self.hits.get().saturating_sub(hits));
-        self.misses.set(self.misses.get().saturating_sub(misses));
+        self.lookups.hits.set(self.lookups.hits.get().saturating_sub(hits));
+        self.lookups.misses.set(self.lookups.misses.get().saturating_sub(misses));
+    }
+
+    /// Records that a read has not found a field. For the shield that is a miss.
+    pub fn note_missing_field(&self) {
+        self.lookups.has_missed.set(true);
     }
 
     /// Whether a read has missed since the last call.
     #[inline]
     pub fn take_missed(&self) -> bool {
-        self.has_missed.take()
+        self.lookups.has_missed.take()
     }
 
     /// Records that a client found a key missing, without a lease. It may load the value and store it all the same.
@@ -299,7 +329,7 @@ impl<'s> Keyspace<'s> {
         };
         self.undo_removal(key);
         let (lease_ms, now) = (rule.times().lease_ms, self.moment());
-        self.is_invalidating |= self.live_or_stale(key).is_some();
+        self.shield.is_invalidating |= self.live_or_stale(key).is_some();
         let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(lease_ms, now));
         let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
         let is_lock = writer == Writer::Adding && !self.may_be_loading(key);
@@ -378,7 +408,7 @@ impl<'s> Keyspace<'s> {
     #[cold]
     pub fn note_removal(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return self.note_unprotected_change(key) };
-        self.is_invalidating = true;
+        self.shield.is_invalidating = true;
         let times = rule.times();
         let Some(load) = self.load_or_new(key, rule) else { return };
         let useless = load.take_useless_lease(times, now);
@@ -386,16 +416,16 @@ impl<'s> Keyspace<'s> {
         let before = *load;
         load.note_change(times.lease_ms, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
-        if self.is_transaction && self.replaced.len() < REPLACED_MAX {
-            self.replaced.push((name_of(self.circumstances.db, key), before));
+        if self.effects.is_transaction && self.shield.replaced.len() < REPLACED_MAX {
+            self.shield.replaced.push((name_of(self.circumstances.db, key), before));
         }
     }
 
     /// Forgets that the running transaction has deleted the key.
     fn undo_removal(&mut self, key: &Key<'_>) {
         let name = name_of(self.circumstances.db, key);
-        if let Some(at) = self.replaced.iter().position(|(deleted, _)| *deleted == name) {
-            let (_, before) = self.replaced.swap_remove(at);
+        if let Some(at) = self.shield.replaced.iter().position(|(deleted, _)| *deleted == name) {
+            let (_, before) = self.shield.replaced.swap_remove(at);
             self.load_of(key).into_iter().for_each(|load| *load = before);
         }
     }
@@ -410,7 +440,7 @@ impl<'s> Keyspace<'s> {
     /// that before the client gets its reply, or a failover could revive the old value.
     #[inline]
     pub fn take_invalidating(&mut self) -> bool {
-        std::mem::take(&mut self.is_invalidating)
+        std::mem::take(&mut self.shield.is_invalidating)
     }
 
     /// Ends a lease. If clients wait because of the limit on loads, the first of them is served after the command.
@@ -424,7 +454,7 @@ impl<'s> Keyspace<'s> {
     /// As [`Keyspace::offer_free_lease`], for this rule from now on. Leases also become free by time, so call it regularly.
     pub fn offer_leases_of(&mut self, rule: &'s Rule) {
         if rule.options.loads_max > 0 {
-            self.offering = Some(rule);
+            self.shield.offering = Some(rule);
             self.offer_free_lease();
         }
     }
@@ -432,7 +462,7 @@ impl<'s> Keyspace<'s> {
     /// Makes the key ready that has waited longest for a lease, if one has become free. Call it again after serving that
     /// key: its clients may be gone or may have their value, and then the lease is still free.
     pub fn offer_free_lease(&mut self) {
-        let Some(rule) = self.offering else { return };
+        let Some(rule) = self.shield.offering else { return };
         let share = self.store.share_of(rule.options.loads_max);
         self.ready.extend(rule.tally.next_queued(share, rule.times().lease_ms, self.moment()));
     }
@@ -455,7 +485,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Ends a load without a value, so that another client can load. `absent_ms`: remembers for this time that the origin
-    /// has no value. Returns `false` if the token is void for that, or otherwise if it is not that of the present lease.
+    /// has no value, and deletes an old one. Returns `false` if the token is void for that, or otherwise if it is not that of the present lease.
     pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
         let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
             return false;
@@ -465,6 +495,12 @@ impl<'s> Keyspace<'s> {
         let absent_until = absent_ms.filter(|_| load.accepts(token)).map(|ms| now.after_ms(ms));
         absent_until.into_iter().for_each(|until| load.note_absent(until));
         self.end_load(rule, lease, if absent_until.is_some() { LoadEnd::Loaded } else { LoadEnd::Fruitless });
+        if let Some(place) = absent_until.and_then(|_| self.locate(key)) {
+            let outdated = self.take_at(key, place);
+            self.discard(outdated);
+            self.changed(key, EventClass::GENERIC, "del");
+            self.effect(key, &[b"DEL", key.bytes]);
+        }
         if self.shard(key.shard()).waiters.as_ref().is_some_and(|waiters| waiters.has_line(db, key.bytes)) {
             self.ready.push((db, key.bytes.into()));
         }

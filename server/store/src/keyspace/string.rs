@@ -94,7 +94,7 @@ mod tests {
         observer::NoObserver,
     };
 
-    const CIRCUMSTANCES: Circumstances = Circumstances { db: 0, now_ms: 1_000_000, client_id: 0, touch: true };
+    const CIRCUMSTANCES: Circumstances = Circumstances { touch: true, ..Circumstances::at(1_000_000) };
 
     /// Runs `test` with the shard of the key `k` locked.
     fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {

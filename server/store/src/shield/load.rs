@@ -118,8 +118,8 @@ pub struct Load {
     fruitless_ms: u16,
     /// The end of the holder's own wait, in ms after `leased`. 0: it has not waited.
     probe_ends_ms: u16,
-    /// Stands for the key's rule: see [`Rule::tag`](super::rules::Rule::tag).
-    pub(super) rule: u16,
+    /// The number of the last INVALIDATE that this state has taken into account.
+    pub(super) invalidation: u16,
     marks: Marks,
 }
 

@@ -96,22 +96,20 @@ impl Loads {
     }
 
     /// The state of a key, for a change. Creates it if there is none. `None`: there is no room.
-    pub fn get_or_add(&mut self, name: u64, rule: &Rule, random: u32, now: Moment) -> Option<&mut Load> {
+    pub fn get_or_add(&mut self, name: u64, rule: &Rule, new: impl FnOnce() -> Load, now: Moment) -> Option<&mut Load> {
         self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
         if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
             self.clean(now);
         }
         let is_full = self.by_key.len() >= self.keys_max();
-        let load = match self.by_key.entry(name) {
-            Entry::Occupied(known) => known.into_mut(),
+        match self.by_key.entry(name) {
+            Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
                 self.gap = Some(now);
-                return None;
+                None
             }
-            Entry::Vacant(place) => place.insert(Load::new(random)),
-        };
-        load.rule = rule.tag();
-        Some(load)
+            Entry::Vacant(place) => Some(place.insert(new())),
+        }
     }
 
     /// The state of a key.
@@ -131,10 +129,9 @@ impl Loads {
         self.by_key.values_mut().for_each(Load::void_tokens);
     }
 
-    /// Records that the keys of some rules were deleted. `is_of` gets the tag of a rule.
-    pub fn note_flush(&mut self, is_of: impl Fn(u16) -> bool, now: Moment) {
-        let deleted = self.by_key.values_mut().filter(|load| is_of(load.rule));
-        deleted.for_each(|load| load.note_change(self.lease_ms, now));
+    /// Records that all keys were deleted.
+    pub fn note_flush(&mut self, now: Moment) {
+        self.by_key.values_mut().for_each(|load| load.note_change(self.lease_ms, now));
     }
 
     /// As [`Loads::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
@@ -167,7 +164,7 @@ mod tests {
 
     fn add<'l>(loads: &'l mut Loads, name: &str, ms: u64) -> Option<&'l mut Load> {
         let name = name_of(0, &Key::new(Default::default(), name.as_bytes(), 7));
-        loads.get_or_add(name, Rules::default().of_fetched(b""), 0, Moment::at(ms))
+        loads.get_or_add(name, Rules::default().of_fetched(b""), Load::default, Moment::at(ms))
     }
 
     #[test]

@@ -17,6 +17,7 @@
 
 pub mod load;
 pub mod loads;
+pub(crate) mod prefixes;
 pub mod rules;
 #[cfg(test)]
 mod simulation;

@@ -111,12 +111,6 @@ impl Rule {
     pub fn report(&self, now_ms: u64) -> Report {
         self.tally.report(self.times(), Moment::at(now_ms))
     }
-
-    /// A short name by which the memory of a key refers to its rule. Two rules may have the same.
-    #[must_use]
-    pub fn tag(&self) -> u16 {
-        self.prefix.iter().fold(0, |tag: u16, byte| tag.wrapping_mul(31).wrapping_add(u16::from(*byte)))
-    }
 }
 
 /// All rules. The longest prefix wins.
@@ -196,12 +190,6 @@ impl Rules {
     #[must_use]
     pub fn of_fetched(&self, key: &[u8]) -> &Rule {
         self.protecting(key).unwrap_or(&self.fallback)
-    }
-
-    /// The rules that may apply to keys with this prefix, including the one for keys without a rule.
-    pub fn below(&self, prefix: &[u8]) -> impl Iterator<Item = &Rule> {
-        let longer = self.rules.iter().filter(move |rule| rule.prefix.starts_with(prefix));
-        longer.map(|rule| self.of_fetched(&rule.prefix)).chain([self.of_fetched(prefix)])
     }
 
     /// The rule with exactly this prefix.

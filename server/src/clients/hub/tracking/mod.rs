@@ -125,7 +125,7 @@ impl Tracking {
         client.has_broken_redirect.store(false, Ordering::Relaxed);
         let gets_local_changes_only = options.broadcast && session.caller.is_redirected();
         let tracker = Arc::new(Tracker { client, redirect, options, gets_local_changes_only });
-        let mut all = session.tracking.take().map_or_else(BTreeSet::new, |state| state.prefixes);
+        let mut all = session.pushes.tracking.take().map_or_else(BTreeSet::new, |state| state.prefixes);
         all.extend(prefixes.map(Box::from));
         if options.broadcast && all.is_empty() {
             all.insert(Box::default());
@@ -137,14 +137,14 @@ impl Tracking {
         }
         self.begun.notify_one();
         all.iter().for_each(|prefix| self.broadcast.add(prefix, &tracker));
-        session.tracking = Some(Box::new(TrackingState { tracker, caching: false, prefixes: all }));
+        session.pushes.tracking = Some(Box::new(TrackingState { tracker, caching: false, prefixes: all }));
         session.refresh_mode();
     }
 
     /// Ends tracking for a connection. [`Tracking::tidy`] removes its ids from the table later. Until then changes must
     /// still be checked: if the client starts again, its old records must not be outdated.
     pub fn disable(&self, session: &mut Session) {
-        let Some(state) = session.tracking.take() else { return };
+        let Some(state) = session.pushes.tracking.take() else { return };
         session.refresh_mode();
         let client = &session.client;
         {

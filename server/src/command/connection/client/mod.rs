@@ -64,7 +64,7 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             if (2..args.len()).any(|at| args.is(at, "redirect")) {
                 ctx.session.client.facts.lock().capabilities = "r";
             }
-            ctx.session.is_shared |= (2..args.len()).any(|at| args.is(at, "shared"));
+            ctx.session.modes.is_shared |= (2..args.len()).any(|at| args.is(at, "shared"));
             // Ignore unknown capabilities: they may belong to another server.
             if args.from(2).any(|capability| capability.eq_ignore_ascii_case(CAPABILITY.as_bytes())) {
                 ctx.session.client.wants_topology.store(true, Ordering::Relaxed);
@@ -222,7 +222,7 @@ impl EndingWaits {
 
     fn reply(self, ctx: &mut Ctx<'_, '_>, on_timeout: TimeoutReply) {
         drop(self.guard);
-        if self.ended.is_cancelled() || ctx.session.closes {
+        if self.ended.is_cancelled() || ctx.session.modes.closes {
             return on_timeout.write(&mut ctx.reply);
         }
         let (keys, timeout_ms, until) = (Vec::new(), Some(Self::TIMEOUT_MS), Some(self.ended));
@@ -233,13 +233,13 @@ impl EndingWaits {
 /// `CLIENT REPLY ON|OFF|SKIP`
 fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.is(2, "on") {
-        ctx.session.reply_mode = ReplyMode::On;
+        ctx.session.modes.reply_mode = ReplyMode::On;
         ctx.reply.ok();
     } else if args.is(2, "off") {
-        ctx.session.reply_mode = ReplyMode::Off;
+        ctx.session.modes.reply_mode = ReplyMode::Off;
     } else if args.is(2, "skip") {
-        if ctx.session.reply_mode != ReplyMode::Off {
-            ctx.session.reply_mode = ReplyMode::SkipNext;
+        if ctx.session.modes.reply_mode != ReplyMode::Off {
+            ctx.session.modes.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(CommandError::Syntax);
@@ -259,9 +259,7 @@ fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `CLIENT NO-TOUCH ON|OFF`
 fn no_touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let on = switch(args)?;
-    ctx.session.no_touch = on;
-    // Apply it to the rest of the batch, too.
-    ctx.ks.circumstances.touch = !on;
+    ctx.session.modes.no_touch = on;
     ctx.session.client.facts.lock().no_touch = on;
     ctx.reply.ok();
     Ok(())
@@ -319,7 +317,7 @@ fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         killed += 1;
         if client.id == ctx.session.client.id {
             // The connection closes after the reply.
-            ctx.session.closes = true;
+            ctx.session.modes.closes = true;
         } else {
             client.mailbox.close(CloseReason::Killed);
             ending.add(&client);

@@ -81,7 +81,7 @@ impl<'a> Request<'a> {
         const SWITCH: &str =
             "before disabling tracking for this client, and then re-enabling it with a different mode.";
         let options = &self.options;
-        let current = session.tracking.as_ref().map(|state| state.tracker.options);
+        let current = session.pushes.tracking.as_ref().map(|state| state.tracker.options);
         if !options.broadcast && !self.prefixes.is_empty() {
             return Err(CommandError::err("PREFIX option requires BCAST mode to be enabled"));
         }
@@ -105,7 +105,7 @@ impl<'a> Request<'a> {
         let overlaps = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
         for (index, prefix) in self.prefixes.iter().enumerate() {
             let name = String::from_utf8_lossy(prefix);
-            let existing = session.tracking.iter().flat_map(|state| &state.prefixes);
+            let existing = session.pushes.tracking.iter().flat_map(|state| &state.prefixes);
             if let Some(other) = existing.into_iter().find(|other| overlaps(prefix, other)) {
                 return Err(CommandError::err(format_args!(
                     "Prefix '{name}' overlaps with an existing prefix '{}'. Prefixes for a single client must not \
@@ -127,7 +127,7 @@ impl<'a> Request<'a> {
 
 /// `CLIENT CACHING YES|NO`
 pub(super) fn caching(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let Some(state) = &mut ctx.session.tracking else {
+    let Some(state) = &mut ctx.session.pushes.tracking else {
         return Err(CommandError::err(
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
@@ -155,7 +155,7 @@ pub(super) fn getredir(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 
 /// The client that receives the invalidations. 0: this client. -1: tracking is off.
 fn redirect_of(session: &Session) -> i64 {
-    let Some(state) = &session.tracking else { return -1 };
+    let Some(state) = &session.pushes.tracking else { return -1 };
     state.tracker.redirect.as_ref().map_or(0, |redirect| i64::try_from(redirect.id).unwrap_or(i64::MAX))
 }
 
@@ -163,7 +163,7 @@ fn redirect_of(session: &Session) -> i64 {
 pub(super) fn trackinginfo(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let redirect = redirect_of(ctx.session);
     let mut flags = Vec::new();
-    let state = ctx.session.tracking.as_deref();
+    let state = ctx.session.pushes.tracking.as_deref();
     flags.push(if state.is_some() { "on" } else { "off" });
     if let Some(state) = state {
         let options = &state.tracker.options;

@@ -1,0 +1,227 @@
+//! Waits for the replies to a batch's remote requests, and sends them.
+
+use std::{
+    future::poll_fn,
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+
+use super::{Connection, OUT_KEPT_MAX, waiting::READ_WHILE_BLOCKED_MAX};
+use crate::{
+    acl::{call::Call, log::Context as Where},
+    clients::transaction::forget_watch,
+    command::registry,
+    node::{blocked::UNBLOCKED, withheld},
+    remote::{
+        batch::Kind,
+        entry::{Entry, Progress},
+        links::RemoteBatchKey,
+        socket::start_tasks,
+        worker::{Worker, with_worker},
+    },
+    request::{args::Args, keys::Slots},
+    session::batch::BatchEnd,
+};
+
+/// What may interrupt the wait for remote requests.
+#[derive(Default)]
+struct Interruptions {
+    /// Whether the command may take long. Then the client gets its messages meanwhile, and may be unblocked or killed.
+    is_blocking: bool,
+    /// Whether reads wait for other clients' loads, until the client sends more.
+    yields_to_input: bool,
+    /// Whether the owner was told that the client is killed.
+    is_killed: bool,
+}
+
+impl Connection {
+    /// Waits until every request of the batch has its reply, and sends the replies. Returns `false` if the connection is
+    /// closed. If a blocking command comes to wait at this node, that becomes the batch's `end`.
+    pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
+        let mut interruptions = with_worker(|worker| {
+            let remote = worker.links.remote(key)?;
+            let (is_blocking, yields_to_input) = (remote.may_take_long(), remote.reads().is_some());
+            Some(Interruptions { is_blocking, yields_to_input, is_killed: false })
+        })
+        .unwrap_or_default();
+        if interruptions.is_blocking {
+            self.session.client.begin_wait_elsewhere();
+        }
+        loop {
+            let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
+            let poll = |cx: &mut Context<'_>| {
+                with_worker(|worker| self.poll_remote(cx, worker, key, end, &mut interruptions, may_read))
+            };
+            let goes_on = match poll_fn(poll).await {
+                Some(Progress::Through) => {
+                    return with_worker(|worker| self.finish_remote(worker, key)) && self.has_sent_last().await;
+                }
+                Some(Progress::Written(mut withheld)) => {
+                    withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
+                    with_worker(|worker| {
+                        worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&withheld))
+                    });
+                    true
+                }
+                Some(Progress::Partial) => self.send_ready(key).await,
+                Some(Progress::Waiting) => self.take_input_while_blocked(may_read).await,
+                None => false,
+            };
+            if !goes_on {
+                with_worker(|worker| drop(worker.links.remove(key)));
+                return false;
+            }
+        }
+    }
+
+    /// Whether the connection goes on after a transaction that may have closed it.
+    async fn has_sent_last(&mut self) -> bool {
+        (self.unsent.is_empty() || self.write_unsent().await) && !self.session.modes.closes
+    }
+
+    /// Drives the remote requests. [`Progress::Waiting`]: there is input or a message for a blocked client. `None`: the
+    /// client was killed.
+    fn poll_remote(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: &mut Worker,
+        key: RemoteBatchKey,
+        end: &mut BatchEnd,
+        interruptions: &mut Interruptions,
+        may_read: bool,
+    ) -> Poll<Option<Progress>> {
+        let id = self.session.client.id;
+        // Register first, then check. Otherwise an event in between would be missed.
+        let has_mail = interruptions.is_blocking && self.session.client.mailbox.register(cx.waker());
+        if has_mail && self.session.client.mailbox.is_killed() {
+            // The connection stays until the owner has ended the wait, so that an element which it has taken meanwhile
+            // still reaches the client.
+            if worker.links.remote(key).is_none_or(|remote| remote.has_waiting()) {
+                return Poll::Ready(None);
+            }
+            if !std::mem::replace(&mut interruptions.is_killed, true) {
+                unblock(worker, key, id, true);
+            }
+        }
+        let mut entry = Entry::new(&self.node, &mut self.session, worker);
+        let progress = entry.go_on(key, Instant::now());
+        if let Some(blocked) = entry.came_home.take() {
+            *end = BatchEnd::Blocked(blocked);
+        }
+        start_tasks(&self.node, worker);
+        let Some(remote) = worker.links.remote(key).filter(|_| matches!(progress, Progress::Waiting)) else {
+            return Poll::Ready(Some(progress));
+        };
+        remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        if interruptions.yields_to_input && self.transport.poll_more(cx).is_ready() {
+            interruptions.yields_to_input = false;
+            worker.links.hurry(key, id);
+            cx.waker().wake_by_ref();
+        }
+        if !interruptions.is_blocking || interruptions.is_killed {
+            return Poll::Pending;
+        }
+        let with_error = self.session.client.take_unblock().or_else(|| self.is_denied_now(worker, key).then_some(true));
+        if let Some(with_error) = with_error {
+            unblock(worker, key, id, with_error);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let has_input = has_mail || may_read && self.transport.poll_readable(cx).is_ready();
+        if has_input { Poll::Ready(Some(Progress::Waiting)) } else { Poll::Pending }
+    }
+
+    /// Sends the first replies of a batch. The time that the client takes for them does not count against the deadline.
+    async fn send_ready(&mut self, key: RemoteBatchKey) -> bool {
+        let began = Instant::now();
+        let is_sent = with_worker(|worker| {
+            let mut out = Vec::new();
+            worker.links.remote(key).into_iter().for_each(|remote| remote.take_ready(&mut out));
+            !self.is_over_limit(worker, out.len()) && self.send(worker, &out)
+        });
+        self.note_buffers();
+        let is_sent = is_sent && self.write_unsent().await;
+        with_worker(|worker| {
+            let deadline = worker.links.remote(key).and_then(|remote| remote.schedule.deadline.as_mut());
+            deadline.into_iter().for_each(|deadline| *deadline += began.elapsed());
+        });
+        is_sent
+    }
+
+    /// Whether the client's user has just lost the permission for the command that waits at another node.
+    fn is_denied_now(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
+        worker.runner.settings.refresh(&self.node.settings);
+        if !self.session.follow(&worker.runner.settings.users) {
+            return false;
+        }
+        let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.remote(key)) else { return false };
+        // A command that may block is the only one of its batch.
+        let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
+        let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
+        let args =
+            if let Kind::FirstReady(waiting) = &remote.kind { waiting.args() } else { Args::new(request, &ranges) };
+        let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
+        let call = Call::new(command.index, &args, self.session.db);
+        let Err(denial) = user.check(&call) else { return false };
+        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.shown());
+        true
+    }
+
+    /// Sends the replies of a complete batch.
+    fn finish_remote(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
+        let Some(remote) = worker.links.remove(key) else { return false };
+        let mut out = std::mem::take(&mut worker.out);
+        out.clear();
+        let is_straight = remote.is_straight();
+        if !is_straight {
+            remote.assemble(&mut out);
+        }
+        let mut replies = if is_straight { remote.replies.as_slice() } else { &out };
+        if self.session.client.mailbox.is_killed() {
+            replies = replies.strip_suffix(UNBLOCKED).unwrap_or(replies);
+        }
+        if let Kind::Transaction(transaction) = &remote.kind {
+            if transaction.keeps_watch {
+                forget_watch(&mut self.session, &mut self.node.keyspace());
+            }
+            if let Some(db) = transaction.selects.filter(|_| remote.is_committed()) {
+                self.session.db = db;
+                self.session.client.facts.lock().db = db;
+            }
+        }
+        self.session.note_written(&remote.written);
+        // Before the reply is sent. After it the client may block again, and a CLIENT UNBLOCK must then end that new
+        // wait.
+        self.session.client.end_wait_elsewhere();
+        let is_sent = replies.is_empty() || !self.is_over_limit(worker, replies.len()) && self.send(worker, replies);
+        if !is_sent {
+            self.unsent.clear();
+        }
+        if out.capacity() <= OUT_KEPT_MAX {
+            worker.out = out;
+        }
+        self.note_buffers();
+        worker.links.give_back(remote);
+        self.release_if_done(worker);
+        is_sent
+    }
+
+    /// Notifies other nodes if the client has no more state there.
+    pub(super) fn release_if_done(&mut self, worker: &mut Worker) {
+        if self.session.remote.is_held && self.session.remote.watched == Slots::None {
+            self.session.remote.is_held = false;
+            worker.links.release(self.session.client.id);
+        }
+    }
+}
+
+/// Ends the wait of a client's blocking command, with an error or like its timeout.
+fn unblock(worker: &mut Worker, key: RemoteBatchKey, client: u64, with_error: bool) {
+    match worker.links.remote(key) {
+        Some(remote) if matches!(remote.kind, Kind::Wait(_)) => remote.end_wait(with_error),
+        Some(remote) if matches!(remote.kind, Kind::FirstReady(_)) => remote.stop_probing(with_error),
+        _ => worker.links.unblock(client, with_error),
+    }
+}

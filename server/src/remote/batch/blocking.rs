@@ -1,0 +1,61 @@
+//! A command that may block at its owner, such as BLPOP.
+//!
+//! While it is blocked there, the owner decides when that ends. Reaching an owner has a deadline, which starts again each
+//! time.
+
+use std::time::{Duration, Instant};
+
+use super::{Kind, RemoteBatch, State};
+use crate::{cluster::routing::PeerIndex, config::cluster::LOSS_NOTICED_MS, request::encode::with_timeout};
+
+/// The state of [`Kind::Blocking`].
+#[derive(Debug)]
+pub(crate) struct Blocking {
+    /// The end of the command's timeout. `None`: it has none.
+    times_out_at: Option<Instant>,
+    is_at_owner: bool,
+}
+
+impl Blocking {
+    /// `timeout` is the command's own.
+    pub(crate) fn new(timeout: Option<Duration>, now: Instant) -> Self {
+        Self { times_out_at: timeout.and_then(|timeout| now.checked_add(timeout)), is_at_owner: false }
+    }
+}
+
+impl RemoteBatch {
+    /// Moves the deadline of a blocking command that has reached an owner, or has lost it.
+    pub(crate) fn follow_blocked(&mut self, now: Instant, patience: Duration) {
+        let is_at_owner = !self.has_waiting();
+        let Kind::Blocking(blocking) = &mut self.kind else { return };
+        let (times_out_at, was_at_owner) =
+            (blocking.times_out_at, std::mem::replace(&mut blocking.is_at_owner, is_at_owner));
+        if is_at_owner {
+            self.schedule.deadline = times_out_at.map(|at| at + patience);
+        } else if was_at_owner {
+            self.schedule.deadline = Some(times_out_at.map_or(now, |at| at.min(now)) + patience);
+            // If the lost owner has executed it without the reply arriving here, that was shortly before now.
+            let lost_at = now.checked_sub(Duration::from_millis(LOSS_NOTICED_MS)).unwrap_or(now);
+            self.schedule.began = self.schedule.began.max(lost_at);
+            // The next owner lets it wait for the rest of the time only.
+            let rest_ms = times_out_at.map(|at| at.saturating_duration_since(now).as_millis() as u64);
+            if let Some(request) = rest_ms.and_then(|rest_ms| with_timeout(&self.requests, rest_ms)) {
+                self.rewrite(&request);
+            }
+        }
+    }
+
+    /// Whether it is a blocking command that was sent to a peer in this frame.
+    pub(crate) fn waits_at(&self, peer: PeerIndex, frame: u16) -> bool {
+        matches!(self.items.as_slice(), [item] if item.is_blocking && item.state == State::Sent { peer, frame })
+    }
+
+    /// Replaces the bytes of its only request, in case that it must be sent again.
+    pub(crate) fn rewrite(&mut self, request: &[u8]) {
+        self.requests.clear();
+        self.requests.extend_from_slice(request);
+        if let [item] = self.items.as_mut_slice() {
+            item.request = 0..request.len();
+        }
+    }
+}
