@@ -8,7 +8,7 @@ use rondache_client::{
     Client,
     cache::{Bincode, Cache, Codec, Json, LoadOptions, MessagePack},
 };
-use rondache_server::{config::settings::Settings, node::Node};
+use rondache_server::{Node, Settings};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};

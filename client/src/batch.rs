@@ -13,15 +13,15 @@ use crate::{
     attempts::Attempts,
     call::{LARGE_LEN, settled},
     client::Inner,
-    command::Routing,
     conn::{Outcome, Payload, refusal_error, request_error},
     error::ClientError,
     join::join_all,
+    request::Routing,
     topology::Link,
 };
 
 /// A command of a batch.
-struct Entry<'a> {
+struct Queued<'a> {
     cmd: &'a Cmd,
     slot: Option<u16>,
     attempts: Attempts,
@@ -43,10 +43,10 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> Vec<Result<Value, ClientError>> {
-        let mut entries: Vec<Entry<'_>> = Vec::with_capacity(cmds.len());
+        let mut entries: Vec<Queued<'_>> = Vec::with_capacity(cmds.len());
         let mut alone: Vec<usize> = Vec::new();
         for cmd in cmds {
-            let mut entry = Entry { cmd, slot: None, attempts: Attempts::default(), result: None };
+            let mut entry = Queued { cmd, slot: None, attempts: Attempts::default(), result: None };
             match self.place(cmd) {
                 Ok(Some(slot)) => entry.slot = slot,
                 Ok(None) => alone.push(entries.len()),
@@ -92,7 +92,7 @@ impl Inner {
     }
 
     /// Sends the pending commands, and returns those that must be sent again.
-    async fn round(&self, entries: &mut [Entry<'_>], pending: Vec<usize>, deadline: Instant) -> Vec<usize> {
+    async fn round(&self, entries: &mut [Queued<'_>], pending: Vec<usize>, deadline: Instant) -> Vec<usize> {
         let groups = self.group(entries, &pending);
         let now = Instant::now();
         let until = deadline.min(now + self.config.attempt_timeout);
@@ -144,7 +144,7 @@ impl Inner {
     /// Stores the result of a command. If the command must be sent again, returns how long to wait.
     fn weigh(
         &self,
-        entry: &mut Entry<'_>,
+        entry: &mut Queued<'_>,
         link: &Link,
         reply: Result<Value, ClientError>,
         deadline: Instant,
@@ -170,7 +170,7 @@ impl Inner {
         }
     }
 
-    fn group(&self, entries: &mut [Entry<'_>], pending: &[usize]) -> Vec<Group> {
+    fn group(&self, entries: &mut [Queued<'_>], pending: &[usize]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
         let mut keyless: Option<Arc<Link>> = None;
         let topology = self.topology();

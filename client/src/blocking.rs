@@ -16,10 +16,10 @@ use crate::{
     attempts::{Attempts, Repeatable},
     call::{FOREVER, settled},
     client::{Inner, closed},
-    command::Routing,
     config::{Config, LinkConfig, seed::Seed},
     conn::{Conn, Outcome, Payload, refusal_error, request_error},
     error::{BusyLimit, ClientError, LinkError},
+    request::Routing,
     topology::Link,
     trace,
 };

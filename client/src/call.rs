@@ -16,10 +16,10 @@ use crate::{
     Cmd,
     attempts::{Attempts, Repeatable},
     client::Inner,
-    command::Routing,
     config::WhenBusy,
     conn::{Conn, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, ServerError},
+    request::Routing,
     topology::Link,
     trace,
 };

@@ -2,8 +2,8 @@
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-//! # let node = rondache_server::node::Node::start(settings)?;
+//! # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+//! # let node = rondache_server::Node::start(settings)?;
 //! # let address = node.addr().to_string();
 //! use std::time::Duration;
 //!
@@ -63,7 +63,6 @@ pub mod cache;
 mod call;
 mod client;
 pub mod cmd;
-mod command;
 mod config;
 mod conn;
 mod convert;
@@ -82,6 +81,7 @@ mod pipeline;
 mod policy;
 mod pubsub;
 mod reads;
+mod request;
 mod runtime;
 mod scan;
 mod script;
@@ -108,7 +108,6 @@ pub struct ReadMe;
 pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use client::Client;
-pub use command::{Cmd, ToArg, ToArgs, TypedCmd};
 pub use config::WhenBusy;
 pub use convert::{ConvertError, FromValue};
 pub use error::{BusyLimit, ClientError, ConfigError, LinkError, RequestError, ServerError, ServerErrorKind};
@@ -120,6 +119,7 @@ pub use options::{
 pub use pipeline::Commands;
 pub use policy::{HedgeConfig, ReadPolicy};
 pub use pubsub::{Message, Subscription, SubscriptionEvent};
+pub use request::{Cmd, ToArg, ToArgs, TypedCmd};
 pub use rondache_protocol::resp::value::Value;
 pub use scan::Scan;
 pub use script::Script;

@@ -12,7 +12,7 @@ use crate::{Cmd, client::Inner};
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # use rondache_client::Client;
-/// # use rondache_server::{config::settings::Settings, node::Node};
+/// # use rondache_server::{Node, Settings};
 /// # let settings = Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
 /// let node = Node::start(settings)?;
 /// let local = node.local();

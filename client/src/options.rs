@@ -7,7 +7,7 @@ use std::{
 
 use rondache_protocol::resp::double::double_text;
 
-use crate::{Cmd, ToArg, command::bytes_of};
+use crate::{Cmd, ToArg, request::bytes_of};
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -164,8 +164,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// use rondache_client::cmd;
     ///
@@ -190,8 +190,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// use rondache_client::cmd;
     ///

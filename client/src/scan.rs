@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use crate::{
     Bytes, Client, Cmd, ToArg,
     call::settled,
-    command::bytes_of,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::{ConvertError, FromValue},
     error::ClientError,
     policy::Backoff,
+    request::bytes_of,
     topology::Link,
 };
 
@@ -73,8 +73,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// use tokio_stream::StreamExt;
     ///

@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use crate::{
     Client, ToArgs, cmd,
-    command::Cmd,
     convert::FromValue,
     error::{ClientError, ServerErrorKind},
+    request::Cmd,
 };
 
 /// A Lua script. Cloning is cheap. Clones share the digest, so the script is loaded only once.

@@ -12,11 +12,11 @@ use crate::{
     attempts::{Attempts, Repeatable},
     call::settled,
     client::Inner,
-    command::Routing,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::ConvertError,
     error::{ClientError, RequestError, ServerErrorKind},
     pipeline::{Commands, RawReplies},
+    request::Routing,
     topology::Link,
     trace,
 };
@@ -31,8 +31,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// use rondache_client::cmd;
     ///

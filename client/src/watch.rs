@@ -6,10 +6,10 @@ use crate::{
     Bytes, Client, Cmd, Commands, Expiry, ToArg, ToArgs, Value,
     attempts::Repeatable,
     blocking::Loan,
-    command::{Routing, bytes_of},
     conn::{Conn, Outcome, Payload, refusal_error, request_error},
     convert::FromValue,
     error::{ClientError, RequestError},
+    request::{Routing, bytes_of},
     transaction::{Framed, KeySlots, executed, results},
 };
 
@@ -35,8 +35,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// # client.set("{show}.seats", 2).await?;
     /// use rondache_client::cmd;
@@ -82,8 +82,8 @@ impl Client {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let settings = rondache_server::config::settings::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
-    /// # let node = rondache_server::node::Node::start(settings)?;
+    /// # let settings = rondache_server::Settings { listen: vec!["127.0.0.1:0".parse()?], threads: 1, ..Default::default() };
+    /// # let node = rondache_server::Node::start(settings)?;
     /// # let client = rondache_client::Client::builder().seeds([node.addr().to_string()]).build().await?;
     /// use rondache_client::Expiry;
     ///

@@ -132,9 +132,9 @@ async fn replicas_serve_reads_under_every_policy() {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), complete).await.expect("the copies to have what was written");
+        tokio::time::timeout(Duration::from_secs(20), complete).await.expect("the replicas to have what was written");
         let refused: u64 = client.metrics().nodes.iter().flat_map(|node| &node.families).map(|f| f.errors).sum();
-        assert_eq!(refused, 0, "{policy:?}: copies sent reads away");
+        assert_eq!(refused, 0, "{policy:?}: replicas sent reads away");
     }
 }
 

@@ -5,7 +5,7 @@ mod support;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rondache_client::Client;
-use rondache_server::{config::settings::Settings, node::Node, runtime::start::RunningNode};
+use rondache_server::{Node, RunningNode, Settings};
 use rondache_test_kit::{ports, process::ClusterProcess};
 
 use self::support::{Load, until};

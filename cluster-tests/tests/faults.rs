@@ -108,7 +108,7 @@ async fn node_without_a_quorum_refuses_writes_and_serves_reads() {
     let report = minority::run().await.expect("every node answers");
     assert!(report.write_there.contains("CLUSTERDOWN") && report.write_there.contains("majority"), "{report:?}");
     assert_eq!(report.read_there, "before", "{report:?}");
-    assert_eq!((&report.refused_elsewhere[..], &report.differences[..]), (&[][..], &[][..]), "{report:?}");
+    assert_eq!((&report.refused_remotely[..], &report.differences[..]), (&[][..], &[][..]), "{report:?}");
     assert_eq!(report.write_afterwards, "OK", "{report:?}");
 }
 

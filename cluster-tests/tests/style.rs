@@ -109,6 +109,23 @@ fn the_store_knows_no_clock_and_no_runtime() {
 }
 
 #[test]
+fn nodes_use_the_words_of_the_vocabulary() {
+    // A word ends where a letter does, so that it is also found inside of names.
+    let words = ["plane", "withheld", "withhold", "elsewhere"];
+    let for_replica =
+        ["reads_cop", "lacks_cop", "FewCopies", "NoCopy", "OnCopy", "::Copy", ".copies.iter", "{} copies"];
+    let is_foreign = |line: &str| {
+        let lower = line.to_lowercase();
+        let mut parts = lower.split(|letter: char| !letter.is_alphabetic());
+        parts.any(|part| words.contains(&part)) || for_replica.iter().any(|form| line.contains(form))
+    };
+    // The plane of `geo` is that of geometry.
+    let is_node = |source: &&Source| source.path.starts_with("server/") && !source.path.contains("/geo/");
+    let places: Vec<String> = sources().iter().filter(is_node).flat_map(|source| source.places(is_foreign)).collect();
+    assert_none("words that ARCHITECTURE.md has others for", &places);
+}
+
+#[test]
 fn lines_hold_no_tabs_and_end_without_blanks() {
     let is_untidy = |line: &str| line.contains('\t') || line.ends_with(' ');
     let places: Vec<String> = sources().iter().flat_map(|source| source.places(is_untidy)).collect();

@@ -13,12 +13,9 @@ use std::{
 };
 
 use rondache_server::{
+    ConfigError, Node, Settings,
     cli::{self, Invocation, demo::Demo},
-    config::{ConfigError, settings::Settings},
-    node::Node,
-    report::logging,
-    runtime::{cluster::finish_merge, limits, reload::reload, start, systemd},
-    system::os,
+    program::{finish_merge, limits, logging, os, reload, start, systemd},
 };
 use tokio::{
     runtime::Runtime,

@@ -198,10 +198,10 @@ fn owner_and_replica(args: &PairsArgs) -> Result<Pair> {
     let (front, seed) = node(args, &["--replicas", "1"])?;
     // With this weight it owns next to no slots: it is here as a replica.
     let (behind, _) = node(args, &["--replicas", "1", "--weight", "0.01", "--join", &seed])?;
-    wait_for(&behind, "to hold all copies", |client| {
+    wait_for(&behind, "to hold all replicas", |client| {
         let info = text(client.call(&["INFO", "cluster"])?);
-        let copies = info.lines().find_map(|line| line.strip_prefix("cluster_slots_copied:")?.trim().parse().ok());
-        Ok(copies.is_some_and(|copies: u32| copies >= 16_000) && info.contains("cluster_settled:1"))
+        let replicas = info.lines().find_map(|line| line.strip_prefix("cluster_slots_copied:")?.trim().parse().ok());
+        Ok(replicas.is_some_and(|replicas: u32| replicas >= 16_000) && info.contains("cluster_settled:1"))
     })?;
     Ok(Pair { name: "rondache + copy", addr: front.addr, servers: [front, behind] })
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rondache_client::{Client, ClientBuilder};
-use rondache_server::{config::settings::Settings, node::Node, runtime::start::RunningNode};
+use rondache_server::{Node, RunningNode, Settings};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 

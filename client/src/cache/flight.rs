@@ -290,19 +290,19 @@ impl LoadLimit {
         Permit { _held: held, load: Arc::new(Outer { limit, lends, outer: outer.cloned() }) }
     }
 
-    fn queue(&self) -> Result<Place<'_>, CacheError> {
+    fn queue(&self) -> Result<Seat<'_>, CacheError> {
         let enter = |queued: usize| (queued < self.queued_max).then_some(queued + 1);
         match self.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter) {
-            Ok(_) => Ok(Place(&self.queued)),
+            Ok(_) => Ok(Seat(&self.queued)),
             Err(queued) => Err(CacheError::Shed { running: self.running_max, queued }),
         }
     }
 }
 
 /// A place in the queue. Dropping it frees the place.
-struct Place<'a>(&'a AtomicUsize);
+struct Seat<'a>(&'a AtomicUsize);
 
-impl Drop for Place<'_> {
+impl Drop for Seat<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -69,7 +69,7 @@ enum Claimed {
     /// Another process has loaded this value.
     Filled(Envelope),
     /// Another process is refreshing the value, and no caller waits for the result.
-    Elsewhere,
+    Refreshing,
 }
 
 /// The callers that wait for a load: the one that started it, and the followers of its flight.
@@ -152,7 +152,7 @@ impl Load {
             Claimed::Rival(claim) => (claim, true),
             Claimed::Filled(envelope) => return waiters.share::<C>(envelope, &self.options),
             // Followers that joined meanwhile see that the flight has ended. One of them starts the next one.
-            Claimed::Elsewhere => return,
+            Claimed::Refreshing => return,
         };
         // The wait for another process takes nothing from the time of this load, or a slow load could never end.
         let (loaded, load_time) = tokio::select! {
@@ -206,7 +206,7 @@ impl Load {
             match token {
                 Some(token) if has_waited => return Claimed::Rival(token.into()),
                 Some(token) => return Claimed::Load(token.into()),
-                None if self.refreshes_ms.is_some() => return Claimed::Elsewhere,
+                None if self.refreshes_ms.is_some() => return Claimed::Refreshing,
                 None if Instant::now() >= patience => return Claimed::Rival(Claim::Nothing),
                 None => {}
             }

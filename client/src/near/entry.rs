@@ -29,7 +29,7 @@ const READS_TOLD: u32 = 16;
 
 /// A value that was read from a node, or `None` if the key does not exist.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct NearEntry {
     pub(super) value: Option<Bytes>,
     pub(super) node: Arc<NearNode>,
     pub(super) epoch: u64,
@@ -38,7 +38,7 @@ pub(super) struct Entry {
     reads: AtomicU32,
 }
 
-impl Entry {
+impl NearEntry {
     pub(super) fn new(value: Option<Bytes>, node: Arc<NearNode>, epoch: u64, until: Instant) -> Self {
         Self { value, node, epoch, until, reads: AtomicU32::new(0) }
     }
@@ -57,11 +57,11 @@ impl Entry {
 pub(super) struct StoredKey {
     pub(super) key: Bytes,
     /// Weak, because moka keeps keys for a while after their entries are gone. They must not keep the values alive.
-    entry: Weak<Entry>,
+    entry: Weak<NearEntry>,
 }
 
 impl StoredKey {
-    pub(super) fn new(key: Bytes, entry: &Arc<Entry>) -> Self {
+    pub(super) fn new(key: Bytes, entry: &Arc<NearEntry>) -> Self {
         Self { key, entry: Arc::downgrade(entry) }
     }
 }
@@ -89,7 +89,7 @@ impl Borrow<[u8]> for StoredKey {
 /// A key for a lookup. It copies the entry pointer of the stored key that it is equal to.
 pub(super) struct SoughtKey<'a> {
     key: &'a [u8],
-    found: Cell<Option<Arc<Entry>>>,
+    found: Cell<Option<Arc<NearEntry>>>,
 }
 
 impl<'a> SoughtKey<'a> {
@@ -100,7 +100,7 @@ impl<'a> SoughtKey<'a> {
 
     /// Returns the entry of the stored key that it was equal to.
     #[inline]
-    pub(super) fn into_entry(self) -> Option<Arc<Entry>> {
+    pub(super) fn into_entry(self) -> Option<Arc<NearEntry>> {
         self.found.into_inner()
     }
 }

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     config::NearConfig,
-    entry::{Entry, SoughtKey, StoredKey},
+    entry::{NearEntry, SoughtKey, StoredKey},
     fills::Fills,
     keeper::NearNode,
 };
@@ -27,15 +27,15 @@ const ENTRY_OVERHEAD: usize = 200;
 /// Removes entries from moka when their TTL has passed.
 struct EntryExpiry;
 
-impl Expiry<StoredKey, Arc<Entry>> for EntryExpiry {
-    fn expire_after_create(&self, _: &StoredKey, entry: &Arc<Entry>, _: std::time::Instant) -> Option<Duration> {
+impl Expiry<StoredKey, Arc<NearEntry>> for EntryExpiry {
+    fn expire_after_create(&self, _: &StoredKey, entry: &Arc<NearEntry>, _: std::time::Instant) -> Option<Duration> {
         Some(entry.until.saturating_duration_since(Instant::now()))
     }
 
     fn expire_after_update(
         &self,
         key: &StoredKey,
-        entry: &Arc<Entry>,
+        entry: &Arc<NearEntry>,
         at: std::time::Instant,
         _: Option<Duration>,
     ) -> Option<Duration> {
@@ -47,7 +47,7 @@ impl Expiry<StoredKey, Arc<Entry>> for EntryExpiry {
 pub(super) struct NearStore {
     pub(super) config: NearConfig,
     pub(super) counters: NearCounters,
-    entries: Cache<StoredKey, Arc<Entry>, KeyHash>,
+    entries: Cache<StoredKey, Arc<NearEntry>, KeyHash>,
     fills: Fills,
     /// The known nodes. Locked only for a lookup.
     nodes: RwLock<HashMap<Arc<str>, Arc<NearNode>>>,
@@ -55,7 +55,7 @@ pub(super) struct NearStore {
 
 impl NearStore {
     pub(super) fn new(config: NearConfig) -> Self {
-        let weigher = |key: &StoredKey, entry: &Arc<Entry>| {
+        let weigher = |key: &StoredKey, entry: &Arc<NearEntry>| {
             let bytes = key.key.len() + entry.value.as_ref().map_or(0, Bytes::len) + ENTRY_OVERHEAD;
             u32::try_from(bytes).unwrap_or(u32::MAX)
         };
@@ -85,7 +85,7 @@ impl NearStore {
 
     /// Returns the value of an entry if it is still valid.
     #[inline]
-    fn answer(&self, entry: &Entry, now: Instant) -> Option<Option<Bytes>> {
+    fn answer(&self, entry: &NearEntry, now: Instant) -> Option<Option<Bytes>> {
         if entry.epoch != entry.node.epoch() || now >= entry.until {
             return None;
         }
@@ -169,7 +169,7 @@ impl Fetch<'_> {
         };
         // Copied, because the reply may be a small part of a large read buffer, which it would keep alive.
         let value = value.map(|value| Bytes::copy_from_slice(value));
-        let entry = Arc::new(Entry::new(value, Arc::clone(&self.node), self.epoch, until));
+        let entry = Arc::new(NearEntry::new(value, Arc::clone(&self.node), self.epoch, until));
         let keep = || {
             if self.epoch == self.node.epoch() {
                 // moka may keep the old key together with a new entry. The old key would point to the old entry.

@@ -3,11 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rondache_client::{Client, ClientBuilder};
-use rondache_server::{
-    config::settings::Settings,
-    node::Node,
-    runtime::{local::LocalNode, start::RunningNode},
-};
+use rondache_server::{LocalNode, Node, RunningNode, Settings};
 
 /// A node in this process. Dropping it stops the node.
 pub(crate) struct TestNode {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use rondache_client::{Client, ClientBuilder};
-use rondache_server::{config::settings::Settings, node::Node, runtime::start::RunningNode};
+use rondache_server::{Node, RunningNode, Settings};
 
 /// A time limit that only a test that hangs exceeds.
 const PATIENCE: Duration = Duration::from_secs(10);

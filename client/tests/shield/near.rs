@@ -29,7 +29,7 @@ async fn keep(near: &NearCache, key: &str) {
 }
 
 #[tokio::test]
-async fn a_write_elsewhere_is_seen_at_once() {
+async fn a_write_by_another_process_is_seen_at_once() {
     let node = TestNode::start();
     let (near, writer) = (near(&node, NearConfig::default()).await, node.connect().await);
     let mut delays = Vec::new();

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rondache_server::config::tls::{ClientCertificates, TlsSettings};
+use rondache_server::{ClientCertificates, TlsSettings};
 
 /// An authority that signs certificates.
 pub(crate) struct Authority {

@@ -12,12 +12,7 @@ use rondache_client::{
     Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError,
     near::{NearCache, NearConfig},
 };
-use rondache_server::{
-    clients::mailbox::CloseReason,
-    config::{settings::Settings, tls::TlsSettings},
-    node::Node,
-    runtime::start::RunningNode,
-};
+use rondache_server::{Node, RunningNode, Settings, TlsSettings, testing::CloseReason};
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
 

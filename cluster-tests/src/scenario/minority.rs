@@ -29,7 +29,7 @@ pub struct Report {
     /// Its reply to a read of the same key, which was written before.
     pub read_there: String,
     /// Keys for which the majority refused a new value.
-    pub refused_elsewhere: Vec<String>,
+    pub refused_remotely: Vec<String>,
     /// Keys whose final value, read through the isolated node, differs from that of the majority.
     pub differences: Vec<String>,
     /// That node's reply to a write at the end.
@@ -52,11 +52,11 @@ pub async fn run() -> Result<Report, WireError> {
     await_minority(&network)?;
     let write_there = ask(&network, &format!("SET {owned} there"))?;
     let read_there = ask(&network, &format!("GET {owned}"))?;
-    let mut refused_elsewhere = Vec::new();
+    let mut refused_remotely = Vec::new();
     for index in 0..KEYS {
         let key = key(index);
         if let Err(error) = conn.call(&[b"SET", key.as_bytes(), b"majority"]).await {
-            refused_elsewhere.push(format!("{key}: {error}"));
+            refused_remotely.push(format!("{key}: {error}"));
         }
     }
     network.plug_cable(CUT)?;
@@ -70,7 +70,7 @@ pub async fn run() -> Result<Report, WireError> {
         }
     }
     let write_afterwards = ask(&network, &format!("SET {owned} afterwards"))?;
-    Ok(Report { write_there, read_there, refused_elsewhere, differences, write_afterwards })
+    Ok(Report { write_there, read_there, refused_remotely, differences, write_afterwards })
 }
 
 pub(super) fn key(index: u64) -> String {

@@ -58,16 +58,16 @@ const fn lowercase(word: u64) -> u64 {
     word | is_upper >> 2
 }
 
-struct Place {
+struct Bucket {
     fingerprint: Fingerprint,
     index: u16,
 }
 
-static TABLE: [Place; PLACES] = build(&super::COMMANDS);
+static TABLE: [Bucket; PLACES] = build(&super::COMMANDS);
 
-const fn build(commands: &[CommandSpec]) -> [Place; PLACES] {
+const fn build(commands: &[CommandSpec]) -> [Bucket; PLACES] {
     let vacant = Fingerprint { head: 0, tail: 0, len: 0 };
-    let mut table = [const { Place { fingerprint: Fingerprint { head: 0, tail: 0, len: 0 }, index: VACANT } }; PLACES];
+    let mut table = [const { Bucket { fingerprint: Fingerprint { head: 0, tail: 0, len: 0 }, index: VACANT } }; PLACES];
     let mut index = 0;
     while index < commands.len() {
         let fingerprint = Fingerprint::of(commands[index].name.as_bytes());
@@ -76,7 +76,7 @@ const fn build(commands: &[CommandSpec]) -> [Place; PLACES] {
         while table[place].index != VACANT {
             place = (place + 1) % PLACES;
         }
-        table[place] = Place { fingerprint, index: index as u16 };
+        table[place] = Bucket { fingerprint, index: index as u16 };
         index += 1;
     }
     table
@@ -89,7 +89,7 @@ pub fn lookup(name: &[u8]) -> Option<u16> {
     let fingerprint = Fingerprint::of(name);
     let mut place = fingerprint.place();
     loop {
-        let Place { fingerprint: found, index } = &TABLE[place];
+        let Bucket { fingerprint: found, index } = &TABLE[place];
         if *index == VACANT {
             return None;
         }

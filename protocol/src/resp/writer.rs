@@ -26,8 +26,6 @@ pub mod shared {
     pub const ZERO: &[u8] = b":0\r\n";
     /// One, or yes.
     pub const ONE: &[u8] = b":1\r\n";
-    /// Minus one.
-    pub const MINUS_ONE: &[u8] = b":-1\r\n";
     /// The missing string of RESP2.
     pub const NULL_BULK: &[u8] = b"$-1\r\n";
     /// The missing array of RESP2.
@@ -36,8 +34,6 @@ pub mod shared {
     pub const NULL: &[u8] = b"_\r\n";
     /// An array without elements.
     pub const EMPTY_ARRAY: &[u8] = b"*0\r\n";
-    /// A string without bytes.
-    pub const EMPTY_BULK: &[u8] = b"$0\r\n\r\n";
 }
 
 /// The longest header: a type byte, 20 digits, a line end.

@@ -12,15 +12,15 @@
 //! | [`table`] | the slot table: rows, which of two wins, and how tables are compared |
 //! | [`ownership`] | the protocol for one slot: failover, handoff, and two owners after a partition |
 //! | [`coordinator`] | runs it for all slots, and brings them to where the placement wants them |
-//! | [`plane`] | the interface between coordinator and data plane |
+//! | [`storage`] | the interface between coordinator and the storage |
 
 pub mod coordinator;
 pub mod member;
 pub mod membership;
 pub mod ownership;
 pub mod placement;
-pub mod plane;
 pub mod ring;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
+pub mod storage;
 pub mod table;

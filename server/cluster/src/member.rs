@@ -92,17 +92,17 @@ pub struct Capacity {
 
 /// Something that only one running node has. A live member that has it replaces a dead one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Place<'a> {
+enum Belonging<'a> {
     Address(SocketAddr),
     Name(&'a str),
     Dir(u64),
 }
 
 impl MemberInfo {
-    fn places(&self) -> impl Iterator<Item = Place<'_>> {
-        std::iter::once(Place::Address(self.addrs.bus))
-            .chain(self.is_name_configured.then_some(Place::Name(&self.name)))
-            .chain(self.dir_id.map(Place::Dir))
+    fn places(&self) -> impl Iterator<Item = Belonging<'_>> {
+        std::iter::once(Belonging::Address(self.addrs.bus))
+            .chain(self.is_name_configured.then_some(Belonging::Name(&self.name)))
+            .chain(self.dir_id.map(Belonging::Dir))
     }
 }
 
@@ -193,7 +193,7 @@ impl View {
 
     /// The standing of each member.
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
-        let taken: HashSet<Place<'_>> = self.live().flat_map(|member| member.info.places()).collect();
+        let taken: HashSet<Belonging<'_>> = self.live().flat_map(|member| member.info.places()).collect();
         self.members.values().map(move |member| {
             let is_replaced = || member.info.places().any(|place| taken.contains(&place));
             let standing = match member.health {
@@ -247,9 +247,8 @@ mod tests {
         assert!(alone.counted() == 3 && !alone.has_quorum());
         let again = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 2, Health::Suspect)]);
         assert!(again.counted() == 3 && again.has_quorum());
-        let elsewhere =
-            view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
-        assert!(elsewhere.counted() == 4 && !elsewhere.has_quorum(), "nobody knows that it replaces one of the dead");
+        let faraway = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
+        assert!(faraway.counted() == 4 && !faraway.has_quorum(), "nobody knows that it replaces one of the dead");
     }
 
     #[test]

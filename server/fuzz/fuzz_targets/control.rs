@@ -7,20 +7,20 @@ use libfuzzer_sys::fuzz_target;
 use rondache_cluster::{
     coordinator::{Coordinator, Io, placement::BalancedPlacer, settings::Settings},
     member::{Health, Member, View},
-    plane::{DataPlane, Held, Order},
+    storage::{Storage, Held, Order},
 };
 use rondache_fuzz::{member, pieces};
 use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
-use rondache_server::cluster::bus::control::{Answer, Control, Question};
+use rondache_server::{testing::Answer, testing::Control, testing::Question};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Few slots, because a coordinator checks all of them in each step.
 const SLOTS: u16 = 16;
 
-/// A data plane that accepts every order.
-struct AcceptingPlane;
+/// A storage that accepts every order.
+struct AcceptingStorage;
 
-impl DataPlane for AcceptingPlane {
+impl Storage for AcceptingStorage {
     fn order(&mut self, _: u16, _: Order) {}
     fn held(&self, _: u16) -> Option<Held> {
         Some(Held::default())
@@ -47,16 +47,16 @@ fuzz_target!(|input: &[u8]| {
     let view = Arc::new(View { version: 1, members: members.into() });
     let settings = Settings { slots: SLOTS, ..Settings::default() };
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
-    let (mut plane, mut now_ms) = (AcceptingPlane, 1_000_000);
-    coordinator.found(&mut Io { now_ms, plane: &mut plane, out: &mut Vec::new() });
-    coordinator.view_changed(&mut Io { now_ms, plane: &mut plane, out: &mut Vec::new() }, view);
+    let (mut storage, mut now_ms) = (AcceptingStorage, 1_000_000);
+    coordinator.found(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() });
+    coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);
     for piece in pieces(input) {
         read::<Question>(piece);
         read::<Answer>(piece);
         if let Some(Control::Coordinator(message)) = read(piece) {
-            coordinator.message(&mut Io { now_ms, plane: &mut plane, out: &mut Vec::new() }, peer.identity, message);
+            coordinator.message(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, peer.identity, message);
             now_ms += 50;
-            coordinator.tick(&mut Io { now_ms, plane: &mut plane, out: &mut Vec::new() });
+            coordinator.tick(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() });
         }
     }
 });

@@ -13,7 +13,7 @@ fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
         is_retry: is_set(1),
         is_unit: is_set(2),
         is_watched: is_set(3),
-        reads_copy: is_set(4),
+        reads_replica: is_set(4),
         client: u64::from(is_set(5)),
         ..Manner::default()
     };

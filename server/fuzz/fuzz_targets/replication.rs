@@ -4,10 +4,10 @@
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
-    bus::replicate::{EffectHead, Entry, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end},
+    bus::replicate::{EffectHead, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end},
     slot::slot_of,
 };
-use rondache_server::replication::apply::Applier;
+use rondache_server::{testing::Applier};
 use rondache_store::util::crc64;
 
 /// The version in a value's footer that allows every type.
@@ -30,7 +30,7 @@ fuzz_target!(|input: &[u8]| {
                     let mut payload = [rest, &VERSION.to_le_bytes()].concat();
                     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
                     let (epoch, key, payload) = (at.epoch, KEY_OF_PEER, payload.as_slice());
-                    let entry = Entry { slot, epoch, db: 0, deadline_ms: None, access: 0, key, payload };
+                    let entry = KeyRecord { slot, epoch, db: 0, deadline_ms: None, access: 0, key, payload };
                     put_entry(&mut frame, &entry);
                 }
                 // A command, as words that are separated by spaces.

@@ -4,7 +4,7 @@ use std::{cell::RefCell, sync::Arc};
 
 use rondache_cluster::{
     member::{Addrs, MemberInfo, WEIGHT_ONE},
-    plane::{DataPlane, Order},
+    storage::{Storage, Order},
 };
 use rondache_protocol::{
     bus::{
@@ -13,13 +13,7 @@ use rondache_protocol::{
     },
     slot::SLOTS,
 };
-use rondache_server::{
-    cluster::routing::Peer,
-    config::settings::Settings,
-    node::Node,
-    remote::owner::Wire,
-    replication::{Outlets, Replication, plane::Plane},
-};
+use rondache_server::{Node, Settings, testing::NodeStorage, testing::Outlets, testing::Peer, testing::Replication, testing::Wire};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps
@@ -81,10 +75,10 @@ impl World {
         node.cluster.routing.put_peer(Peer { identity: peer, addrs, is_dead: false });
         node.cluster.routing.set_clustered(true);
         let (replication, outlets) = Replication::new(node.clone(), 1);
-        let mut plane = Plane::new(replication.clone());
+        let mut storage = NodeStorage::new(replication.clone());
         for slot in SLOTS / 2..SLOTS {
-            plane.order(slot, Order::Follow { epoch: 0, owner: Some(peer), is_replica: false });
-            plane.order(slot, Order::Discard);
+            storage.order(slot, Order::Follow { epoch: 0, owner: Some(peer), is_replica: false });
+            storage.order(slot, Order::Discard);
         }
         let runtime = Builder::new_current_thread().enable_time().build().expect("a timer");
         Self { replication, wire: Wire::new(&node), peer, runtime, _outlets: outlets, inputs: 0 }

@@ -44,7 +44,7 @@ impl<'a> Call<'a> {
 
     /// The entry of the subcommand, or of the command if it has none.
     #[must_use]
-    pub fn spec(&self) -> &'static CommandSpec {
+    pub(crate) fn spec(&self) -> &'static CommandSpec {
         self.spec
     }
 
@@ -60,7 +60,7 @@ impl<'a> Call<'a> {
 
     /// The command as CLIENT LIST shows it.
     #[must_use]
-    pub fn shown(&self) -> LastCommand {
+    pub(crate) fn shown(&self) -> LastCommand {
         LastCommand::of(self.index, self.args)
     }
 }
@@ -82,7 +82,7 @@ pub enum Denial {
 impl Denial {
     /// The denied command, key, channel or database, for ACL LOG.
     #[must_use]
-    pub fn object(self, call: &Call<'_>) -> String {
+    pub(crate) fn object(self, call: &Call<'_>) -> String {
         match self {
             Self::Command => call.name().into_owned(),
             Self::Database(0) if call.spec.databases == DatabaseArgs::All => call.name().into_owned(),
@@ -107,7 +107,7 @@ impl Denial {
 
     /// The reason for a transaction that was allowed when its commands were queued.
     #[must_use]
-    pub const fn in_transaction(self) -> &'static str {
+    pub(crate) const fn in_transaction(self) -> &'static str {
         match self {
             Self::Command => "no permission to execute the command or subcommand",
             Self::Key(_) => "no permission to touch the specified keys",
@@ -118,7 +118,7 @@ impl Denial {
 
     /// The reason with the object, for ACL DRYRUN.
     #[must_use]
-    pub fn details(self, user: &str, call: &Call<'_>) -> String {
+    pub(crate) fn details(self, user: &str, call: &Call<'_>) -> String {
         let object = self.object(call);
         match self {
             Self::Command => format!("User {user} has no permissions to run the '{object}' command"),

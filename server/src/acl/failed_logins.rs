@@ -19,7 +19,7 @@ const ADDRESSES_MAX: usize = 4096;
 
 /// The addresses with failed logins.
 #[derive(Debug, Default)]
-pub struct FailedLogins {
+pub(crate) struct FailedLogins {
     /// The number of failures, and when the last one happened.
     by_address: HashMap<IpAddr, (u32, u64)>,
 }
@@ -27,7 +27,7 @@ pub struct FailedLogins {
 impl FailedLogins {
     /// Records a failure. Returns how long to wait before the client gets the error, in ms. `now_ms` may come from any
     /// monotonic clock.
-    pub fn note(&mut self, address: IpAddr, now_ms: u64) -> u64 {
+    pub(crate) fn note(&mut self, address: IpAddr, now_ms: u64) -> u64 {
         let address = network_of(address);
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < FORGOTTEN_AFTER_MS;
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {

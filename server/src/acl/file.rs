@@ -21,7 +21,7 @@ const MODE: u32 = 0o600;
 ///
 /// # Errors
 /// The file cannot be read, or has wrong lines. The text names all of them, in Valkey's words.
-pub fn load(path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
+pub(crate) fn load(path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
     let text =
         fs::read_to_string(path).map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
     read(&text, path, all_channels, before)
@@ -80,7 +80,7 @@ fn read_line<'a>(
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn save(path: &str, users: &Users) -> io::Result<()> {
+pub(crate) fn save(path: &str, users: &Users) -> io::Result<()> {
     let text: String = users.iter().map(|user| format!("user {} {}\n", user.name(), rules::describe(user))).collect();
     replace(path, &text)
 }

@@ -17,7 +17,7 @@ const SEARCHED: usize = 10;
 
 /// Why a client was denied something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// A failed login.
     Auth,
     /// A command.
@@ -34,11 +34,12 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons.
-    pub const ALL: [Self; 6] = [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database, Self::Certificate];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database, Self::Certificate];
 
     /// The name in ACL LOG.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Auth => "auth",
             Self::Command => "command",
@@ -51,7 +52,7 @@ impl Reason {
 
     /// The name of the number of events in INFO.
     #[must_use]
-    pub const fn counter(self) -> &'static str {
+    pub(crate) const fn counter(self) -> &'static str {
         match self {
             Self::Auth => "acl_access_denied_auth",
             Self::Command => "acl_access_denied_cmd",
@@ -76,7 +77,7 @@ impl From<Denial> for Reason {
 
 /// Where a command was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub(crate) enum Context {
     /// The client called it.
     TopLevel,
     /// In a transaction.
@@ -88,7 +89,7 @@ pub enum Context {
 impl Context {
     /// The name in ACL LOG.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::TopLevel => "toplevel",
             Self::Multi => "multi",
@@ -99,20 +100,20 @@ impl Context {
 
 /// The kind of thing that was denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub(crate) struct Event {
     /// Why.
     pub reason: Reason,
     /// Where.
     pub context: Context,
     /// The command, key, channel or database.
-    pub object: String,
+    pub(crate) object: String,
     /// The user, or the name in a failed login.
     pub user: String,
 }
 
 /// Equal events within a minute.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct LogEntry {
     /// Counts up from 0 since the start of the node.
     pub id: u64,
     /// The number of events.
@@ -122,14 +123,14 @@ pub struct Entry {
     /// The client of the last one, as in CLIENT LIST.
     pub client: String,
     /// When the first one happened (Unix time in ms).
-    pub created_ms: u64,
+    pub(crate) created_ms: u64,
     /// When the last one happened.
-    pub updated_ms: u64,
+    pub(crate) updated_ms: u64,
 }
 
 /// The log. Bound: `acllog-max-len`. The oldest entry is removed first.
 #[derive(Debug, Default)]
-pub struct AccessLog {
+pub(crate) struct AccessLog {
     /// Guards the entries. Locked only when something is denied.
     inner: Mutex<Inner>,
     counts: [AtomicU64; Reason::ALL.len()],
@@ -139,23 +140,23 @@ pub struct AccessLog {
 struct Inner {
     next_id: u64,
     /// The latest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LogEntry>,
 }
 
 impl AccessLog {
     /// Adds an event, and removes the oldest entries beyond `len_max`.
-    pub fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
+    pub(crate) fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
         self.counts[event.reason as usize].fetch_add(1, Relaxed);
         let mut inner = self.inner.lock();
         if len_max > 0 {
-            let is_same = |entry: &Entry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPED_MS;
+            let is_same = |entry: &LogEntry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPED_MS;
             let known = inner.entries.iter().take(SEARCHED).position(is_same);
             let entry = match known.and_then(|at| inner.entries.remove(at)) {
-                Some(known) => Entry { count: known.count + 1, client: client(), updated_ms: now_ms, ..known },
+                Some(known) => LogEntry { count: known.count + 1, client: client(), updated_ms: now_ms, ..known },
                 None => {
                     let id = inner.next_id;
                     inner.next_id += 1;
-                    Entry { id, count: 1, event, client: client(), created_ms: now_ms, updated_ms: now_ms }
+                    LogEntry { id, count: 1, event, client: client(), created_ms: now_ms, updated_ms: now_ms }
                 }
             };
             inner.entries.push_front(entry);
@@ -165,22 +166,22 @@ impl AccessLog {
 
     /// The latest entries.
     #[must_use]
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<LogEntry> {
         self.inner.lock().entries.iter().take(count).cloned().collect()
     }
 
     /// Removes all entries. Their ids are not used again.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.inner.lock().entries.clear();
     }
 
     /// The number of events since the start, for each reason.
-    pub fn counts(&self) -> impl Iterator<Item = (Reason, u64)> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (Reason, u64)> {
         Reason::ALL.into_iter().map(|reason| (reason, self.counts[reason as usize].load(Relaxed)))
     }
 
     /// Sets these numbers back to zero (`CONFIG RESETSTAT`).
-    pub fn reset_counts(&self) {
+    pub(crate) fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Relaxed));
     }
 }

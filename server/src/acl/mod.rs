@@ -13,13 +13,13 @@
 //! The entry node checks a client's calls before it runs or forwards them (`session/checks.rs`). Other nodes do
 //! not check them again. Only the commands of a script are checked where it runs.
 
-pub mod call;
-pub mod failed_logins;
-pub mod file;
-pub mod log;
+pub(crate) mod call;
+pub(crate) mod failed_logins;
+pub(crate) mod file;
+pub(crate) mod log;
 pub mod rules;
 mod selector;
-pub mod user;
-pub mod users;
+pub(crate) mod user;
+pub(crate) mod users;
 
 pub(crate) use self::selector::category;

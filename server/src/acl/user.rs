@@ -14,7 +14,7 @@ use super::{
 use crate::request::args::Args;
 
 /// The user of connections that have not logged in. It always exists.
-pub const DEFAULT_USER: &str = "default";
+pub(crate) const DEFAULT_USER: &str = "default";
 
 /// A user. It changes only by rules: see [`rules`](super::rules).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl User {
 
     /// A user that may do everything, without a password. The default user is created like this.
     #[must_use]
-    pub fn unrestricted(name: &str) -> Self {
+    pub(crate) fn unrestricted(name: &str) -> Self {
         let mut user = Self::new(name, true);
         (user.is_on, user.accepts_any, user.root.all_keys) = (true, true, true);
         user.root.set_all_commands(true);
@@ -77,19 +77,19 @@ impl User {
 
     /// Whether clients can log in without knowing a password.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_on && self.accepts_any
     }
 
     /// Whether the user may do everything. Then its calls need no check.
     #[must_use]
-    pub fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted() || self.selectors.iter().any(Selector::is_unrestricted)
     }
 
     /// Whether a client can log in with this password.
     #[must_use]
-    pub fn accepts(&self, password: &PasswordHash) -> bool {
+    pub(crate) fn accepts(&self, password: &PasswordHash) -> bool {
         // All are compared, so that the time does not depend on which one fits.
         let fits = self.passwords.iter().fold(false, |fits, known| fits | known.is(password));
         self.is_on && (self.accepts_any || fits)
@@ -125,14 +125,14 @@ impl User {
 
     /// Whether the permissions that allow a call also allow to read every key.
     #[must_use]
-    pub fn may_read_all_keys(&self, call: &Call<'_>) -> bool {
+    pub(crate) fn may_read_all_keys(&self, call: &Call<'_>) -> bool {
         let reads_all = |selector: &Selector| selector.check(call).is_ok() && selector.reads_all_keys();
         reads_all(&self.root) || self.selectors.iter().any(reads_all)
     }
 
     /// Whether the user may have a subscription to a channel or a pattern.
     #[must_use]
-    pub fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
         self.root.allows_channel(name, is_pattern)
             || self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }
@@ -140,18 +140,18 @@ impl User {
 
 /// The SHA-256 of a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct PasswordHash([u8; 32]);
+pub(crate) struct PasswordHash([u8; 32]);
 
 impl PasswordHash {
     /// The hash of a password.
     #[must_use]
-    pub fn of(password: &[u8]) -> Self {
+    pub(crate) fn of(password: &[u8]) -> Self {
         Self(Sha256::digest(password).into())
     }
 
     /// Parses 64 lowercase hexadecimal digits.
     #[must_use]
-    pub fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let nibble = |digit: u8| match digit {
             b'0'..=b'9' => Some(digit - b'0'),
             b'a'..=b'f' => Some(digit - b'a' + 10),
@@ -169,7 +169,7 @@ impl PasswordHash {
 
     /// Whether both are the same. Takes the same time for any two hashes.
     #[must_use]
-    pub fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         constant_time_eq_32(&self.0, &other.0)
     }
 }

@@ -11,17 +11,17 @@ use super::{
 };
 
 /// The largest number of users.
-pub const USERS_MAX: usize = 4096;
+pub(crate) const USERS_MAX: usize = 4096;
 
 /// The longest name, in bytes.
-pub const NAME_LEN_MAX: usize = 128;
+pub(crate) const NAME_LEN_MAX: usize = 128;
 
 /// The longest description of a user, in bytes. Together with the number of users it limits the messages by which nodes
 /// share them.
-pub const RULES_LEN_MAX: usize = 64 * 1024;
+pub(crate) const RULES_LEN_MAX: usize = 64 * 1024;
 
 /// The longest descriptions of all users together, in bytes.
-pub const ALL_RULES_LEN_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const ALL_RULES_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Why users cannot be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Users {
 
     /// The user of connections that have not logged in.
     #[must_use]
-    pub fn default_user(&self) -> &Arc<User> {
+    pub(crate) fn default_user(&self) -> &Arc<User> {
         &self.default
     }
 
@@ -90,7 +90,7 @@ impl Users {
 
     /// The user with this id.
     #[must_use]
-    pub fn by_id(&self, id: u64) -> Option<&Arc<User>> {
+    pub(crate) fn by_id(&self, id: u64) -> Option<&Arc<User>> {
         self.iter().find(|user| user.id() == id)
     }
 
@@ -102,13 +102,13 @@ impl Users {
     /// Whether clients may do anything without a login. If not, and a node has no cluster secret, other nodes could
     /// bypass the users' permissions.
     #[must_use]
-    pub fn are_unrestricted(&self) -> bool {
+    pub(crate) fn are_unrestricted(&self) -> bool {
         self.default.is_open() && self.default.is_unrestricted()
     }
 
     /// The user that a client logs in as. `None`: the name or the password is wrong, or the user is off.
     #[must_use]
-    pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
+    pub(crate) fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         // The password is hashed in any case, so that the time does not reveal which users exist.
         let hash = PasswordHash::of(password);
         self.get(std::str::from_utf8(name).ok()?).filter(|user| user.accepts(&hash))
@@ -171,7 +171,7 @@ impl Users {
     }
 
     /// The names of users that are not the same in both sets, or exist only in one.
-    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
+    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
         let differs = move |user: &&Arc<User>| other.get(&user.name).is_none_or(|known| known != *user);
         let is_gone = move |user: &&Arc<User>| self.get(&user.name).is_none();
         self.iter().filter(differs).chain(other.iter().filter(is_gone)).map(|user| &user.name)
@@ -182,7 +182,7 @@ impl Users {
 ///
 /// # Errors
 /// It is empty or too long, contains blanks, or is not text.
-pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
+pub(crate) fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
     let is_valid = |name: &&str| !name.is_empty() && name.len() <= NAME_LEN_MAX && is_one_word(name);
     std::str::from_utf8(name).ok().filter(is_valid).ok_or(UsersError::Name)
 }
@@ -192,7 +192,7 @@ impl Users {
     /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty: it has none, or needs a
     /// description of its own.
     #[must_use]
-    pub fn password_text(&self) -> String {
+    pub(crate) fn password_text(&self) -> String {
         match self.default.passwords.as_slice() {
             [only] if self.has_plain_default() => format!("#{only}"),
             _ => String::new(),
@@ -201,7 +201,7 @@ impl Users {
 
     /// Whether this is the only password of the default user.
     #[must_use]
-    pub fn has_password(&self, text: &str) -> bool {
+    pub(crate) fn has_password(&self, text: &str) -> bool {
         self.default.passwords == [PasswordHash::of(text.as_bytes())]
     }
 
@@ -218,7 +218,7 @@ impl Users {
     ///
     /// # Errors
     /// As [`put`](Self::put).
-    pub fn set_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
+    pub(crate) fn set_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
         let mut user = User::clone(&self.default);
         user.passwords.clear();
         for text in texts.into_iter().filter(|text| !text.is_empty()) {
@@ -251,7 +251,7 @@ impl Users {
     ///
     /// # Errors
     /// A line is wrong, or a name occurs twice.
-    pub fn set_lines(&mut self, lines: &str, all_channels: bool) -> Result<(), UsersError> {
+    pub(crate) fn set_lines(&mut self, lines: &str, all_channels: bool) -> Result<(), UsersError> {
         let mut users = Self::only(self.default.clone());
         let mut names = BTreeSet::new();
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -61,7 +61,7 @@ pub enum ClientError {
 impl ClientError {
     /// Whether the node could not be reached.
     #[must_use]
-    pub fn is_unreachable(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
 }

@@ -48,7 +48,7 @@ pub struct Target {
     /// `HOST:PORT` of its main port, or the path of its Unix socket.
     pub node: String,
     /// Whether no node was named. Tools that change nothing then also look for a demo.
-    pub is_default: bool,
+    pub(crate) is_default: bool,
     /// Its password, if it has one.
     pub password: Option<String>,
     /// The user that the password belongs to. `None`: the default user.
@@ -61,7 +61,7 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetTls {
     /// The file with the authorities that may have signed the node's certificate.
-    pub authorities: PathBuf,
+    pub(crate) authorities: PathBuf,
     /// The files with the tool's own certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The name in the node's certificate. `None`: the host of its address.

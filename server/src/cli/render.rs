@@ -66,13 +66,14 @@ fn headline(status: &ClusterStatus) -> String {
         1 => "1 member".to_owned(),
         count => format!("{count} members"),
     };
-    let majority = if status.has_majority { "" } else { ", NO MAJORITY" };
-    format!("cluster {}{id}: {count}{majority}, {} copies of each slot\n\n", status.cluster_name, status.replicas)
+    let quorum = if status.has_majority { "" } else { ", NO QUORUM" };
+    let replicas = if status.replicas == 1 { "replica" } else { "replicas" };
+    format!("cluster {}{id}: {count}{quorum}, {} {replicas} of each slot\n\n", status.cluster_name, status.replicas)
 }
 
 fn members(status: &ClusterStatus) -> String {
     let mut rows = vec![
-        ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "COPIES", "KEYS", "MEMORY", "LAG"]
+        ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG"]
             .map(str::to_owned),
     ];
     for (place, member) in status.known_members() {
@@ -129,7 +130,7 @@ fn bar(share: f64) -> String {
 
 /// A line about slots that are being moved. `None` if there are none.
 #[must_use]
-pub fn progress(moving: &Rebalancing) -> Option<String> {
+pub(crate) fn progress(moving: &Rebalancing) -> Option<String> {
     if moving.slots_left == 0 {
         return None;
     }
@@ -164,10 +165,13 @@ mod tests {
     fn members_are_listed_in_columns_with_their_shares() {
         let text = status(&three());
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[0], "cluster test: 3 members, 0 copies of each slot");
-        assert_eq!(lines[2], "   MEMBER  ADDRESS         STATE   WEIGHT  SLOTS  SHARE                         COPIES");
+        assert_eq!(lines[0], "cluster test: 3 members, 0 replicas of each slot");
+        assert_eq!(
+            lines[2],
+            "   MEMBER  ADDRESS         STATE   WEIGHT  SLOTS  SHARE                         REPLICAS"
+        );
         assert_eq!(lines[3], "*  a       127.0.0.1:7001  active  1       5462   ███████░░░░░░░░░░░░░  33.3 %  5462");
-        assert!(!text.contains("moving") && !text.contains("NO MAJORITY"), "{text}");
+        assert!(!text.contains("moving") && !text.contains("NO QUORUM"), "{text}");
     }
 
     #[test]
@@ -207,7 +211,7 @@ mod tests {
         (trouble.takeovers.firm, trouble.takeovers.cold) = (5, 3);
         let text = status(&trouble);
         for line in
-            ["NO MAJORITY", "5460 of 16384 slots have no live owner", "5 slots, 3 of them empty", "short by 1.00K"]
+            ["NO QUORUM", "5460 of 16384 slots have no live owner", "5 slots, 3 of them empty", "short by 1.00K"]
         {
             assert!(text.contains(line), "{line} is not in {text}");
         }

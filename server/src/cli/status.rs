@@ -21,11 +21,11 @@ pub struct StatusOptions {
     /// The node to ask.
     pub target: Target,
     /// Whether to update until interrupted.
-    pub watches: bool,
+    pub(crate) watches: bool,
     /// Whether to wait until every slot has its owner and its replicas.
     pub waits: bool,
     /// Whether to print JSON.
-    pub is_json: bool,
+    pub(crate) is_json: bool,
 }
 
 /// Prints the cluster's status.

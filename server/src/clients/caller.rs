@@ -2,7 +2,7 @@
 
 /// Where a session's requests come from. Its rights and its routing follow from that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caller {
+pub(crate) enum Caller {
     /// A client at one of the node's ports. Only this caller has to log in.
     Client(PortKind),
     /// The service that embeds this node. It sends requests for other nodes' slots there itself.
@@ -17,7 +17,7 @@ pub enum Caller {
 
 /// The kinds of ports for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortKind {
+pub(crate) enum PortKind {
     /// Serves every key.
     Main,
     /// Has the rules of Redis Cluster.
@@ -30,20 +30,20 @@ impl Caller {
     /// Whether an entry node has done everything except the execution.
     #[inline]
     #[must_use]
-    pub const fn is_node(self) -> bool {
+    pub(crate) const fn is_node(self) -> bool {
         matches!(self, Self::Node | Self::Link)
     }
 
     /// Whether requests for slots of other nodes get `MOVED`.
     #[inline]
     #[must_use]
-    pub const fn is_redirected(self) -> bool {
+    pub(crate) const fn is_redirected(self) -> bool {
         matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
     }
 
     /// Whether this node appears as a replica.
     #[must_use]
-    pub const fn is_on_replica_port(self) -> bool {
+    pub(crate) const fn is_on_replica_port(self) -> bool {
         matches!(self, Self::Client(PortKind::Replica))
     }
 }

@@ -33,32 +33,32 @@ pub struct Client {
     /// The node's address. Loopback for the Unix socket.
     pub local_addr: SocketAddr,
     /// The socket's file descriptor, for CLIENT LIST.
-    pub fd: i32,
+    pub(crate) fd: i32,
     /// When the client connected (Unix time in ms).
-    pub created_ms: u64,
+    pub(crate) created_ms: u64,
     /// Messages to the client.
     pub mailbox: Mailbox,
     /// When the client last sent something (Unix time in ms).
-    pub active_ms: AtomicU64,
+    pub(crate) active_ms: AtomicU64,
     /// Facts for CLIENT LIST. The connection updates them when they change.
-    pub facts: Mutex<ClientFacts>,
+    pub(crate) facts: Mutex<ClientFacts>,
     /// Bytes received.
-    pub bytes_in: AtomicU64,
+    pub(crate) bytes_in: AtomicU64,
     /// Bytes sent.
-    pub bytes_out: AtomicU64,
+    pub(crate) bytes_out: AtomicU64,
     /// Commands executed.
     pub commands: AtomicU64,
     /// The last command, packed: see [`LastCommand`]. `u64::MAX`: none yet.
-    pub last_command: AtomicU64,
+    pub(crate) last_command: AtomicU64,
     /// Whether the protocol version is RESP3. Other threads need it to encode messages.
     pub is_resp3: AtomicBool,
     /// Whether the client wants a message when slots get other owners: see
     /// [`topology_push`](crate::runtime::topology_push).
-    pub wants_topology: AtomicBool,
+    pub(crate) wants_topology: AtomicBool,
     /// Whether the client is connected to the redirect port.
-    pub is_redirecting: AtomicBool,
+    pub(crate) is_redirecting: AtomicBool,
     /// Whether the client has to use the nodes' ports with TLS.
-    pub uses_tls: AtomicBool,
+    pub(crate) uses_tls: AtomicBool,
     /// Whether the client is logged in, gets all replies, and has neither subscriptions nor tracking.
     pub(crate) is_plain: AtomicBool,
     /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
@@ -67,20 +67,20 @@ pub struct Client {
     /// `net/standin.rs` defines these bits.
     pub(crate) missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
-    pub is_subscribed: AtomicBool,
+    pub(crate) is_subscribed: AtomicBool,
     /// Whether its invalidations were redirected to a connection that has ended.
-    pub has_broken_redirect: AtomicBool,
-    /// Whether its command is blocked at another node, and whether that wait is to be ended: see [`ElsewhereWait`].
-    pub waits_elsewhere: AtomicU8,
+    pub(crate) has_broken_redirect: AtomicBool,
+    /// Whether its command is blocked at another node, and whether that wait is to be ended: see [`RemoteWait`].
+    pub(crate) remote_wait: AtomicU8,
     /// Dropped when that wait has ended. No other lock is taken while this one is held.
     wait_guard: Mutex<Option<Arc<DropGuard>>>,
     /// The number of received bytes that were not executed yet, and the size of their buffer.
     pub query: (AtomicUsize, AtomicUsize),
 }
 
-/// The values of [`Client::waits_elsewhere`].
+/// The values of [`Client::remote_wait`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ElsewhereWait {
+pub(crate) enum RemoteWait {
     /// Its command is not blocked at another node.
     None = 0,
     /// It is blocked at another node.
@@ -95,7 +95,7 @@ pub enum ElsewhereWait {
 
 /// Classes of clients, as in CLIENT LIST TYPE and `client-output-buffer-limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientClass {
+pub(crate) enum ClientClass {
     /// All others.
     Normal,
     /// Clients with subscriptions.
@@ -109,7 +109,7 @@ pub enum ClientClass {
 impl ClientClass {
     /// The class with this name, in any case.
     #[must_use]
-    pub fn from_name(name: &[u8]) -> Option<Self> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
         const NAMES: [(&[u8], ClientClass); 6] = [
             (b"normal", ClientClass::Normal),
             (b"pubsub", ClientClass::PubSub),
@@ -124,19 +124,19 @@ impl ClientClass {
 
 /// Facts about a connection for CLIENT LIST.
 #[derive(Clone, Debug, Default)]
-pub struct ClientFacts {
+pub(crate) struct ClientFacts {
     /// The path of the Unix socket, if the client is connected to that.
-    pub unix_socket: Option<Arc<str>>,
+    pub(crate) unix_socket: Option<Arc<str>>,
     /// The name of the client's user. `None` if it has none, because it represents another node.
     pub user: Option<Arc<str>>,
     /// CLIENT SETNAME
     pub name: String,
     /// CLIENT SETINFO LIB-NAME
-    pub lib_name: String,
+    pub(crate) lib_name: String,
     /// CLIENT SETINFO LIB-VER
-    pub lib_ver: String,
+    pub(crate) lib_ver: String,
     /// CLIENT CAPA, with one letter for each capability that Valkey knows.
-    pub capabilities: &'static str,
+    pub(crate) capabilities: &'static str,
     /// The selected database.
     pub db: usize,
     /// 2 or 3.
@@ -146,27 +146,27 @@ pub struct ClientFacts {
     /// Patterns subscribed to.
     pub patterns: usize,
     /// Shard channels subscribed to.
-    pub shard_channels: usize,
+    pub(crate) shard_channels: usize,
     /// The number of commands queued in MULTI. `None` outside of a transaction.
-    pub queued: Option<usize>,
+    pub(crate) queued: Option<usize>,
     /// The size of those commands in bytes.
-    pub queued_bytes: usize,
+    pub(crate) queued_bytes: usize,
     /// The number of watched keys.
     pub watched: usize,
     /// Whether the client is blocked by a command.
-    pub is_blocked: bool,
+    pub(crate) is_blocked: bool,
     /// Whether the client uses MONITOR.
-    pub is_monitor: bool,
+    pub(crate) is_monitor: bool,
     /// Whether the client uses client-side caching (CLIENT TRACKING).
-    pub is_tracking: bool,
+    pub(crate) is_tracking: bool,
     /// Whether it does so in broadcast mode (BCAST).
-    pub is_broadcast: bool,
+    pub(crate) is_broadcast: bool,
     /// READONLY
-    pub is_readonly: bool,
+    pub(crate) is_readonly: bool,
     /// CLIENT NO-EVICT
-    pub no_evict: bool,
+    pub(crate) no_evict: bool,
     /// CLIENT NO-TOUCH
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// The target of CLIENT TRACKING's REDIRECT. 0: none.
     pub redirect: u64,
 }
@@ -188,13 +188,13 @@ impl Clients {
 
     /// A client that is not registered: another node, or a client of another node.
     #[must_use]
-    pub fn unlisted(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
+    pub(crate) fn unlisted(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
         self.create(addr, local_addr, -1, now_ms)
     }
 
     /// A client that is not registered, for a reader at another node. `link` is the client of that node.
     #[must_use]
-    pub fn standing_in(&self, id: u64, link: &Client) -> Arc<Client> {
+    pub(crate) fn standing_in(&self, id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
     }
 
@@ -225,7 +225,7 @@ impl Clients {
             missed_steps: AtomicU8::new(0),
             is_subscribed: AtomicBool::new(false),
             has_broken_redirect: AtomicBool::new(false),
-            waits_elsewhere: AtomicU8::new(0),
+            remote_wait: AtomicU8::new(0),
             wait_guard: Mutex::default(),
             query: (AtomicUsize::new(0), AtomicUsize::new(0)),
         })
@@ -265,34 +265,33 @@ impl Clients {
 
 impl Client {
     /// Records that the client's command is blocked at another node.
-    pub(crate) fn begin_wait_elsewhere(&self) {
+    pub(crate) fn begin_remote_wait(&self) {
         self.facts.lock().is_blocked = true;
-        self.waits_elsewhere.store(ElsewhereWait::Waiting as u8, Ordering::Release);
+        self.remote_wait.store(RemoteWait::Waiting as u8, Ordering::Release);
     }
 
     /// Records that the reply has arrived, whether or not the command was ever blocked.
-    pub(crate) fn end_wait_elsewhere(&self) {
-        if self.waits_elsewhere.load(Ordering::Relaxed) != ElsewhereWait::None as u8 {
-            self.waits_elsewhere.store(ElsewhereWait::None as u8, Ordering::Release);
+    pub(crate) fn end_remote_wait(&self) {
+        if self.remote_wait.load(Ordering::Relaxed) != RemoteWait::None as u8 {
+            self.remote_wait.store(RemoteWait::None as u8, Ordering::Release);
             self.facts.lock().is_blocked = false;
             let _guard = self.wait_guard.lock().take();
         }
     }
 
     /// Keeps `guard` until the client's command is no longer blocked at another node.
-    pub(crate) fn hold_while_waiting_elsewhere(&self, guard: &Arc<DropGuard>) {
+    pub(crate) fn hold_during_remote_wait(&self, guard: &Arc<DropGuard>) {
         let mut held = self.wait_guard.lock();
-        if self.waits_elsewhere.load(Ordering::Acquire) != ElsewhereWait::None as u8 {
+        if self.remote_wait.load(Ordering::Acquire) != RemoteWait::None as u8 {
             *held = Some(guard.clone());
         }
     }
 
     /// Ends a wait at another node (CLIENT UNBLOCK). Returns `false` if there is none.
-    pub fn unblock_elsewhere(&self, with_error: bool) -> bool {
-        let wanted = if with_error { ElsewhereWait::EndAsError } else { ElsewhereWait::EndAsTimeout };
-        let (waiting, wanted) = (ElsewhereWait::Waiting as u8, wanted as u8);
-        let is_told =
-            self.waits_elsewhere.compare_exchange(waiting, wanted, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+    pub(crate) fn unblock_remotely(&self, with_error: bool) -> bool {
+        let wanted = if with_error { RemoteWait::EndAsError } else { RemoteWait::EndAsTimeout };
+        let (waiting, wanted) = (RemoteWait::Waiting as u8, wanted as u8);
+        let is_told = self.remote_wait.compare_exchange(waiting, wanted, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if is_told {
             self.mailbox.nudge();
         }
@@ -301,12 +300,12 @@ impl Client {
 
     /// Whether a wait at another node is to be ended, and if so whether with an error. Returns it only once.
     pub(crate) fn take_unblock(&self) -> Option<bool> {
-        let found = self.waits_elsewhere.load(Ordering::Acquire);
-        if found <= ElsewhereWait::Ending as u8 {
+        let found = self.remote_wait.load(Ordering::Acquire);
+        if found <= RemoteWait::Ending as u8 {
             return None;
         }
-        self.waits_elsewhere.store(ElsewhereWait::Ending as u8, Ordering::Release);
-        Some(found == ElsewhereWait::EndAsError as u8)
+        self.remote_wait.store(RemoteWait::Ending as u8, Ordering::Release);
+        Some(found == RemoteWait::EndAsError as u8)
     }
 
     /// Whether the connection is in the plain state, has no request that was cut short, and waits for nothing.
@@ -320,7 +319,7 @@ impl Client {
 
     /// The client's address and the node's, as users see them. For the Unix socket both are its path, as in Redis.
     #[must_use]
-    pub fn shown_addrs(&self) -> (String, String) {
+    pub(crate) fn shown_addrs(&self) -> (String, String) {
         match &self.facts.lock().unix_socket {
             Some(path) => (format!("{path}:0"), format!("{path}:0")),
             None => (self.addr.to_string(), self.local_addr.to_string()),
@@ -336,19 +335,19 @@ impl Client {
 
     /// Whether the client has to use the nodes' ports with TLS.
     #[must_use]
-    pub fn uses_tls(&self) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
         self.uses_tls.load(Ordering::Relaxed)
     }
 
     /// Whether the client has any subscriptions.
     #[must_use]
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.is_subscribed.load(Ordering::Relaxed)
     }
 
     /// The client's class.
     #[must_use]
-    pub fn class(&self) -> ClientClass {
+    pub(crate) fn class(&self) -> ClientClass {
         if self.is_subscribed() { ClientClass::PubSub } else { ClientClass::Normal }
     }
 
@@ -356,7 +355,7 @@ impl Client {
     /// which by default is none: it is not served while its socket is full. A client that gets messages, including
     /// those of MONITOR and invalidations, has the limit of subscribers, because nothing else would bound them.
     #[must_use]
-    pub fn output_limit<'a>(&self, limits: &'a OutputLimits) -> &'a OutputLimit {
+    pub(crate) fn output_limit<'a>(&self, limits: &'a OutputLimits) -> &'a OutputLimit {
         let is_sent_to = self.is_subscribed() || {
             let facts = self.facts.lock();
             facts.is_monitor || facts.is_tracking
@@ -366,7 +365,7 @@ impl Client {
 
     /// The last command.
     #[must_use]
-    pub fn last_command(&self) -> Option<LastCommand> {
+    pub(crate) fn last_command(&self) -> Option<LastCommand> {
         LastCommand::unpack(self.last_command.load(Ordering::Relaxed))
     }
 
@@ -385,7 +384,7 @@ impl Client {
 
 /// Appends the line for `client` to `out`, without a line end. `running` is the present command, if `client` is the
 /// calling client.
-pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
+pub(crate) fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
     let (addr, local_addr) = client.shown_addrs();
     let facts = client.facts.lock().clone();
     let queued_bytes = facts.queued_bytes;
@@ -461,4 +460,4 @@ pub(crate) fn flags(client: &Client, facts: &ClientFacts) -> String {
 }
 
 /// The name of the capability, and of the message.
-pub const CAPABILITY: &str = "topology";
+pub(crate) const CAPABILITY: &str = "topology";

@@ -15,7 +15,7 @@ use crate::acl::{
 impl Session {
     /// The state of a client that has just connected. Its user is the default one, until it logs in.
     #[must_use]
-    pub fn connected(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
+    pub(crate) fn connected(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
         let mut session = Self::new(client, Caller::Client(port));
         session.log_out(users);
         session

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::config::settings::OutputLimit;
 
 /// [`Mailbox::take`] moves at most about this many bytes. The rest stays here, where it counts against the limit.
-pub const TAKE_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const TAKE_BYTES_MAX: usize = 256 * 1024;
 
 /// A queue that was longer than this is freed when it is empty.
 const QUEUE_KEPT_MAX: usize = 64;
@@ -79,7 +79,7 @@ impl Mailbox {
     }
 
     /// Closes the client if it exceeds `limit`. Returns whether it does.
-    pub fn enforce(&self, limit: &OutputLimit) -> bool {
+    pub(crate) fn enforce(&self, limit: &OutputLimit) -> bool {
         let mut inner = self.inner.lock();
         let is_over = inner.close.is_none() && !inner.is_shut && self.is_over(&mut inner, limit);
         if is_over {
@@ -116,7 +116,7 @@ impl Mailbox {
     }
 
     /// Called when the connection has ended. Discards all messages, present and future.
-    pub fn shut(&self) {
+    pub(crate) fn shut(&self) {
         let mut inner = self.inner.lock();
         *inner = Inner { close: inner.close, is_shut: true, ..Inner::default() };
         self.queued_bytes.store(0, Ordering::Relaxed);
@@ -125,12 +125,12 @@ impl Mailbox {
 
     /// Whether the connection has ended.
     #[must_use]
-    pub fn is_shut(&self) -> bool {
+    pub(crate) fn is_shut(&self) -> bool {
         self.inner.lock().is_shut
     }
 
     /// Wakes the connection without a message, because it has something else to check.
-    pub fn nudge(&self) {
+    pub(crate) fn nudge(&self) {
         let mut inner = self.inner.lock();
         self.armed.store(false, Ordering::Relaxed);
         let waker = inner.waker.take();
@@ -152,7 +152,7 @@ impl Mailbox {
 
     /// Bytes that wait to be sent: messages, and data that the socket has not accepted yet.
     #[must_use]
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Relaxed) + self.unsent_bytes.load(Ordering::Relaxed)
     }
 
@@ -170,7 +170,7 @@ impl Mailbox {
 
     /// Sets the number of bytes that wait for a full socket. Only the connection's task may call it.
     #[inline]
-    pub fn set_unsent(&self, bytes: usize) {
+    pub(crate) fn set_unsent(&self, bytes: usize) {
         if self.unsent_bytes.load(Ordering::Relaxed) != bytes {
             self.unsent_bytes.store(bytes, Ordering::Relaxed);
         }
@@ -179,31 +179,31 @@ impl Mailbox {
     /// Whether [`Mailbox::take`] has something.
     #[inline]
     #[must_use]
-    pub fn is_filled(&self) -> bool {
+    pub(crate) fn is_filled(&self) -> bool {
         self.filled.load(Ordering::Acquire)
     }
 
     /// Whether the connection must close.
     #[must_use]
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_filled() && self.inner.lock().close.is_some()
     }
 
     /// Whether the connection must close because it was killed.
     #[must_use]
-    pub fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.is_filled() && self.inner.lock().close == Some(CloseReason::Killed)
     }
 
     /// Whether the connection will be woken: it has registered, and nothing has arrived since.
     #[inline]
     #[must_use]
-    pub fn is_armed(&self) -> bool {
+    pub(crate) fn is_armed(&self) -> bool {
         self.armed.load(Ordering::Relaxed)
     }
 
     /// Registers to be woken at the next message or order to close. Returns `true` if there is already one.
-    pub fn register(&self, waker: &Waker) -> bool {
+    pub(crate) fn register(&self, waker: &Waker) -> bool {
         let mut inner = self.inner.lock();
         match &mut inner.waker {
             Some(current) => current.clone_from(waker),

@@ -12,12 +12,12 @@
 //! | [`hub`] | pub/sub, keyspace events, invalidations and MONITOR |
 //! | [`pause`] | CLIENT PAUSE |
 
-pub mod caller;
-pub mod client;
-pub mod hub;
+pub(crate) mod caller;
+pub(crate) mod client;
+pub(crate) mod hub;
 mod login;
-pub mod mailbox;
-pub mod pause;
-pub mod session;
-pub mod transaction;
+pub(crate) mod mailbox;
+pub(crate) mod pause;
+pub(crate) mod session;
+pub(crate) mod transaction;
 pub(crate) mod written;

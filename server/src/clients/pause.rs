@@ -49,7 +49,7 @@ impl Pause {
     }
 
     /// The remaining time in ms, or `None` if there is no pause.
-    pub fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
         let until_ms = self.until_ms.load(Ordering::Acquire);
         if until_ms > now_ms {
             return Some(until_ms - now_ms);
@@ -71,7 +71,7 @@ impl Pause {
     /// Whether no key may change at present, not even by expiry or eviction.
     #[inline]
     #[must_use]
-    pub fn holds_writes(&self, now_ms: u64) -> bool {
+    pub(crate) fn holds_writes(&self, now_ms: u64) -> bool {
         self.is_set() && self.remaining_ms(now_ms).is_some()
     }
 

@@ -27,11 +27,11 @@ use crate::{acl::user::User, config::settings::Settings, request::keys::Slots};
 
 /// A connection's state. Only its own task accesses it.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     /// The part that other threads can access.
     pub client: Arc<Client>,
     /// Where the requests come from.
-    pub caller: Caller,
+    pub(crate) caller: Caller,
     /// The selected database.
     pub db: usize,
     /// The protocol version for replies.
@@ -118,9 +118,9 @@ pub(crate) struct ReadWait {
 
 /// The watched keys of a client.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Raised when one of them changes.
-    pub flag: WatchFlag,
+    pub(crate) flag: WatchFlag,
     /// The keys with their databases, and whether each existed when the watch started.
     pub keys: KeyedMap<(usize, Box<[u8]>), bool>,
 }
@@ -136,7 +136,7 @@ impl Watch {
 
 /// CLIENT REPLY
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     /// Every reply is sent.
     #[default]
     On,
@@ -151,7 +151,7 @@ pub enum ReplyMode {
 impl Session {
     /// A new session. That of a client needs a user, too: see [`Session::connected`].
     #[must_use]
-    pub fn new(client: Arc<Client>, caller: Caller) -> Self {
+    pub(crate) fn new(client: Arc<Client>, caller: Caller) -> Self {
         let is_authenticated = !matches!(caller, Caller::Client(_));
         Self {
             client,
@@ -191,7 +191,7 @@ impl Session {
     }
 
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
-    pub fn refresh_mode(&mut self) {
+    pub(crate) fn refresh_mode(&mut self) {
         let is_plain = self.login.is_authenticated
             && self.modes.reply_mode == ReplyMode::On
             && self.pushes.subscriptions.is_none()
@@ -233,12 +233,12 @@ impl Session {
     /// Whether only commands about subscriptions are allowed. In RESP2 a client cannot distinguish messages from other
     /// replies.
     #[must_use]
-    pub fn is_listening_only(&self) -> bool {
+    pub(crate) fn is_listening_only(&self) -> bool {
         self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
     }
 
     /// Updates the number of subscriptions that other threads see. Must be called after a change.
-    pub fn note_subscriptions(&mut self) {
+    pub(crate) fn note_subscriptions(&mut self) {
         self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
         let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
         {
@@ -261,7 +261,7 @@ impl Session {
     }
 
     /// Sets the protocol version for further replies.
-    pub fn set_resp(&mut self, version: RespVersion) {
+    pub(crate) fn set_resp(&mut self, version: RespVersion) {
         self.resp = version;
         let is_resp3 = version == RespVersion::V3;
         self.client.is_resp3.store(is_resp3, Ordering::Relaxed);

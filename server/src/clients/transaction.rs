@@ -14,7 +14,7 @@ use crate::request::{
 ///
 /// Bound: the client's query buffer limit, see [`Transaction::queue`].
 #[derive(Debug, Default)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     queued: Vec<(u16, OwnedArgs)>,
     bytes: usize,
     /// The database that the connection uses after the queued commands, if they change it.
@@ -25,7 +25,7 @@ pub struct Transaction {
     pub(crate) has_keys: bool,
     pub(crate) changes_session: bool,
     /// Whether a command could not be queued. EXEC will fail then.
-    pub is_broken: bool,
+    pub(crate) is_broken: bool,
 }
 
 impl Transaction {
@@ -33,7 +33,7 @@ impl Transaction {
     ///
     /// # Errors
     /// The queue would exceed `bytes_max`.
-    pub fn queue(&mut self, index: u16, args: &Args<'_>, bytes_max: usize) -> CommandResult {
+    pub(crate) fn queue(&mut self, index: u16, args: &Args<'_>, bytes_max: usize) -> CommandResult {
         let args = args.to_owned();
         if self.bytes + args.memory_usage() > bytes_max {
             self.is_broken = true;
@@ -47,26 +47,20 @@ impl Transaction {
 
     /// Heap bytes of the queued commands.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Whether one of the commands has any of these flags.
     #[must_use]
-    pub fn has_any(&self, flags: Flags) -> bool {
+    pub(crate) fn has_any(&self, flags: Flags) -> bool {
         self.specs().any(|(spec, _)| spec.flags.intersects(flags))
     }
 
     /// The number of queued commands.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queued.len()
-    }
-
-    /// Whether no command is queued.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.queued.is_empty()
     }
 }
 

@@ -61,7 +61,7 @@ impl Kind {
 }
 
 /// An item's kind and name.
-pub type Item = (Kind, String);
+pub(crate) type Item = (Kind, String);
 
 /// Decides which of two changes wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub struct Version {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The item.
-    pub item: Item,
+    pub(crate) item: Item,
     /// `None`: it was deleted.
     pub value: Option<String>,
     /// When.
@@ -91,7 +91,7 @@ impl fmt::Debug for Change {
 }
 
 /// Hashes of the values that a node's configuration names.
-pub type Configured = Vec<(Item, u64)>;
+pub(crate) type Configured = Vec<(Item, u64)>;
 
 /// The catalog of the cluster that a node was in before its start.
 #[derive(Clone)]
@@ -103,7 +103,7 @@ pub(crate) struct Remembered {
 }
 
 /// The catalog, as one node knows it.
-pub struct Catalog {
+pub(crate) struct Catalog {
     node: NodeId,
     /// The time of the latest change.
     clock: u64,
@@ -164,7 +164,7 @@ fn default_user() -> Item {
 impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
     #[must_use]
-    pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
+    pub(crate) fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
         let (own, configured) = (items_of(settings), configured_in(settings));
         Self { node, clock: 0, entries: BTreeMap::new(), own, configured, started_ms, remembered: None }
     }
@@ -183,7 +183,7 @@ impl Catalog {
 
     /// Whether the node has its cluster's catalog, and so knows whether clients need a password.
     #[must_use]
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.entries.contains_key(&default_user())
     }
 
@@ -202,12 +202,12 @@ impl Catalog {
 
     /// The items that this node's configuration names.
     #[must_use]
-    pub fn configured(&self) -> &Configured {
+    pub(crate) fn configured(&self) -> &Configured {
         &self.configured
     }
 
     /// Makes this node's values those of a new cluster, where the catalog has none.
-    pub fn found(&mut self) {
+    pub(crate) fn found(&mut self) {
         let version = Version { time: 1, node: self.node };
         let markers = self.configured.iter().map(|(item, hash)| (marker_of(item), hash.to_string()));
         for (item, value) in self.own.clone().into_iter().chain(markers) {
@@ -238,7 +238,7 @@ impl Catalog {
     }
 
     /// Records a change on this node. Returns it for the other nodes.
-    pub fn set(&mut self, item: Item, value: Option<String>, now_ms: u64) -> Change {
+    pub(crate) fn set(&mut self, item: Item, value: Option<String>, now_ms: u64) -> Change {
         self.clock = now_ms.max(self.clock.saturating_add(1)).max(2);
         let change = Change { item, value, version: Version { time: self.clock, node: self.node } };
         if self.fits(&change) {
@@ -250,7 +250,7 @@ impl Catalog {
     }
 
     /// Records the present value of these items of the settings, and of every rule that has changed.
-    pub fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
+    pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
         let value_of = |(kind, name): &Item| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
             _ => parameters::lookup(name).map(|parameter| parameter.get(settings)),
@@ -302,7 +302,7 @@ impl Catalog {
     }
 
     /// Changes the items for which all `others` have the same new value in their configuration as this node.
-    pub fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
+    pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
         let agreed = self.pending().filter(|mine| self.is_known() && others.iter().all(|theirs| theirs.contains(mine)));
         let agreed: Vec<Item> = agreed.map(|(item, _)| item.clone()).collect();
         agreed.iter().flat_map(|item| self.configure(item, now_ms)).collect()
@@ -314,7 +314,7 @@ impl Catalog {
     }
 
     /// Merges the changes of another node. Returns the items that have to be applied.
-    pub fn merge(&mut self, changes: Vec<Change>) -> Vec<Item> {
+    pub(crate) fn merge(&mut self, changes: Vec<Change>) -> Vec<Item> {
         let (was_known, mut items) = (self.is_known(), Vec::new());
         for change in changes {
             let known = self.entries.get(&change.item);
@@ -355,14 +355,14 @@ impl Catalog {
     }
 
     /// All entries, the code last.
-    pub fn changes(&self) -> impl Iterator<Item = &Change> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = &Change> {
         self.entries.values()
     }
 
     /// Nodes with the same digest need not send each other anything. Every node gives code a version of its own, so
     /// these do not count.
     #[must_use]
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
         for Change { item, value, version } in self.entries.values() {
             std::hash::Hash::hash(&(item, value, Some(version).filter(|_| !item.0.is_code())), &mut hash);
@@ -409,7 +409,7 @@ impl Catalog {
 }
 
 /// Divides changes into messages. The first has all but code, so that a node learns its users at once.
-pub fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
+pub(crate) fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
     let (mut messages, mut len) = (Vec::<Vec<Change>>::new(), 0);
     for change in changes {
         len += change.item.1.len() + change.value.as_ref().map_or(0, String::len);

@@ -1,4 +1,4 @@
-//! Requests of operators to the control plane: to leave the cluster, to forget members, and to kill scripts.
+//! Requests of operators to the cluster layer: to leave the cluster, to forget members, and to kill scripts.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -9,16 +9,16 @@ use tokio::sync::Notify;
 use super::bus::control::Introduction;
 use crate::script::busy::Kind;
 
-/// Requests that wait for the control plane.
+/// Requests that wait for the cluster layer.
 #[derive(Debug, Default)]
 pub struct ControlRequests {
     is_leaving: AtomicBool,
     /// How often `/readyz` has said that the node is leaving.
-    pub checks_refused: AtomicU64,
+    pub(crate) checks_refused: AtomicU64,
     /// Set if the leave has given up: what that has cost.
     pub loss: std::sync::OnceLock<String>,
     /// Set if the node has stopped in order to join this other cluster.
-    pub winner: std::sync::OnceLock<Introduction>,
+    pub(crate) winner: std::sync::OnceLock<Introduction>,
     /// Kills that the other members have not received yet. Bound: one of each kind.
     kills: Mutex<Vec<Kind>>,
     has_kills: Notify,
@@ -29,7 +29,7 @@ pub struct ControlRequests {
 
 impl ControlRequests {
     /// Requests that the node hands off its slots and stops. Returns `false` if that was requested before.
-    pub fn request_leave(&self) -> bool {
+    pub(crate) fn request_leave(&self) -> bool {
         let is_first = !self.is_leaving.swap(true, Ordering::AcqRel);
         self.changed.notify_one();
         is_first
@@ -61,8 +61,8 @@ impl ControlRequests {
         self.changed.notified().await;
     }
 
-    /// Wakes the control plane. Call this after a change of a setting that it may use.
-    pub fn note_own_change(&self) {
+    /// Wakes the cluster layer. Call this after a change of a setting that it may use.
+    pub(crate) fn note_own_change(&self) {
         self.changed.notify_one();
     }
 

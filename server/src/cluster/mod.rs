@@ -4,23 +4,23 @@
 //! |---|---|
 //! | [`bus`] | connections between nodes |
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
-//! | [`control_requests`] | requests of operators to the control plane |
+//! | [`control_requests`] | requests of operators to the cluster layer |
 //! | [`problems`] | what is wrong with this node, and the remedies |
-//! | [`routing`] | the node that executes each slot's commands, as the data plane looks it up |
+//! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
 //! | [`shared_catalog`] | the catalog as threads share it, and its messages |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
 
-pub mod bus;
-pub mod catalog;
-pub mod control_requests;
-pub mod problems;
-pub mod routing;
-pub mod saved;
-pub mod shared_catalog;
-pub mod status;
-pub mod thread;
+pub(crate) mod bus;
+pub(crate) mod catalog;
+pub(crate) mod control_requests;
+pub(crate) mod problems;
+pub(crate) mod routing;
+pub(crate) mod saved;
+pub(crate) mod shared_catalog;
+pub(crate) mod status;
+pub(crate) mod thread;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -48,23 +48,23 @@ pub struct Cluster {
     /// Which replicas serve reads.
     pub read_routes: ReadRoutes,
     /// Whether this node may execute requests.
-    pub guard: Guard,
+    pub(crate) guard: Guard,
     /// The latest snapshot for users and operators.
     pub status: StatusCell,
-    /// Requests of operators to the control plane.
+    /// Requests of operators to the cluster layer.
     pub control: ControlRequests,
     /// The cluster's settings, users, rules and code.
-    pub catalog: SharedCatalog,
+    pub(crate) catalog: SharedCatalog,
     /// Requests for slots that other nodes own.
     pub forwarding: Forwarding,
     /// Slots whose writes wait for replicas.
     pub awaited: AwaitedReplicas,
     /// What is wrong with this node.
-    pub problems: Arc<Problems>,
+    pub(crate) problems: Arc<Problems>,
     /// Counters of the cluster thread.
-    pub gossip_stats: Arc<GossipStats>,
+    pub(crate) gossip_stats: Arc<GossipStats>,
     /// Counters of replication.
-    pub replication_stats: Arc<ReplicationStats>,
+    pub(crate) replication_stats: Arc<ReplicationStats>,
 }
 
 impl Cluster {
@@ -121,7 +121,7 @@ impl Cluster {
 /// only nodes on the same machine can be members. So a node that listens on all addresses then gives them its loopback
 /// address.
 #[must_use]
-pub fn own_addrs(settings: &Settings) -> Addrs {
+pub(crate) fn own_addrs(settings: &Settings) -> Addrs {
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let first = |addrs: &[SocketAddr]| settings.advertised(addrs.first().copied().unwrap_or(nowhere));
     let bus = settings.bus_addrs().first().copied().unwrap_or(nowhere);

@@ -12,29 +12,29 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// How long a state lasts that is checked at least once a second.
-pub const PRESENT: Duration = Duration::from_secs(3);
+pub(crate) const PRESENT: Duration = Duration::from_secs(3);
 /// How long an event is shown.
-pub const RECENT: Duration = Duration::from_mins(5);
+pub(crate) const RECENT: Duration = Duration::from_mins(5);
 
 /// The largest number of problems. Further ones are dropped.
 const LEN_MAX: usize = 256;
 
 /// Something that an operator should change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
+pub(crate) struct Problem {
     /// What is wrong.
     pub what: String,
     /// What to do.
-    pub remedy: String,
+    pub(crate) remedy: String,
 }
 
 /// The present problems.
 #[derive(Debug, Default)]
-pub struct Problems(Mutex<BTreeMap<String, (&'static str, Instant)>>);
+pub(crate) struct Problems(Mutex<BTreeMap<String, (&'static str, Instant)>>);
 
 impl Problems {
     /// Records a problem for some time. `what` identifies it, so it must not contain figures that change.
-    pub fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
+    pub(crate) fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|_, (_, until)| *until > now);
         if !all.contains_key(&what) {
@@ -48,7 +48,7 @@ impl Problems {
 
     /// The problems that have not ended.
     #[must_use]
-    pub fn list(&self) -> Vec<Problem> {
+    pub(crate) fn list(&self) -> Vec<Problem> {
         let (all, now) = (self.0.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);
         present.map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() }).collect()

@@ -35,11 +35,11 @@ const FORMER_MAX: usize = 64;
 
 /// A cluster that a node was in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedCluster {
+pub(crate) struct SavedCluster {
     /// `cluster-name`
     pub name: String,
     /// The cluster's id and hash seed.
-    pub facts: ClusterFacts,
+    pub(crate) facts: ClusterFacts,
     /// See [`MemberInfo::dir_id`].
     #[serde(default)]
     pub dir_id: Option<u64>,
@@ -49,11 +49,11 @@ pub struct SavedCluster {
 
 /// Another member of that cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedMember {
+pub(crate) struct SavedMember {
     /// Its own info.
     pub info: MemberInfo,
     /// When it was last known to be a member (Unix time in ms).
-    pub seen_ms: u64,
+    pub(crate) seen_ms: u64,
 }
 
 /// Why a file cannot be used.
@@ -69,7 +69,7 @@ pub enum SavedError {
 
 /// The file name for a node with that bus port.
 #[must_use]
-pub fn file_name(bus_port: u16) -> PathBuf {
+pub(crate) fn file_name(bus_port: u16) -> PathBuf {
     PathBuf::from(format!("rondache-{bus_port}.cluster"))
 }
 
@@ -78,7 +78,7 @@ impl SavedCluster {
     ///
     /// # Errors
     /// It cannot be read, or is invalid.
-    pub fn read(path: &Path) -> Result<Option<Self>, SavedError> {
+    pub(crate) fn read(path: &Path) -> Result<Option<Self>, SavedError> {
         let text = match fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -96,7 +96,7 @@ impl SavedCluster {
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn write(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         let body = serde_json::to_string_pretty(self)?;
         let fresh = path.with_extension(format!("cluster.{}", std::process::id()));
         let written = File::create(&fresh).and_then(|mut file| {

@@ -45,11 +45,11 @@ pub enum CatalogMessage {
 }
 
 /// Messages, each for one member or for all others.
-pub type Outbox = Vec<(Option<Identity>, CatalogMessage)>;
+pub(crate) type Outbox = Vec<(Option<Identity>, CatalogMessage)>;
 
 /// The catalog behind its lock. Lock order: this one, then that of the settings. So both always agree.
 #[derive(Debug)]
-pub struct SharedCatalog {
+pub(crate) struct SharedCatalog {
     state: Mutex<State>,
     has_answers: Condvar,
     /// Each wakes one task: the one that sends, the one that saves, and the one that compiles.
@@ -96,7 +96,7 @@ impl SharedCatalog {
     }
 
     /// Looks at the catalog.
-    pub fn read<R>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
         read(&self.state.lock().catalog)
     }
 
@@ -125,7 +125,7 @@ impl SharedCatalog {
     }
 
     /// Records that a client has changed these settings or users. The changes are already applied.
-    pub fn note(&self, items: &[Item], cell: &SettingsCell) {
+    pub(crate) fn note(&self, items: &[Item], cell: &SettingsCell) {
         let mut state = self.state.lock();
         let changes = state.catalog.note(&cell.load(), items, clock::unix_ms());
         self.send(&mut state, changes);
@@ -193,7 +193,7 @@ impl SharedCatalog {
     }
 
     /// Takes the messages that commands have caused.
-    pub fn take_news(&self) -> Outbox {
+    pub(crate) fn take_news(&self) -> Outbox {
         let state = &mut *self.state.lock();
         let mut news: Outbox = in_messages(state.unsent.values())
             .into_iter()
@@ -207,12 +207,12 @@ impl SharedCatalog {
     }
 
     /// The message by which this node asks another for what it has missed.
-    pub fn question(&self) -> CatalogMessage {
+    pub(crate) fn question(&self) -> CatalogMessage {
         self.state.lock().question()
     }
 
     /// Takes a new view of the members.
-    pub fn see(&self, view: &View) {
+    pub(crate) fn see(&self, view: &View) {
         let mut state = self.state.lock();
         (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
         state.answers.retain(|member, _| view.is_alive(member));
@@ -220,7 +220,7 @@ impl SharedCatalog {
     }
 
     /// Handles a message, and applies what it changes to the settings. Returns the replies.
-    pub fn on_message(&self, from: Identity, message: CatalogMessage, cell: &SettingsCell) -> Outbox {
+    pub(crate) fn on_message(&self, from: Identity, message: CatalogMessage, cell: &SettingsCell) -> Outbox {
         let state = &mut *self.state.lock();
         match message {
             CatalogMessage::Changes(changes) => {
@@ -251,7 +251,7 @@ impl SharedCatalog {
 
     /// Changes the items on whose configuration all members agree, and returns the names of the others. Changes
     /// nothing while a member is dead, or has not said what its configuration is.
-    pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
+    pub(crate) fn agree(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
         let others: Vec<&Configured> = state.answers.values().map(|(_, configured)| configured).collect();
         if others.len() + 1 < view.live().count() || !state.catalog.is_known() {

@@ -1,7 +1,7 @@
 //! The cluster's state as one node knows it, for users and operators: one snapshot, which `CLUSTER …`, INFO, the admin
 //! port and `rondache status` read.
 //!
-//! The control plane publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
+//! The cluster layer publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
 //! single node, [`ClusterStatus::alone`] is used.
 
 use std::sync::{Arc, atomic::AtomicU64};
@@ -21,18 +21,18 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The cluster's random id in hex. Empty if the node is not in a cluster yet.
-    pub cluster_id: String,
+    pub(crate) cluster_id: String,
     /// `cluster-name`
-    pub cluster_name: String,
+    pub(crate) cluster_name: String,
     /// The index in `members` of the node that made this snapshot.
-    pub myself: u16,
+    pub(crate) myself: u16,
     /// Whether it has ever known another member. From then on the rules of a cluster apply.
-    pub is_clustered: bool,
+    pub(crate) is_clustered: bool,
     /// Whether more than half of the known members are alive.
-    pub has_majority: bool,
+    pub(crate) has_majority: bool,
     /// Whether the node has had all the slots that the placement gave it, or is a single node. It stays so while further
     /// slots move to it.
-    pub is_warm: bool,
+    pub(crate) is_warm: bool,
     /// Whether nothing is left to move: every slot has the planned owner and replicas, for the current live members.
     #[serde(rename = "settled")]
     pub is_settled: bool,
@@ -41,27 +41,27 @@ pub struct ClusterStatus {
     /// The highest epoch of any slot.
     pub epoch: u64,
     /// Counts the changes of the node's view.
-    pub view_version: u64,
+    pub(crate) view_version: u64,
     /// The number of the placement that the node knows. 0: none.
-    pub plan_version: u64,
+    pub(crate) plan_version: u64,
     /// `replicas`
     pub replicas: usize,
     /// The members. Dead ones are included until they are forgotten.
     pub members: Vec<MemberStatus>,
     /// Which members own and replicate the slots: consecutive slots with the same members form a range. In order, and
     /// together all slots.
-    pub ranges: Vec<SlotRange>,
+    pub(crate) ranges: Vec<SlotRange>,
     /// Slots that are moving.
-    pub rebalancing: Rebalancing,
+    pub(crate) rebalancing: Rebalancing,
     /// Failovers since the node started.
-    pub takeovers: Takeovers,
+    pub(crate) takeovers: Takeovers,
     /// Connections of the bus.
-    pub links: Vec<LinkStatus>,
+    pub(crate) links: Vec<LinkStatus>,
     /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
     /// Absent if a node has no `maxmemory`.
-    pub headroom_bytes: Option<i64>,
+    pub(crate) headroom_bytes: Option<i64>,
     /// What is wrong with the node that made this snapshot.
-    pub problems: Vec<Problem>,
+    pub(crate) problems: Vec<Problem>,
 }
 
 /// The state of a member.
@@ -98,7 +98,7 @@ impl MemberState {
 
     /// Whether the member is gone.
     #[must_use]
-    pub fn is_gone(self) -> bool {
+    pub(crate) fn is_gone(self) -> bool {
         matches!(self, Self::Dead | Self::Left)
     }
 }
@@ -121,23 +121,23 @@ pub struct MemberStatus {
     /// Its zone; empty: none.
     pub zone: String,
     /// Slots that it owns.
-    pub slots_owned: u32,
+    pub(crate) slots_owned: u32,
     /// Slots that the placement gives it.
-    pub slots_planned: u32,
+    pub(crate) slots_planned: u32,
     /// Slots of other nodes of which it has a replica in sync.
-    pub slots_copied: u32,
+    pub(crate) slots_copied: u32,
     /// Keys that it owns, if known.
     pub keys: Option<u64>,
     /// Its reads, if known.
     pub reads: Option<Reads>,
     /// Memory that it uses, if known.
-    pub memory_bytes: Option<u64>,
+    pub(crate) memory_bytes: Option<u64>,
     /// Its `maxmemory`, if known. 0: no limit.
-    pub memory_bytes_max: Option<u64>,
+    pub(crate) memory_bytes_max: Option<u64>,
     /// The largest delay of the replicas that it feeds (ms), if known.
-    pub lag_ms: Option<u64>,
+    pub(crate) lag_ms: Option<u64>,
     /// How far its clock is ahead of this node's (ms), if known.
-    pub clock_skew_ms: Option<i64>,
+    pub(crate) clock_skew_ms: Option<i64>,
 }
 
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
@@ -146,12 +146,12 @@ pub struct Reads {
     /// Those that found their key.
     pub hits: u64,
     /// Those that did not.
-    pub misses: u64,
+    pub(crate) misses: u64,
 }
 
 /// Consecutive slots with the same owner and replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotRange {
+pub(crate) struct SlotRange {
     /// The first slot.
     pub first: u16,
     /// The last slot.
@@ -159,30 +159,24 @@ pub struct SlotRange {
     /// The owner's index in the members. Absent: the slots are changing their owner.
     pub owner: Option<u16>,
     /// The indexes of the members with a replica in sync, the most preferred first.
-    pub copies: Vec<u16>,
+    pub replicas: Vec<u16>,
 }
 
 impl SlotRange {
     /// How many slots.
     #[must_use]
-    pub fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         u32::from(self.last) - u32::from(self.first) + 1
     }
 
-    /// A range is never empty.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        false
-    }
-
     /// Combines all slots into ranges. `holders` returns the owner and the replicas of a slot.
-    pub fn collect(mut holders: impl FnMut(u16) -> (Option<u16>, Vec<u16>)) -> Vec<Self> {
+    pub(crate) fn collect(mut holders: impl FnMut(u16) -> (Option<u16>, Vec<u16>)) -> Vec<Self> {
         let mut ranges: Vec<Self> = Vec::new();
         for slot in 0..SLOTS {
-            let (owner, copies) = holders(slot);
+            let (owner, replicas) = holders(slot);
             match ranges.last_mut() {
-                Some(range) if range.owner == owner && range.copies == copies => range.last = slot,
-                _ => ranges.push(Self { first: slot, last: slot, owner, copies }),
+                Some(range) if range.owner == owner && range.replicas == replicas => range.last = slot,
+                _ => ranges.push(Self { first: slot, last: slot, owner, replicas }),
             }
         }
         ranges
@@ -191,31 +185,31 @@ impl SlotRange {
 
 /// Slots that are moving between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Rebalancing {
+pub(crate) struct Rebalancing {
     /// Slots whose owner or replicas are not as planned yet.
-    pub slots_left: u32,
+    pub(crate) slots_left: u32,
     /// Slots of those that are being copied now.
-    pub slots_moving: u32,
+    pub(crate) slots_moving: u32,
     /// Slots that have moved since this rebalancing began.
-    pub slots_done: u32,
+    pub(crate) slots_done: u32,
     /// Estimated bytes that have been sent since it began.
-    pub bytes_done: u64,
+    pub(crate) bytes_done: u64,
     /// Estimated bytes that are left.
-    pub bytes_left: u64,
+    pub(crate) bytes_left: u64,
     /// Mean bytes per second since it began.
-    pub bytes_per_s: u64,
+    pub(crate) bytes_per_s: u64,
 }
 
 impl Rebalancing {
     /// Estimated seconds until it is complete. `None`: nothing is moving, or the speed is unknown.
     #[must_use]
-    pub fn seconds_left(&self) -> Option<u64> {
+    pub(crate) fn seconds_left(&self) -> Option<u64> {
         (self.slots_left > 0).then(|| self.bytes_left.checked_div(self.bytes_per_s)).flatten()
     }
 
     /// The completed share, from 0 to 1. It is 1 if nothing is moving.
     #[must_use]
-    pub fn share_done(&self) -> f64 {
+    pub(crate) fn share_done(&self) -> f64 {
         let all = f64::from(self.slots_left) + f64::from(self.slots_done);
         if self.slots_left == 0 { 1.0 } else { f64::from(self.slots_done) / all }
     }
@@ -223,26 +217,26 @@ impl Rebalancing {
 
 /// Failovers in which this node took over the slots of dead nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeovers {
+pub(crate) struct Takeovers {
     /// With a quorum.
-    pub firm: u64,
+    pub(crate) firm: u64,
     /// Without a quorum. They lose to failovers with a quorum.
-    pub provisional: u64,
+    pub(crate) provisional: u64,
     /// Slots of these that had no replica left.
-    pub cold: u64,
+    pub(crate) cold: u64,
 }
 
 /// One connection of the bus.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LinkStatus {
+pub(crate) struct LinkStatus {
     /// The other node's id, as [`MemberStatus::id`].
     pub node: String,
     /// Whether this node opened the connection.
-    pub is_outgoing: bool,
+    pub(crate) is_outgoing: bool,
     /// When the other member was first seen (Unix time in ms).
-    pub since_ms: u64,
+    pub(crate) since_ms: u64,
     /// Bytes that wait to be sent.
-    pub waiting_bytes: u64,
+    pub(crate) waiting_bytes: u64,
 }
 
 impl ClusterStatus {
@@ -282,7 +276,7 @@ impl ClusterStatus {
             plan_version: 0,
             replicas: 0,
             members: vec![myself],
-            ranges: vec![SlotRange { first: 0, last: SLOTS - 1, owner: Some(0), copies: Vec::new() }],
+            ranges: vec![SlotRange { first: 0, last: SLOTS - 1, owner: Some(0), replicas: Vec::new() }],
             rebalancing: Rebalancing::default(),
             takeovers: Takeovers::default(),
             links: Vec::new(),
@@ -293,18 +287,18 @@ impl ClusterStatus {
 
     /// Whether the node is still looking for its cluster. It then shows itself as a cluster of one.
     #[must_use]
-    pub fn is_searching(&self) -> bool {
+    pub(crate) fn is_searching(&self) -> bool {
         self.cluster_id.is_empty() && !self.is_warm
     }
 
     /// The members with their indexes, without those that have left.
-    pub fn known_members(&self) -> impl Iterator<Item = (u16, &MemberStatus)> {
+    pub(crate) fn known_members(&self) -> impl Iterator<Item = (u16, &MemberStatus)> {
         (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
     }
 
     /// A word by which `rondache forget` finds only this member: its name, or its address if another one has that name.
     #[must_use]
-    pub fn unique_name(&self, member: &MemberStatus) -> String {
+    pub(crate) fn unique_name(&self, member: &MemberStatus) -> String {
         let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
         if is_shared { member.addrs.client.to_string() } else { member.name.clone() }
     }
@@ -323,14 +317,14 @@ impl ClusterStatus {
 
     /// The index of the member with this id of 40 hex digits.
     #[must_use]
-    pub fn place_of(&self, id: &str) -> Option<u16> {
+    pub(crate) fn place_of(&self, id: &str) -> Option<u16> {
         let found = self.members.iter().position(|member| member.id.eq_ignore_ascii_case(id))?;
         u16::try_from(found).ok()
     }
 
     /// Slots whose owner is not dead.
     #[must_use]
-    pub fn slots_served(&self) -> u32 {
+    pub(crate) fn slots_served(&self) -> u32 {
         let is_served = |range: &&SlotRange| {
             range.owner.and_then(|owner| self.member(owner)).is_some_and(|owner| !owner.state.is_gone())
         };
@@ -339,17 +333,17 @@ impl ClusterStatus {
 
     /// Slots with fewer live replicas than `replicas`, or than the members could hold, if they are fewer.
     #[must_use]
-    pub fn slots_short_of_replicas(&self) -> u32 {
+    pub(crate) fn slots_short_of_replicas(&self) -> u32 {
         let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
         let holders = self.members.iter().filter(|member| member.state != MemberState::Left && member.weight > 0);
         let wanted = self.replicas.min(holders.count().saturating_sub(1));
-        let short = self.ranges.iter().filter(|range| range.copies.iter().filter(is_live).count() < wanted);
+        let short = self.ranges.iter().filter(|range| range.replicas.iter().filter(is_live).count() < wanted);
         short.map(SlotRange::len).sum()
     }
 
     /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
+    pub(crate) fn trouble(&self) -> Option<String> {
         let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
         let changing =
             self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
@@ -365,7 +359,7 @@ impl ClusterStatus {
     }
 }
 
-/// The latest snapshot, if the control plane has published one.
+/// The latest snapshot, if the cluster layer has published one.
 #[derive(Debug, Default)]
 pub struct StatusCell {
     latest: RwLock<Option<Arc<ClusterStatus>>>,
@@ -379,7 +373,7 @@ impl StatusCell {
 
     /// The latest snapshot.
     #[must_use]
-    pub fn latest(&self) -> Option<Arc<ClusterStatus>> {
+    pub(crate) fn latest(&self) -> Option<Arc<ClusterStatus>> {
         self.latest.read().clone()
     }
 }
@@ -388,7 +382,7 @@ impl StatusCell {
 ///
 /// A client that got `MOVED` and then asks for the slots must see the new owner.
 #[must_use]
-pub fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
+pub(crate) fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
     if !routing.is_clustered() {
         return snapshot;
     }
@@ -398,13 +392,13 @@ pub fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatu
     let mut runs = snapshot.ranges.iter().peekable();
     let ranges = SlotRange::collect(|slot| {
         while runs.next_if(|run| run.last < slot).is_some() {}
-        let (was, copies) = runs.peek().map_or((None, &[][..]), |run| (run.owner, &run.copies));
+        let (was, replicas) = runs.peek().map_or((None, &[][..]), |run| (run.owner, &run.replicas));
         let owner = match routing.route(slot) {
             Route::Mine => Some(snapshot.myself),
             Route::Peer(peer) => peers.get(usize::from(peer.0)).copied().flatten().or(was),
             Route::Parked | Route::Down => was,
         };
-        (owner, copies.iter().copied().filter(|copy| Some(*copy) != owner).collect())
+        (owner, replicas.iter().copied().filter(|copy| Some(*copy) != owner).collect())
     });
     let mut members = snapshot.members.clone();
     for (place, member) in (0..).zip(&mut members) {
@@ -498,7 +492,7 @@ pub(crate) mod tests {
         routing.set(0, Route::Peer(b), true);
         routing.set(1, Route::Parked, true);
         let now = live(snapshot, &routing);
-        assert_eq!((now.ranges[0].last, now.ranges[0].owner, now.ranges[0].copies.len()), (0, Some(1), 0));
+        assert_eq!((now.ranges[0].last, now.ranges[0].owner, now.ranges[0].replicas.len()), (0, Some(1), 0));
         assert_eq!((now.ranges[1].first, now.ranges[1].owner), (1, Some(0)));
         assert_eq!(now.members[1].slots_owned, 5463);
     }
@@ -506,25 +500,25 @@ pub(crate) mod tests {
 
 /// Counters of the cluster thread.
 #[derive(Debug, Default)]
-pub struct GossipStats {
+pub(crate) struct GossipStats {
     /// Datagrams received and accepted.
-    pub datagrams_received: AtomicU64,
+    pub(crate) datagrams_received: AtomicU64,
     /// Datagrams sent.
-    pub datagrams_sent: AtomicU64,
+    pub(crate) datagrams_sent: AtomicU64,
     /// Bytes of datagrams sent.
-    pub bytes_sent: AtomicU64,
+    pub(crate) bytes_sent: AtomicU64,
     /// Bytes sent by TCP to nodes in this node's zone, and to nodes that are no members yet.
-    pub bytes_in_zone: AtomicU64,
+    pub(crate) bytes_in_zone: AtomicU64,
     /// Bytes sent by TCP to members in other zones.
-    pub bytes_to_other_zones: AtomicU64,
+    pub(crate) bytes_to_other_zones: AtomicU64,
     /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
-    pub datagrams_refused: AtomicU64,
+    pub(crate) datagrams_refused: AtomicU64,
     /// Datagrams dropped because their content was invalid although they could be decrypted.
-    pub datagrams_senseless: AtomicU64,
+    pub(crate) datagrams_senseless: AtomicU64,
     /// Control messages dropped because the coordinator was behind.
-    pub control_dropped: AtomicU64,
+    pub(crate) control_dropped: AtomicU64,
     /// How often the others declared this node dead while it was running.
-    pub refuted_deaths: AtomicU64,
+    pub(crate) refuted_deaths: AtomicU64,
 }
 
 /// The state of a member, as it reports it.
@@ -535,15 +529,15 @@ pub struct Report {
     /// Its reads.
     pub reads: Reads,
     /// Memory that it uses.
-    pub memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// Its `maxmemory`; 0: no limit.
-    pub memory_bytes_max: u64,
+    pub(crate) memory_bytes_max: u64,
     /// The largest lag of the replicas that it feeds, in ms.
-    pub lag_ms: u64,
+    pub(crate) lag_ms: u64,
     /// The bytes that it has sent to fill replicas, since its start.
-    pub copied_bytes: u64,
+    pub(crate) copied_bytes: u64,
     /// Whether clients have changed keys there that its change lists no longer show. A merge needs to know.
-    pub has_dropped_changes: bool,
+    pub(crate) has_dropped_changes: bool,
     /// Its clock (Unix time in ms).
     pub now_ms: u64,
 }
@@ -552,19 +546,19 @@ pub struct Report {
 #[derive(Debug, Default)]
 pub struct ReplicationStats {
     /// Replicas that were started.
-    pub copies_begun: AtomicU64,
+    pub(crate) copies_begun: AtomicU64,
     /// Replicas that were completed.
-    pub copies_synced: AtomicU64,
+    pub(crate) copies_synced: AtomicU64,
     /// Replicas that were lost, for any reason.
-    pub copies_lost: AtomicU64,
+    pub(crate) copies_lost: AtomicU64,
     /// Bytes of slot data that were sent to make replicas.
-    pub copied_bytes: AtomicU64,
+    pub(crate) copied_bytes: AtomicU64,
     /// Records of other nodes that this node refused.
     pub refused: AtomicU64,
     /// Replicas that were found to differ from their owner.
-    pub diverged: AtomicU64,
+    pub(crate) diverged: AtomicU64,
     /// Keys that were deleted because a node that came back had replaced or deleted them.
-    pub outdated_keys: AtomicU64,
+    pub(crate) outdated_keys: AtomicU64,
     /// Effects applied here.
-    pub applied: AtomicU64,
+    pub(crate) applied: AtomicU64,
 }

@@ -10,7 +10,7 @@ use crate::{
     acl::{
         call::Call,
         category, file,
-        log::Entry,
+        log::LogEntry,
         rules::{self, Facts},
         user::DEFAULT_USER,
         users::{UsersError, valid_name},
@@ -298,7 +298,7 @@ fn log(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn write(ctx: &mut Ctx<'_, '_>, entry: &Entry) {
+fn write(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
     let age_ms = ctx.now_ms().saturating_sub(entry.updated_ms);
     let reply = &mut ctx.reply;
     reply.map(10);

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 /// The part of `0 .. len` between two indexes, or `None` if it is empty. Indexes beyond an end are clamped to it.
 #[must_use]
-pub fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
+pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
     let from_start = |index: i64| {
         let back = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         if index < 0 { len.saturating_sub(back) } else { back }
@@ -16,7 +16,7 @@ pub fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>
 /// Whether both indexes count from the end, and the first is nearer to it. GETRANGE and BITCOUNT return nothing then.
 /// Without this check a short string would give its first byte, because [`resolve`] clamps both indexes to it.
 #[must_use]
-pub const fn is_backwards(start: i64, end: i64) -> bool {
+pub(crate) const fn is_backwards(start: i64, end: i64) -> bool {
     start < 0 && end < 0 && start > end
 }
 

@@ -26,9 +26,9 @@ use crate::{
 };
 
 /// Everything that a handler needs: the keyspace, the client, the reply.
-pub struct Ctx<'c, 's> {
+pub(crate) struct Ctx<'c, 's> {
     /// The keyspace. The shards of the command's keys are locked.
-    pub ks: &'c mut Keyspace<'s>,
+    pub(crate) ks: &'c mut Keyspace<'s>,
     /// The reply. If the handler fails, what it has written is discarded, and the error becomes the reply.
     pub reply: ReplyWriter<'c>,
     /// Writes strings of the store into the reply.
@@ -40,11 +40,11 @@ pub struct Ctx<'c, 's> {
     /// The settings, as of the start of this batch.
     pub settings: &'c Settings,
     /// Random numbers for SPOP, RANDOMKEY, TTL jitter …
-    pub rng: &'c mut fastrand::Rng,
+    pub(crate) rng: &'c mut fastrand::Rng,
     /// The worker's counters.
     pub(crate) stats: &'c WorkerStats,
     /// The command's entry in the command table.
-    pub spec: &'static CommandSpec,
+    pub(crate) spec: &'static CommandSpec,
     /// The keys that were hashed before the batch started.
     pub(crate) hashed: HashedKeys<'c>,
     /// Set by [`Ctx::block`].
@@ -75,19 +75,19 @@ impl Waiting {
 
 /// The wait of a blocked command.
 #[derive(Debug)]
-pub struct BlockSpec {
+pub(crate) struct BlockSpec {
     /// A change of any of these keys repeats the command.
     pub keys: Vec<Box<[u8]>>,
     /// The time to wait, in ms from now. `None`: for ever.
-    pub timeout_ms: Option<u64>,
+    pub(crate) timeout_ms: Option<u64>,
     /// The reply when the time is over.
-    pub on_timeout: TimeoutReply,
+    pub(crate) on_timeout: TimeoutReply,
     /// Whether the command also runs again when a key is deleted or gets another type, to return an error.
-    pub needs_keys: bool,
+    pub(crate) needs_keys: bool,
     /// The arguments with which the command runs again, if they differ from the present ones. An argument that depends
     /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
     /// another node later.
-    pub resolved: Option<OwnedArgs>,
+    pub(crate) resolved: Option<OwnedArgs>,
     /// Set if it waits for a value that another client is loading. Anything that the client sends ends such a wait.
     pub load: Option<Wait>,
     /// Ends the wait before its time, with the same reply.
@@ -98,7 +98,7 @@ impl Ctx<'_, '_> {
     /// The key at an argument, with its hash and slot.
     #[inline]
     #[must_use]
-    pub fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
+    pub(crate) fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
         match self.hashed.at(index) {
             Some(hashed) => Key { bytes: args.get(index), hash: hashed.hash, slot: hashed.slot },
             None => self.ks.key(args.get(index)),
@@ -127,26 +127,26 @@ impl Ctx<'_, '_> {
     /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it
     /// only replicates.
     #[must_use]
-    pub fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         self.node.cluster.routing.is_clustered()
     }
 
     /// The time of the command (Unix time in ms). It is the same throughout a batch and a transaction.
     #[must_use]
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.ks.now_ms()
     }
 
     /// Reports a change: see [`Keyspace::changed`].
     #[inline]
-    pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+    pub(crate) fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         self.ks.changed(key, class, event);
     }
 
     /// Blocks the client until one of `keys` changes, and then runs the command again from its start. Inside a
     /// transaction it writes the timeout's reply instead. The handler must return `Ok` right after, without its own
     /// reply.
-    pub fn block(&mut self, keys: Vec<Box<[u8]>>, timeout_ms: Option<u64>, on_timeout: TimeoutReply) {
+    pub(crate) fn block(&mut self, keys: Vec<Box<[u8]>>, timeout_ms: Option<u64>, on_timeout: TimeoutReply) {
         self.block_as(BlockSpec {
             keys,
             timeout_ms,
@@ -159,7 +159,7 @@ impl Ctx<'_, '_> {
     }
 
     /// As [`Ctx::block`], with all details.
-    pub fn block_as(&mut self, spec: BlockSpec) {
+    pub(crate) fn block_as(&mut self, spec: BlockSpec) {
         if self.waiting.is_atomic() {
             spec.on_timeout.write(&mut self.reply);
         } else {
@@ -182,27 +182,27 @@ impl Ctx<'_, '_> {
     /// This happens when another thread has changed the key, and has not served the waiting clients yet. Without this
     /// check a new client could overtake them.
     #[must_use]
-    pub fn must_queue_for(&mut self, key: &Key<'_>) -> bool {
+    pub(crate) fn must_queue_for(&mut self, key: &Key<'_>) -> bool {
         self.waiting == Waiting::Arriving && self.ks.mark_ready_if_awaited(key)
     }
 }
 
 /// Executes one command.
-pub type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
+pub(crate) type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
 
 /// A command with its handler.
 #[derive(Clone, Copy)]
-pub struct Command {
+pub(crate) struct Command {
     /// Its index in the command table.
     pub index: u16,
     /// Its table entry.
-    pub spec: &'static CommandSpec,
+    pub(crate) spec: &'static CommandSpec,
     /// Its handler.
     pub handler: Handler,
 }
 
 /// Handlers with their commands' names in the command table.
-pub type HandlerList = &'static [(&'static str, Handler)];
+pub(crate) type HandlerList = &'static [(&'static str, Handler)];
 
 impl Ctx<'_, '_> {
     /// Calls a handler, and does the steps after it: deletes keys that it has found expired, remembers the keys that a

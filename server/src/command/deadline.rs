@@ -11,7 +11,7 @@ impl Ctx<'_, '_> {
     /// The deadline of an expiry time that a client gave (Unix time in ms). If it is not later than [`Ctx::now_ms`], it
     /// has passed. Negative times become 0.
     #[must_use]
-    pub fn deadline_ms(&self, expiry: Expiry) -> u64 {
+    pub(crate) fn deadline_ms(&self, expiry: Expiry) -> u64 {
         match expiry {
             Expiry::After(ttl_ms) => self.now_ms().saturating_add_signed(ttl_ms),
             Expiry::At(deadline_ms) => u64::try_from(deadline_ms).unwrap_or(0),
@@ -59,7 +59,7 @@ impl Ctx<'_, '_> {
     }
 
     /// Gives an existing key a deadline, and records that. If the deadline has passed, deletes the key.
-    pub fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
+    pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
         if deadline_ms <= self.now_ms() {
             self.delete_as_past(key);
             return;
@@ -81,7 +81,7 @@ impl Ctx<'_, '_> {
 
     /// Deletes a key that was given a deadline in the past, and counts it as expired. Returns whether it existed. Its
     /// replicas get a plain DEL.
-    pub fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
+    pub(crate) fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
         let was_there = self.ks.remove(key);
         if was_there {
             self.ks.count_expired(1, 0);

@@ -6,7 +6,7 @@ use crate::request::{args::Args, error::CommandError};
 
 /// The unit and meaning of an expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpireForm {
+pub(crate) enum ExpireForm {
     /// `EX`: a TTL in seconds.
     Seconds,
     /// `PX`: a TTL in ms.
@@ -20,7 +20,7 @@ pub enum ExpireForm {
 impl ExpireForm {
     /// The form that an option names, in any case.
     #[must_use]
-    pub fn of(option: &[u8]) -> Option<Self> {
+    pub(crate) fn of(option: &[u8]) -> Option<Self> {
         const OPTIONS: [(&[u8], ExpireForm); 4] = [
             (b"EX", ExpireForm::Seconds),
             (b"PX", ExpireForm::Milliseconds),
@@ -72,7 +72,7 @@ impl<'a> TtlChange<'a> {
 
 /// When a key or a field expires. [`Ctx::deadline_ms`](super::ctx::Ctx::deadline_ms) turns it into a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
+pub(crate) enum Expiry {
     /// This many ms from now, subject to jitter. The sum with the command's time fits into an `i64`.
     After(i64),
     /// At this Unix time in ms.
@@ -86,7 +86,12 @@ impl Expiry {
     /// # Errors
     /// [`CommandError::NotInteger`], or [`CommandError::InvalidExpire`] if the deadline in ms does not fit into 64
     /// bits.
-    pub fn parse(command: &'static str, form: ExpireForm, value: &[u8], now_ms: u64) -> Result<Self, CommandError> {
+    pub(crate) fn parse(
+        command: &'static str,
+        form: ExpireForm,
+        value: &[u8],
+        now_ms: u64,
+    ) -> Result<Self, CommandError> {
         let value = number::parse_i64(value).ok_or(CommandError::NotInteger)?;
         Self::checked(form, value, now_ms).ok_or(CommandError::InvalidExpire(command.into()))
     }
@@ -95,7 +100,7 @@ impl Expiry {
     ///
     /// # Errors
     /// As [`Expiry::parse`], and [`CommandError::InvalidExpire`] for zero and below.
-    pub fn parse_positive(
+    pub(crate) fn parse_positive(
         command: &'static str,
         form: ExpireForm,
         value: &[u8],

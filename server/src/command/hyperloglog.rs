@@ -97,7 +97,7 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
             if let Some(count) = hyperloglog::cached_count(&hll) {
                 return Ok(count);
             }
-            if ctx.ks.circumstances().role == ExpiryRole::Copy {
+            if ctx.ks.circumstances().role == ExpiryRole::Replica {
                 return Ok(hyperloglog::count(&hll)?);
             }
         }

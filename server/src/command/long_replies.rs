@@ -59,12 +59,12 @@ impl LongReplies {
 }
 
 /// Writes strings of the store into a reply.
-pub struct StringReplies<'c>(pub(crate) Option<&'c mut LongReplies>);
+pub(crate) struct StringReplies<'c>(pub(crate) Option<&'c mut LongReplies>);
 
 impl StringReplies<'_> {
     /// Writes a string. A long one is written by reference, if the reply goes directly to the client.
     #[inline]
-    pub fn bulk(&mut self, reply: &mut ReplyWriter<'_>, string: StringRef<'_>) {
+    pub(crate) fn bulk(&mut self, reply: &mut ReplyWriter<'_>, string: StringRef<'_>) {
         match string {
             StringRef::Whole(bytes) => reply.bulk(bytes),
             _ if !reply.has_room_for(self.0.as_ref().map_or(0, |long| long.bytes)) => {}

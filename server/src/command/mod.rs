@@ -25,34 +25,34 @@
 //!   `ctx.must_queue_for(&key)`: if other clients wait already, it treats the key as empty.
 //! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
 
-pub mod acl;
-pub mod bitmap;
-pub mod byte_range;
-pub mod cluster;
-pub mod connection;
-pub mod ctx;
-pub mod deadline;
-pub mod expire_args;
-pub mod expiry;
-pub mod generic;
-pub mod geo;
-pub mod hash;
+pub(crate) mod acl;
+pub(crate) mod bitmap;
+pub(crate) mod byte_range;
+pub(crate) mod cluster;
+pub(crate) mod connection;
+pub(crate) mod ctx;
+pub(crate) mod deadline;
+pub(crate) mod expire_args;
+pub(crate) mod expiry;
+pub(crate) mod generic;
+pub(crate) mod geo;
+pub(crate) mod hash;
 pub(crate) mod help;
-pub mod hyperloglog;
-pub mod list;
+pub(crate) mod hyperloglog;
+pub(crate) mod list;
 pub(crate) mod long_replies;
-pub mod pubsub;
-pub mod registry;
-pub mod scan_args;
-pub mod scripting;
-pub mod server;
-pub mod set;
-pub mod shield;
-pub mod stream;
-pub mod string;
+pub(crate) mod pubsub;
+pub(crate) mod registry;
+pub(crate) mod scan_args;
+pub(crate) mod scripting;
+pub(crate) mod server;
+pub(crate) mod set;
+pub(crate) mod shield;
+pub(crate) mod stream;
+pub(crate) mod string;
 pub(crate) mod timing;
-pub mod transaction;
-pub mod zset;
+pub(crate) mod transaction;
+pub(crate) mod zset;
 
 use crate::{
     config::source,

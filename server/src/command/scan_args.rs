@@ -10,7 +10,7 @@ const COUNT_DEFAULT: usize = 10;
 
 /// The type of collection, which decides the valid options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scanned {
+pub(crate) enum Scanned {
     /// `SSCAN`
     Set,
     /// `HSCAN`, which has `NOVALUES`.
@@ -21,13 +21,13 @@ pub enum Scanned {
 
 /// The options of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScanArgs<'a> {
+pub(crate) struct ScanArgs<'a> {
     /// Return only elements that match this glob pattern.
     pub pattern: Option<&'a [u8]>,
     /// Visit about this many elements.
     pub count: usize,
     /// Leave out values or scores (`NOVALUES`, `NOSCORES`).
-    pub only_names: bool,
+    pub(crate) only_names: bool,
 }
 
 impl<'a> ScanArgs<'a> {
@@ -35,7 +35,7 @@ impl<'a> ScanArgs<'a> {
     ///
     /// # Errors
     /// Unknown options, or a `COUNT` that is not a positive integer.
-    pub fn parse(args: &Args<'a>, from: usize, scanned: Scanned) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &Args<'a>, from: usize, scanned: Scanned) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT_DEFAULT, only_names: false };
         let mut at = from;
         while at < args.len() {
@@ -68,7 +68,7 @@ impl<'a> ScanArgs<'a> {
 
     /// Whether an element matches the pattern.
     #[must_use]
-    pub fn matches(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name, false))
     }
 }
@@ -77,12 +77,12 @@ impl<'a> ScanArgs<'a> {
 ///
 /// # Errors
 /// It is not a valid one.
-pub fn cursor(args: &Args<'_>, index: usize) -> Result<u64, CommandError> {
+pub(crate) fn cursor(args: &Args<'_>, index: usize) -> Result<u64, CommandError> {
     number::parse_u64(args.get(index)).ok_or(CommandError::coded("ERR invalid cursor"))
 }
 
 /// The reply for a missing key: the scan is complete.
-pub fn reply_nothing(reply: &mut ReplyWriter<'_>) {
+pub(crate) fn reply_nothing(reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.bulk(b"0");
     reply.array(0);
@@ -90,7 +90,7 @@ pub fn reply_nothing(reply: &mut ReplyWriter<'_>) {
 
 /// Writes the reply of one call. `visit` writes the elements, and returns the next cursor and the number of replies
 /// that it wrote.
-pub fn reply_page(reply: &mut ReplyWriter<'_>, visit: impl FnOnce(&mut ReplyWriter<'_>) -> (u64, usize)) {
+pub(crate) fn reply_page(reply: &mut ReplyWriter<'_>, visit: impl FnOnce(&mut ReplyWriter<'_>) -> (u64, usize)) {
     let from = reply.len();
     let (next_cursor, count) = visit(reply);
     // The cursor precedes the elements in the reply, but is known only after them.

@@ -11,10 +11,10 @@ use rondache_store::replicate::recent::Retention;
 use super::{secret_file::SecretFile, settings::Settings};
 
 /// The longest `request-deadline`. Owners remember writes for longer than that, so it limits their memory.
-pub const REQUEST_DEADLINE_MAX_MS: u64 = 60_000;
+pub(crate) const REQUEST_DEADLINE_MAX_MS: u64 = 60_000;
 
 /// Within this time, in ms, an entry node detects the loss of an owner.
-pub const LOSS_NOTICED_MS: u64 = 5000;
+pub(crate) const LOSS_NOTICED_MS: u64 = 5000;
 
 /// Whether a node without a quorum serves writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -153,7 +153,7 @@ impl ClusterSettings {
     /// How long owners remember writes for their retries. That is longer than an entry node retries a request,
     /// including the requests queued behind it, plus the time it takes to detect the owner's loss.
     #[must_use]
-    pub fn retention(&self, now_boot_ms: u64) -> Retention {
+    pub(crate) fn retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * LOSS_NOTICED_MS }
     }
 }
@@ -163,7 +163,7 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// What to do instead.
-    pub fn check_secrets_after(&self, before: &Self) -> Result<(), &'static str> {
+    pub(crate) fn check_secrets_after(&self, before: &Self) -> Result<(), &'static str> {
         let is_swap = self.secret == before.second_secret && self.second_secret == before.secret;
         if self.secret.is_empty() != before.secret.is_empty() {
             Err("a running node can neither get its first secret nor lose its last one")
@@ -179,7 +179,7 @@ impl Settings {
     /// Whether only clients on this machine may connect, because anyone can log in as the default user. The cluster's
     /// settings do not matter here.
     #[must_use]
-    pub fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         self.protected_mode && self.users.default_user().is_open()
     }
 
@@ -188,7 +188,7 @@ impl Settings {
     ///
     /// # Errors
     /// It may not. The refusal names the missing setting.
-    pub fn admits_node(&self, peer: IpAddr) -> Result<(), Refusal> {
+    pub(crate) fn admits_node(&self, peer: IpAddr) -> Result<(), Refusal> {
         if !self.cluster.secret.is_empty() {
             Ok(())
         } else if !self.users.are_unrestricted() {
@@ -203,7 +203,7 @@ impl Settings {
 
     /// The name for humans: `node-name`, or else the host's name with the main port.
     #[must_use]
-    pub fn node_name(&self) -> String {
+    pub(crate) fn node_name(&self) -> String {
         if !self.cluster.node_name.is_empty() {
             return self.cluster.node_name.clone();
         }
@@ -216,7 +216,7 @@ impl Settings {
     /// Chooses from `addrs`, all addresses of this node, the one that a client can reach. `local` is the IP address
     /// that the client has connected to.
     #[must_use]
-    pub fn reached_at(&self, addrs: &[SocketAddr], local: IpAddr) -> SocketAddr {
+    pub(crate) fn reached_at(&self, addrs: &[SocketAddr], local: IpAddr) -> SocketAddr {
         let listens =
             |addr: &&SocketAddr| addr.ip() == local || addr.ip().is_unspecified() && addr.is_ipv4() == local.is_ipv4();
         match addrs.iter().find(listens) {
@@ -229,7 +229,7 @@ impl Settings {
     /// The address by which others reach `addr` of this node. The host is the one that the start has determined.
     /// Without one, it is loopback for a node that listens on all interfaces.
     #[must_use]
-    pub fn advertised(&self, addr: SocketAddr) -> SocketAddr {
+    pub(crate) fn advertised(&self, addr: SocketAddr) -> SocketAddr {
         let is_named = !self.cluster.advertise.is_empty();
         if let Some(ip) = self.cluster.advertised_ip.filter(|_| is_named || addr.ip().is_unspecified()) {
             return SocketAddr::new(ip, self.advertised_port(addr));
@@ -246,7 +246,7 @@ impl Settings {
 }
 
 /// The address, or loopback if it stands for all interfaces.
-pub fn or_loopback(addr: SocketAddr) -> SocketAddr {
+pub(crate) fn or_loopback(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -278,16 +278,16 @@ mod tests {
 
     #[test]
     fn nodes_need_the_secret_except_on_one_machine_without_a_password() {
-        let (here, elsewhere) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
+        let (here, faraway) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
         let mut settings = Settings { protected_mode: false, ..Settings::default() };
         settings.cluster.join = vec!["a:1".to_owned()];
-        assert_eq!((settings.admits_node(here), settings.admits_node(elsewhere)), (Ok(()), Err(Refusal::NoSecret)));
+        assert_eq!((settings.admits_node(here), settings.admits_node(faraway)), (Ok(()), Err(Refusal::NoSecret)));
         settings.set_password("p").unwrap();
-        for peer in [here, elsewhere] {
+        for peer in [here, faraway] {
             assert_eq!(settings.admits_node(peer), Err(Refusal::PasswordWithoutSecret));
         }
         settings.cluster.secret = "s".to_owned();
-        assert_eq!((settings.admits_node(here), settings.admits_node(elsewhere)), (Ok(()), Ok(())));
+        assert_eq!((settings.admits_node(here), settings.admits_node(faraway)), (Ok(()), Ok(())));
     }
 
     #[test]

@@ -4,18 +4,19 @@
 //! SET` all use it to fill [`settings`].
 
 pub(crate) mod cli;
-pub mod cluster;
+pub(crate) mod cluster;
 mod env;
 mod file;
-pub mod parameters;
-pub mod ports;
-pub mod reference;
+pub(crate) mod parameters;
+pub(crate) mod ports;
+#[cfg(test)]
+mod reference;
 pub(crate) mod rewrite;
-pub mod secret_file;
-pub mod settings;
-pub mod shield;
-pub mod sizes;
-pub mod source;
-pub mod tls;
+pub(crate) mod secret_file;
+pub(crate) mod settings;
+pub(crate) mod shield;
+pub(crate) mod sizes;
+pub(crate) mod source;
+pub(crate) mod tls;
 
 pub use self::source::ConfigError;

@@ -15,17 +15,17 @@ const REPLICA_OFFSET: u16 = 3000;
 /// The default admin port is this far above the main port.
 const ADMIN_OFFSET: u16 = 2000;
 /// The default bus port is this far above the main port.
-pub const BUS_OFFSET: u16 = 10_000;
+pub(crate) const BUS_OFFSET: u16 = 10_000;
 
 /// A node as operators name it: `HOST`, `HOST:PORT`, or `HOST:PORT@BUSPORT` as in `CLUSTER NODES`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// A name or an address, without brackets.
     pub host: String,
     /// The main port.
     pub port: Option<u16>,
     /// The port for nodes.
-    pub bus_port: Option<u16>,
+    pub(crate) bus_port: Option<u16>,
 }
 
 impl FromStr for Endpoint {
@@ -88,7 +88,7 @@ impl ClientPorts {
 impl Settings {
     /// The addresses for clients without TLS.
     #[must_use]
-    pub fn plain_ports(&self) -> ClientPorts {
+    pub(crate) fn plain_ports(&self) -> ClientPorts {
         let main = if self.has_plain_port { self.listen.clone() } else { Vec::new() };
         ClientPorts::new(main, &self.cluster.redirect_listen, &self.cluster.replica_listen)
     }
@@ -106,25 +106,25 @@ impl Settings {
 
     /// The addresses for clients that use TLS, or for those that do not.
     #[must_use]
-    pub fn client_ports(&self, uses_tls: bool) -> ClientPorts {
+    pub(crate) fn client_ports(&self, uses_tls: bool) -> ClientPorts {
         if uses_tls { self.tls_ports() } else { self.plain_ports() }
     }
 
     /// The main port: the one without TLS, if there is one. The ports for nodes and operators are derived from it.
     #[must_use]
-    pub fn main_addrs(&self) -> Vec<SocketAddr> {
+    pub(crate) fn main_addrs(&self) -> Vec<SocketAddr> {
         if self.has_plain_port { self.listen.clone() } else { self.tls_ports().main }
     }
 
     /// The addresses for other nodes: connections, and gossip datagrams.
     #[must_use]
-    pub fn bus_addrs(&self) -> Vec<SocketAddr> {
+    pub(crate) fn bus_addrs(&self) -> Vec<SocketAddr> {
         given_or_beside(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
     }
 
     /// The addresses of the admin HTTP server.
     #[must_use]
-    pub fn admin_addrs(&self) -> Vec<SocketAddr> {
+    pub(crate) fn admin_addrs(&self) -> Vec<SocketAddr> {
         given_or_beside(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
     }
 }

@@ -34,7 +34,7 @@ them concerns security.
 
 /// The whole page.
 #[must_use]
-pub fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let defaults = Settings::default();
     let mut page = HEAD.to_owned();
     for (heading, parameters) in parameters::SECTIONS {

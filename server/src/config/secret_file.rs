@@ -31,7 +31,7 @@ impl SecretFile {
     ///
     /// # Errors
     /// As [`SecretFile::read`].
-    pub fn read_again(&self) -> Result<Self, String> {
+    pub(crate) fn read_again(&self) -> Result<Self, String> {
         let text = std::fs::read_to_string(&self.absolute_path).map_err(|error| error.to_string())?;
         match text.trim_end_matches(['\r', '\n']) {
             secret if secret.trim().is_empty() => Err("the file is empty".to_owned()),

@@ -68,7 +68,7 @@ impl EvictionPolicy {
 
     /// Whether the policy uses the frequency of accesses.
     #[must_use]
-    pub fn is_lfu(self) -> bool {
+    pub(crate) fn is_lfu(self) -> bool {
         matches!(self, Self::AllKeysLfu | Self::VolatileLfu)
     }
 }
@@ -249,12 +249,12 @@ impl fmt::Debug for Settings {
 }
 
 /// The values of `loglevel`, from the most to the least output, with Redis's names.
-pub const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
+pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
 
 impl Settings {
     /// The memory limit of all clients' buffers, in bytes. 0: no limit.
     #[must_use]
-    pub fn client_bytes_max(&self) -> u64 {
+    pub(crate) fn client_bytes_max(&self) -> u64 {
         /// Below this no client could connect to raise the limit.
         const LEAST: u64 = 128 * 1024;
         let bytes = match u64::try_from(self.maxmemory_clients) {
@@ -274,7 +274,7 @@ impl Settings {
 
     /// The record that an access leaves, under the eviction policy in force.
     #[must_use]
-    pub fn access_policy(&self) -> AccessPolicy {
+    pub(crate) fn access_policy(&self) -> AccessPolicy {
         if self.maxmemory_policy.is_lfu() {
             AccessPolicy::Lfu { log_factor: self.lfu_log_factor, decay_minutes: self.lfu_decay_minutes }
         } else {
@@ -307,7 +307,7 @@ impl LogLimits {
     /// The threshold, or a number that no command reaches.
     #[inline]
     #[must_use]
-    pub fn amount_min(self) -> u64 {
+    pub(crate) fn amount_min(self) -> u64 {
         u64::try_from(self.threshold).unwrap_or(u64::MAX)
     }
 }
@@ -409,7 +409,7 @@ impl SettingsCell {
     }
 
     /// Calls `listener` now, and after every change. It must be fast, and must not access the settings.
-    pub fn on_change(&self, listener: impl Fn(&Settings) + Send + 'static) {
+    pub(crate) fn on_change(&self, listener: impl Fn(&Settings) + Send + 'static) {
         let current = self.current.lock();
         listener(&current);
         self.listeners.lock().0.push(Box::new(listener));

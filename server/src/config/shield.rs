@@ -71,7 +71,7 @@ fn field(word: &str) -> Option<&'static Field> {
 ///
 /// # Errors
 /// There is no such option, or its value is invalid.
-pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), String> {
+pub(crate) fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), String> {
     let field = field(name).ok_or_else(|| {
         format!("unknown option '{name}', must be one of {}", FIELDS.map(|field| field.name).join(", "))
     })?;
@@ -96,7 +96,7 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
 }
 
 /// The names and values of all options.
-pub fn options_shown(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
+pub(crate) fn options_shown(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
     let options = *options;
     FIELDS.iter().map(move |field| (field.name, show(field, (field.get)(&options))))
 }
@@ -114,7 +114,7 @@ fn show(field: &Field, number: Option<u32>) -> String {
 ///
 /// # Errors
 /// It contains `*`.
-pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
+pub(crate) fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
     match prefix.iter().position(|byte| *byte == b'*') {
         Some(at) => Err(format!("a prefix is not a pattern: write \"{}\", without the *", prefix[..at].escape_ascii())),
         None => Ok(()),
@@ -125,7 +125,7 @@ pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// It is too long.
-pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+pub(crate) fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     match prefix.len() > PREFIX_LEN_MAX {
         true => Err(format!("a prefix may have {PREFIX_LEN_MAX} bytes at most")),
         false => Ok(()),
@@ -136,7 +136,7 @@ pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// There are too many rules.
-pub fn replaced(wanted: Vec<(Box<[u8]>, Options)>, before: &Rules) -> Result<Rules, String> {
+pub(crate) fn replaced(wanted: Vec<(Box<[u8]>, Options)>, before: &Rules) -> Result<Rules, String> {
     let rules = Rules::new(wanted, before);
     match rules.len() > RULES_MAX {
         true => Err(format!("there may be {RULES_MAX} rules at most")),
@@ -207,7 +207,7 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
 
 /// Prints a prefix without ambiguous bytes.
 #[must_use]
-pub fn show_prefix(prefix: &[u8]) -> String {
+pub(crate) fn show_prefix(prefix: &[u8]) -> String {
     if prefix.is_empty() {
         return "*".to_owned();
     }

@@ -18,13 +18,13 @@ const DURATION_UNITS: [(&str, u64); 6] =
 
 /// A size in bytes, such as `1048576`, `100mb` or `1g`; units are in any case.
 #[must_use]
-pub fn parse_size(text: &str) -> Option<u64> {
+pub(crate) fn parse_size(text: &str) -> Option<u64> {
     parse(text, &SIZE_UNITS)
 }
 
 /// A duration in ms, such as `500ms`, `10s` or `5m`; a bare number is ms.
 #[must_use]
-pub fn parse_duration_ms(text: &str) -> Option<u64> {
+pub(crate) fn parse_duration_ms(text: &str) -> Option<u64> {
     parse(text, &DURATION_UNITS)
 }
 
@@ -37,7 +37,7 @@ fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 
 /// Bytes for humans, such as `1.50M`, as in INFO's `_human` fields.
 #[must_use]
-pub fn human_size(bytes: u64) -> String {
+pub(crate) fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {
         return format!("{bytes}B");

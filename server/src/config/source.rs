@@ -80,13 +80,13 @@ pub struct Unreadable {
     /// The parameter.
     pub name: String,
     /// The value's source.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
     /// The mistake.
-    pub problem: String,
+    pub(crate) problem: String,
     /// The expected form.
     pub expected: String,
     /// The value, unless it is a secret.
-    pub got: String,
+    pub(crate) got: String,
 }
 
 /// A parameter's name, in the notation of its source.
@@ -107,7 +107,7 @@ impl Settings {
     ///
     /// # Errors
     /// A name is unknown, or a value or the file cannot be read.
-    pub fn from_sources(
+    pub(crate) fn from_sources(
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
@@ -144,7 +144,8 @@ impl Settings {
     ///
     /// # Errors
     /// The file cannot be read, or contains an invalid setting.
-    pub fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+    #[cfg(test)]
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         self.apply(file::read(path)?)?;
         self.file = Some(path.to_owned());
         Ok(())
@@ -175,7 +176,7 @@ fn is_named(parameter: &Parameter, name: &str) -> bool {
 ///
 /// A third of the letters may differ. Two swapped letters are always accepted.
 #[must_use]
-pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer inputs are not typing mistakes, and the cost grows with the product of the lengths.
     const LEN_MAX: usize = 64;
     let length = name.chars().count();
@@ -199,7 +200,7 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 
 /// The suggestion as the end of a sentence, or nothing.
 #[must_use]
-pub fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+pub(crate) fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     nearest(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
 }
 

@@ -116,7 +116,7 @@ impl Default for TlsSettings {
 impl Settings {
     /// Whether any port uses TLS, so that the node needs a certificate.
     #[must_use]
-    pub fn needs_certificate(&self) -> bool {
+    pub(crate) fn needs_certificate(&self) -> bool {
         self.tls.is_for_admin || !self.tls_ports().main.is_empty()
     }
 }

@@ -33,7 +33,7 @@ const PLACES: usize = 256;
 
 /// The counters of a thread.
 #[derive(Debug, Default)]
-struct Place {
+struct MeterCell {
     /// Its allocated bytes minus its freed bytes. May be negative, because it may free blocks of other threads.
     held: AtomicI64,
     /// The changes in size of the clients' buffers that this thread has counted.
@@ -43,10 +43,10 @@ struct Place {
 /// The counters of all threads.
 #[derive(Debug)]
 pub(super) struct Meters {
-    places: Box<[CachePadded<Place>]>,
+    places: Box<[CachePadded<MeterCell>]>,
     taken: AtomicUsize,
     /// The counters of all threads without their own place.
-    shared: CachePadded<Place>,
+    shared: CachePadded<MeterCell>,
     /// The queues of the replication streams …
     pub(super) backlog: Arc<Backlog>,
     /// … and those of remote requests.
@@ -149,7 +149,7 @@ impl Meters {
         grown.max(0) as u64
     }
 
-    fn own_place(&self) -> Option<&Place> {
+    fn own_place(&self) -> Option<&MeterCell> {
         match METER.get() {
             Some(Meter::Own { place, .. }) => Some(&self.places[place]),
             _ => None,
@@ -252,7 +252,7 @@ impl Memory {
 
     /// The memory of the clients' buffers in bytes.
     #[must_use]
-    pub fn client_bytes(&self) -> u64 {
+    pub(crate) fn client_bytes(&self) -> u64 {
         self.held().clients
     }
 

@@ -88,7 +88,7 @@ pub struct Memory {
 impl Memory {
     /// The highest use that `Memory::tick` has seen.
     #[must_use]
-    pub fn peak_bytes(&self) -> u64 {
+    pub(crate) fn peak_bytes(&self) -> u64 {
         self.peak_bytes.load(Relaxed).max(self.used_bytes())
     }
 
@@ -122,14 +122,14 @@ impl Memory {
     /// Whether `maxmemory` is set.
     #[inline]
     #[must_use]
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.limit_bytes.load(Relaxed) != 0
     }
 
     /// Whether a write may use more memory.
     #[inline]
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         let limit_bytes = self.limit_bytes.load(Relaxed);
         limit_bytes == 0 || self.held().by_keys() <= limit_bytes
     }
@@ -137,14 +137,14 @@ impl Memory {
     /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
     /// moments, too.
     #[must_use]
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.lacks_victims.load(Relaxed) && !self.has_room()
     }
 
     /// Whether the clients' buffers exceed `maxmemory-clients`.
     #[inline]
     #[must_use]
-    pub fn clients_have_too_much(&self) -> bool {
+    pub(crate) fn clients_have_too_much(&self) -> bool {
         let bytes_max = self.client_bytes_max.load(Relaxed);
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
@@ -164,13 +164,13 @@ impl Memory {
     /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
     /// will make room.
     #[must_use]
-    pub fn must_evict(&self) -> bool {
+    pub(crate) fn must_evict(&self) -> bool {
         !self.has_room() && !self.freeing.is_running()
     }
 
     /// Evicts keys until there is room. Returns `false` if the policy permits no further eviction. `ks` must not hold a
     /// shard.
-    pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
+    pub(crate) fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if self.has_room() {
             return true;
         }
@@ -199,7 +199,7 @@ impl Memory {
     }
 
     /// Records the present use as that of an empty node. It does not count against a small `maxmemory`.
-    pub fn note_empty(&self) {
+    pub(crate) fn note_empty(&self) {
         let mut limit = self.limit.lock();
         limit.set_empty(self.held().by_keys());
         self.limit_bytes.store(limit.bytes(), Relaxed);

@@ -160,7 +160,7 @@ fn set_options(socket: &Socket, keepalive_s: u64) {
 
 /// An accepted connection.
 #[derive(Debug)]
-pub struct Accepted {
+pub(crate) struct Accepted {
     pub(crate) socket: Socket,
     /// The client's address. `None`: the client uses the Unix socket.
     pub(crate) peer: Option<SocketAddr>,

@@ -5,15 +5,15 @@
 //!                         └─► worker 1: …            (read, execute, write: never another thread)
 //! ```
 //! A connection stays on its worker, which executes its commands directly on the shared store. So a command needs no
-//! hop to another core, and no channel. The control plane has its own thread and runtime, so that load on the workers
+//! hop to another core, and no channel. The cluster layer has its own thread and runtime, so that load on the workers
 //! cannot delay it.
 
 pub(crate) mod admin;
-pub mod connection;
+pub(crate) mod connection;
 pub(crate) mod housekeeping;
-pub mod listener;
+pub(crate) mod listener;
 mod standin;
-pub mod tls;
+pub(crate) mod tls;
 mod transport;
 mod unsent;
-pub mod worker;
+pub(crate) mod worker;

@@ -33,7 +33,7 @@ use crate::{
 
 /// The largest number of accepted sockets that wait for one worker. The listener pauses when all workers have this
 /// many.
-pub const HANDOVER_LEN_MAX: usize = 256;
+pub(crate) const HANDOVER_LEN_MAX: usize = 256;
 
 /// If a socket has waited this long for a worker, that worker is executing a slow command. New clients go to other
 /// workers.
@@ -47,7 +47,7 @@ const RESERVE_MAX: usize = 8;
 
 /// An item in a worker's queue.
 #[derive(Debug)]
-pub enum Incoming {
+pub(crate) enum Incoming {
     /// The connection of a client.
     Client(Accepted),
     /// The connection of another node, which sends requests over it.
@@ -57,7 +57,7 @@ pub enum Incoming {
 }
 
 /// Starts a task on a worker's thread, inside its runtime. The task ends with the thread.
-pub struct Job(pub Box<dyn FnOnce() + Send>);
+pub(crate) struct Job(pub Box<dyn FnOnce() + Send>);
 
 impl std::fmt::Debug for Job {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -190,7 +190,7 @@ impl Workers {
     }
 
     /// Gives a client's connection to the next worker that is not busy. Waits if no worker has room for it.
-    pub async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
+    pub(crate) async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
         let Some(queue) = self.free(node).or_else(|| self.in_turn(&self.next_client).next().cloned()) else { return };
         let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();

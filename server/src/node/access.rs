@@ -89,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Records a failed login. `args` are those of AUTH or HELLO. Returns how long the error must be withheld, in ms.
+    /// Records a failed login. `args` are those of AUTH or HELLO. Returns how long the error must be unacked, in ms.
     #[cold]
     pub(crate) fn note_failed_login(&self, client: &Client, args: &Args<'_>, name: &[u8]) -> u64 {
         self.incidents.wrong_password(client.addr);
@@ -121,19 +121,19 @@ impl Node {
 
 /// A node's records about its clients' logins and calls.
 #[derive(Debug)]
-pub struct Records {
+pub(crate) struct Records {
     /// ACL LOG.
-    pub log: AccessLog,
+    pub(crate) log: AccessLog,
     /// The audit log.
-    pub audit: Arc<Audit>,
+    pub(crate) audit: Arc<Audit>,
     /// Addresses with failed logins.
-    pub failed_logins: Mutex<FailedLogins>,
+    pub(crate) failed_logins: Mutex<FailedLogins>,
 }
 
 impl Records {
     /// Empty records, which follow changes of the settings.
     #[must_use]
-    pub fn new(settings: &SettingsCell) -> Self {
+    pub(crate) fn new(settings: &SettingsCell) -> Self {
         Self { log: AccessLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
     }
 }

@@ -26,7 +26,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, withheld::Withheld};
+use super::{Node, unacked::UnackedWrite};
 use crate::{
     clients::{client::Client, hub::tracking::Writer},
     report::stats::Stats,
@@ -90,22 +90,22 @@ pub struct BlockedCommands {
 pub(crate) struct Answer {
     pub(crate) reply: Vec<u8>,
     /// The command's writes that replicas must acknowledge before the reply is sent.
-    pub(crate) withheld: Vec<Withheld>,
+    pub(crate) unacked: Vec<UnackedWrite>,
     /// The command's writes, for WAIT.
     pub(crate) written: Vec<Written>,
 }
 
 /// The connection's handle of its blocked command.
 #[derive(Debug)]
-pub struct Blocked {
+pub(crate) struct Blocked {
     ticket: Ticket,
     waiting: Arc<BlockedCommand>,
     /// Whether the client wants no reply (CLIENT REPLY).
-    pub is_silent: bool,
+    pub(crate) is_silent: bool,
     /// Resolves to the reply.
     pub(crate) reply: oneshot::Receiver<Answer>,
     /// The time to wait in ms. `None`: for ever.
-    pub timeout_ms: Option<u64>,
+    pub(crate) timeout_ms: Option<u64>,
 }
 
 impl BlockedCommands {
@@ -161,7 +161,7 @@ impl BlockedCommands {
 
     /// How many keys the commands wait for, and how many of these must exist for a command to go on waiting.
     #[must_use]
-    pub fn count_keys(&self) -> (usize, usize) {
+    pub(crate) fn count_keys(&self) -> (usize, usize) {
         let all: Vec<Arc<BlockedCommand>> = self.by_ticket.iter().map(|entry| entry.value().clone()).collect();
         let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
         for waiting in &all {
@@ -279,12 +279,12 @@ impl Blocked {
     /// Whether another thread is running the command again, or has sent the reply. Messages that the command has caused
     /// may already be in the mailbox then, but the reply must be sent first.
     #[must_use]
-    pub fn is_being_served(&self) -> bool {
+    pub(crate) fn is_being_served(&self) -> bool {
         self.waiting.answer.try_lock().is_none_or(|answer| answer.is_none())
     }
 
     /// Ends the wait with the timeout's reply, unless another reply is on its way.
-    pub fn time_out(&self, node: &Node) {
+    pub(crate) fn time_out(&self, node: &Node) {
         self.end(node, |reply| {
             node.stats.in_background(|stats| stats.count_call(self.waiting.command));
             self.waiting.write_timeout(reply);
@@ -292,7 +292,7 @@ impl Blocked {
     }
 
     /// Ends the wait because the connection has ended.
-    pub fn abandon(&self, node: &Node) {
+    pub(crate) fn abandon(&self, node: &Node) {
         self.end(node, |_| {});
         self.leave(node);
     }
@@ -306,19 +306,19 @@ impl Blocked {
 
     /// Whether anything that the client sends ends the wait.
     #[must_use]
-    pub fn yields_to_input(&self) -> bool {
+    pub(crate) fn yields_to_input(&self) -> bool {
         self.waiting.load.is_some()
     }
 
     /// The id of the blocked client.
     #[must_use]
-    pub fn client_id(&self) -> u64 {
+    pub(crate) fn client_id(&self) -> u64 {
         self.waiting.client.id
     }
 
     /// Whether this node owns the slots of all keys that the command waits for.
     #[must_use]
-    pub fn is_here(&self, node: &Node) -> bool {
+    pub(crate) fn is_here(&self, node: &Node) -> bool {
         let routing = &node.cluster.routing;
         let db = node.store.database(self.waiting.circumstances.db);
         !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
@@ -327,7 +327,7 @@ impl Blocked {
     /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a
     /// reply is on its way.
     #[must_use]
-    pub fn withdraw(&self, node: &Node) -> bool {
+    pub(crate) fn withdraw(&self, node: &Node) -> bool {
         if self.waiting.answer.lock().take().is_none() {
             return false;
         }
@@ -340,13 +340,13 @@ impl Blocked {
 
     /// Whether another node must get the command as [`Blocked::request`] encodes it, and not as the client has sent it.
     #[must_use]
-    pub fn is_resolved(&self) -> bool {
+    pub(crate) fn is_resolved(&self) -> bool {
         self.waiting.is_resolved
     }
 
     /// Encodes the command as a request with the remaining time as its timeout.
     #[must_use]
-    pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
+    pub(crate) fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
         if self.yields_to_input() {
             let mut request = Vec::new();
             crate::request::encode::write_request(self.waiting.args.as_args().from(0), &mut request);
@@ -356,7 +356,7 @@ impl Blocked {
     }
 
     /// Leaves the queues of the keys. Called after the reply.
-    pub fn leave(&self, node: &Node) {
+    pub(crate) fn leave(&self, node: &Node) {
         for bytes in &self.waiting.keys {
             let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());
             if let Some(waiters) = &mut shard.waiters {

@@ -18,7 +18,7 @@ const COUNT_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The number of keys on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyCounts {
+pub(crate) struct KeyCounts {
     /// In slots that it owns.
     pub owned: u64,
     /// In slots that it replicates.
@@ -34,7 +34,7 @@ impl Node {
 
     /// The same, with the node's own keys and memory. `keys` is the number of keys in slots that it owns.
     #[must_use]
-    pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
+    pub(crate) fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
         if let Some(me) = status.members.get_mut(myself) {
@@ -58,7 +58,7 @@ impl Node {
     /// The number of keys on this node, in all databases. Locks one shard after the other, so the caller must not have
     /// locked any. If a long command has locked a shard, returns the previous counts.
     #[must_use]
-    pub fn count_keys(&self) -> KeyCounts {
+    pub(crate) fn count_keys(&self) -> KeyCounts {
         let counted = self.try_count_keys();
         let mut known = self.key_counts.lock();
         *known = counted.unwrap_or(*known);

@@ -1,11 +1,11 @@
 //! The state that all threads of a node share.
 
 mod access;
-pub mod blocked;
-pub mod cluster_status;
-pub mod progress;
+pub(crate) mod blocked;
+pub(crate) mod cluster_status;
+pub(crate) mod progress;
+pub(crate) mod unacked;
 mod users;
-pub(crate) mod withheld;
 
 use std::sync::{
     Arc, OnceLock,
@@ -77,35 +77,35 @@ pub struct Node {
     /// Memory usage and its limit.
     pub memory: Arc<memory::Memory>,
     /// Background work.
-    pub housekeeping: Housekeeping,
+    pub(crate) housekeeping: Housekeeping,
     /// Whether the workers make progress.
-    pub progress: progress::Progress,
+    pub(crate) progress: progress::Progress,
     /// The result of the last count of keys.
     key_counts: Mutex<cluster_status::KeyCounts>,
     /// Scripts and functions.
     pub scripts: Scripts,
     /// Commands and bytes per second.
-    pub rates: stats::Rates,
+    pub(crate) rates: stats::Rates,
     /// Slow and large commands.
-    pub command_logs: command_log::CommandLogs,
+    pub(crate) command_logs: command_log::CommandLogs,
     /// The keys that commands use most.
     pub hot_keys: hot_keys::HotKeys,
     /// Slow events.
-    pub latency: latency::LatencyMonitor,
+    pub(crate) latency: latency::LatencyMonitor,
     /// Log lines about clients.
-    pub incidents: logging::Incidents,
+    pub(crate) incidents: logging::Incidents,
     /// ACL LOG, and the audit log.
-    pub records: Records,
+    pub(crate) records: Records,
     /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
-    pub settings_changed: Notify,
+    pub(crate) settings_changed: Notify,
     /// Cancelled when the node must stop.
     pub shutdown: CancellationToken,
     /// When the node started (Unix time in ms).
-    pub started_ms: u64,
+    pub(crate) started_ms: u64,
     /// The memory that was in use when the node became ready.
-    pub startup_bytes: OnceLock<u64>,
+    pub(crate) startup_bytes: OnceLock<u64>,
     /// 40 random hex digits, new at every start.
-    pub run_id: String,
+    pub(crate) run_id: String,
 }
 
 impl Node {
@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Applies those settings that also exist in other places. The caller must not have locked any shard.
-    pub fn apply_settings(&self) {
+    pub(crate) fn apply_settings(&self) {
         let settings = self.settings.load();
         self.memory.apply(&self.store, &settings);
         logging::set_level(settings.log_level);
@@ -237,17 +237,17 @@ impl Node {
 
 /// Switches and statistics of the sweep.
 #[derive(Debug)]
-pub struct Housekeeping {
+pub(crate) struct Housekeeping {
     /// Whether expired keys are deleted before a command accesses them (DEBUG SET-ACTIVE-EXPIRE).
-    pub expires_actively: AtomicBool,
+    pub(crate) expires_actively: AtomicBool,
     /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
-    pub is_paused: AtomicBool,
+    pub(crate) is_paused: AtomicBool,
     /// The number of rounds that took longer than the interval between rounds.
-    pub long_rounds: AtomicU64,
+    pub(crate) long_rounds: AtomicU64,
     /// The time of all slices in µs.
-    pub busy_us: AtomicU64,
+    pub(crate) busy_us: AtomicU64,
     /// The share of recently visited keys that had expired, in thousandths.
-    pub stale_permille: AtomicU64,
+    pub(crate) stale_permille: AtomicU64,
 }
 
 impl Default for Housekeeping {

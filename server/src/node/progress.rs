@@ -31,7 +31,7 @@ const SUSPICIONS: u64 = 3;
 
 /// The progress of all workers.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// Each worker's counters.
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
     /// For how long a worker has been stalled, in ms. 0: none is.
@@ -49,7 +49,7 @@ impl Progress {
 
     /// For how long a worker has been stalled. `None`: all make progress.
     #[must_use]
-    pub fn stalled(&self) -> Option<Duration> {
+    pub(crate) fn stalled(&self) -> Option<Duration> {
         Some(self.stalled_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 }

@@ -1,6 +1,6 @@
 //! The entry node's side of remote requests, without a socket.
 //!
-//! [`Entry::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`Entry::go_on`]
+//! [`EntryNode::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`EntryNode::go_on`]
 //! drives them until each has a reply: it sends them, retries, and executes those whose slot has become this node's own.
 
 use std::{
@@ -48,7 +48,7 @@ use crate::{
         routing::{PeerIndex, Route, Routing},
     },
     command::{generic, registry},
-    node::{Node, blocked::Blocked, withheld::Withheld},
+    node::{Node, blocked::Blocked, unacked::UnackedWrite},
     request::{
         args::Args,
         encode::{write_request, write_split},
@@ -69,7 +69,7 @@ pub(crate) enum Progress {
     /// It waits for replies, for a change of a route, or for its next retry.
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
-    Written(Vec<Withheld>),
+    Written(Vec<UnackedWrite>),
     /// Large replies must be sent first: see [`RemoteBatch::take_ready`].
     Partial,
     /// All of its requests have their replies.
@@ -77,7 +77,7 @@ pub(crate) enum Progress {
 }
 
 /// A client's session, on a worker of its entry node.
-pub(crate) struct Entry<'e> {
+pub(crate) struct EntryNode<'e> {
     node: &'e Arc<Node>,
     session: &'e mut Session,
     worker: &'e mut Worker,
@@ -85,7 +85,7 @@ pub(crate) struct Entry<'e> {
     pub(crate) came_home: Option<Blocked>,
 }
 
-impl<'e> Entry<'e> {
+impl<'e> EntryNode<'e> {
     pub(crate) fn new(node: &'e Arc<Node>, session: &'e mut Session, worker: &'e mut Worker) -> Self {
         Self { node, session, worker, came_home: None }
     }
@@ -105,8 +105,8 @@ impl<'e> Entry<'e> {
         let mut remote = worker.links.lend();
         let input = Input { parser, buf, from };
         let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
-        remote.withheld.append(&mut worker.runner.tools.scratch.withheld);
-        if remote.is_empty() && remote.withheld.is_empty() {
+        remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
+        if remote.is_empty() && remote.unacked.is_empty() {
             worker.links.give_back(remote);
             return (end, None);
         }
@@ -135,8 +135,8 @@ impl<'e> Entry<'e> {
             if !remote.gathers.is_empty() {
                 remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
-            if remote.unresolved == 0 && !remote.withheld.is_empty() {
-                return Progress::Written(std::mem::take(&mut remote.withheld));
+            if remote.unresolved == 0 && !remote.unacked.is_empty() {
+                return Progress::Written(std::mem::take(&mut remote.unacked));
             }
             if remote.unresolved == 0 {
                 if self.begin_next_round(key, now, patience) {
@@ -163,7 +163,7 @@ impl<'e> Entry<'e> {
                 if remote.end_late_wait(now) {
                     continue;
                 }
-                if remote.give_up_copies() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+                if remote.give_up_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
                     (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
                     continue;
                 }
@@ -255,7 +255,7 @@ impl<'e> Entry<'e> {
             first: WriteId { origin: worker.links.origin(), number: first.number },
             is_unit: manner.is_unit,
             is_retry: first.may_have_run,
-            reads_copy: false,
+            reads_replica: false,
             reader: ReadingClient {
                 id: self.session.client.id,
                 patience: manner.patience,
@@ -281,7 +281,7 @@ impl<'e> Entry<'e> {
         let mut replies = std::mem::take(&mut remote.replies);
         let mut from = replies.len();
         let requests = remote.requests.get(range).unwrap_or_default();
-        worker.runner.tools.scratch.withheld.clear();
+        worker.runner.tools.scratch.unacked.clear();
         worker.runner.tools.scratch.written.clear();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
@@ -311,10 +311,10 @@ impl<'e> Entry<'e> {
             keep_last_reply(&mut replies, from, &mut served.ends);
         }
         remote.written.append(&mut worker.runner.tools.scratch.written);
-        for mut write in worker.runner.tools.scratch.withheld.drain(..) {
+        for mut write in worker.runner.tools.scratch.unacked.drain(..) {
             let nth = if manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = indexes.get(nth).copied();
-            remote.withheld.push(write);
+            remote.unacked.push(write);
         }
         for (index, (status, end)) in indexes.iter().zip(&served.ends) {
             match status {
@@ -325,7 +325,7 @@ impl<'e> Entry<'e> {
                 }
                 Status::Pending => remote.put_off(*index, now),
                 Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
-                Status::TooFewCopies => remote.note_lacking(*index, true),
+                Status::TooFewReplicas => remote.note_lacking(*index, true),
                 Status::NotMine | Status::Moved => remote.note_lacking(*index, false),
                 // The last two only concern writes that have waited for replicas.
                 Status::Later | Status::Unconfirmed | Status::Lost => {}
@@ -409,7 +409,7 @@ impl Collector for RemoteBatch {
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
             is_silent: take_silence(session),
-            lacks_copies: lacks_replicas,
+            lacks_replicas,
             at,
         };
         let new_request = match spec {
@@ -421,7 +421,7 @@ impl Collector for RemoteBatch {
             Place::Here => {}
             Place::Owner(slot) => {
                 let new_request = NewRequest { slot, ..new_request };
-                let new_request = if reads_replica { to_copy(executor, new_request, self) } else { new_request };
+                let new_request = if reads_replica { to_replica(executor, new_request, self) } else { new_request };
                 if is_blocking {
                     self.kind = Kind::Blocking(Blocking::new(timeout(), clock::instant()));
                 }
@@ -500,14 +500,14 @@ fn for_reader(
 
 /// Sends a read to a replica, if there is one. If the batch has already sent a request for the same slot, the read
 /// goes to the same node, so that it sees that request's effects.
-fn to_copy(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
+fn to_replica(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
     let target = match executor.scratch.refused.contains(new_request.slot) {
         true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
-        false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Copy),
+        false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Replica),
     };
     match target {
-        Some(target @ Target::Copy(_)) => {
-            NewRequest { target, manner: Manner { reads_copy: true, ..new_request.manner }, ..new_request }
+        Some(target @ Target::Replica(_)) => {
+            NewRequest { target, manner: Manner { reads_replica: true, ..new_request.manner }, ..new_request }
         }
         _ => new_request,
     }
@@ -604,7 +604,7 @@ fn push_split(
     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
         let Some((slot, _)) = of_slot.first() else { continue };
         let new_request = NewRequest { slot: *slot, ..new_request };
-        let new_request = if reads_replica { to_copy(executor, new_request, remote) } else { new_request };
+        let new_request = if reads_replica { to_replica(executor, new_request, remote) } else { new_request };
         remote.push(new_request, Some(gather), |requests| write_split(args, split, of_slot, requests));
         parts += 1;
     }

@@ -16,7 +16,7 @@ use crate::{
     node::{
         Node,
         blocked::{Blocked, Unblocked},
-        withheld::{self, Withheld},
+        unacked::{self, UnackedWrite},
     },
     request::encode::FRAME_LEN_MAX,
 };
@@ -51,13 +51,13 @@ pub(super) async fn confirm(
     node: Arc<Node>,
     mut payload: Vec<u8>,
     count: usize,
-    mut withheld: Vec<Withheld>,
+    mut unacked: Vec<UnackedWrite>,
     late: Arc<Late>,
 ) {
-    let mut writes: Vec<usize> = withheld.iter().filter_map(|write| write.nth).collect();
+    let mut writes: Vec<usize> = unacked.iter().filter_map(|write| write.nth).collect();
     writes.dedup();
-    withheld::wait(&node, &mut withheld, withheld::patience(&node)).await;
-    for write in &withheld {
+    unacked::wait(&node, &mut unacked, unacked::patience(&node)).await;
+    for write in &unacked {
         let status = if write.is_lost { Status::Lost } else { Status::Unconfirmed };
         forward::set_reply_status(&mut payload, write.nth.unwrap_or(0), status);
     }
@@ -85,8 +85,8 @@ pub(super) async fn wait(node: Arc<Node>, id: u64, mut blocked: Blocked, ended: 
         Unblocked::Moved => return late.push(id, Status::Moved, &[]),
         Unblocked::Lost => return late.push(id, Status::Later, &[]),
     };
-    withheld::wait(&node, &mut answer.withheld, withheld::patience(&node)).await;
-    let status = match answer.withheld.first() {
+    unacked::wait(&node, &mut answer.unacked, unacked::patience(&node)).await;
+    let status = match answer.unacked.first() {
         None => Status::Done,
         Some(write) if write.is_lost => Status::Lost,
         Some(_) => Status::Unconfirmed,

@@ -33,21 +33,21 @@
 //! to the new owner once its routes have changed. So a request makes one hop at most.
 
 pub(crate) mod batch;
-pub mod broadcast;
+pub(crate) mod broadcast;
 pub(crate) mod entry;
 pub(crate) mod late;
 pub(crate) mod links;
 pub(crate) mod merge;
 #[cfg(test)]
 mod moving_tests;
-pub mod owner;
+pub(crate) mod owner;
 #[cfg(test)]
 mod retry_tests;
-pub mod socket;
-pub mod worker;
+pub(crate) mod socket;
+pub(crate) mod worker;
 
 /// Bytes in one link's queue beyond which connections that want to use it wait, and read no more from their clients.
-pub const LINK_QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const LINK_QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes of requests that may wait on one worker for slots without a reachable owner. Further requests fail at once.
-pub const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;

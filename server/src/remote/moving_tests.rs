@@ -20,7 +20,7 @@ use rondache_protocol::{
 };
 
 use super::{
-    entry::{Entry, Progress},
+    entry::{EntryNode, Progress},
     links::RemoteBatchKey,
     owner::Serving,
     worker::Worker,
@@ -150,14 +150,14 @@ fn retried_transaction_without_a_kept_reply_has_an_unknown_outcome() {
 }
 
 /// The node that a client is connected to. It knows one other node.
-struct EntryNode {
+struct Entering {
     node: Arc<Node>,
     session: Session,
     worker: Worker,
     now: Instant,
 }
 
-impl EntryNode {
+impl Entering {
     fn new(settings: Settings) -> Self {
         let node = node(settings);
         let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
@@ -199,13 +199,13 @@ impl EntryNode {
     /// Runs a batch. Returns the key of what waits.
     fn collect(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
         let (mut parser, mut out) = (RequestParser::new(RequestLimits::default()), Vec::new());
-        let mut entry = Entry::new(&self.node, &mut self.session, &mut self.worker);
+        let mut entry = EntryNode::new(&self.node, &mut self.session, &mut self.worker);
         entry.collect(&mut parser, &requests(lines), &mut 0, &mut out, || self.now).1
     }
 
     /// Continues a waiting batch. Returns the replies once all are available.
     fn go_on(&mut self, key: RemoteBatchKey) -> Option<String> {
-        let progress = Entry::new(&self.node, &mut self.session, &mut self.worker).go_on(key, self.now);
+        let progress = EntryNode::new(&self.node, &mut self.session, &mut self.worker).go_on(key, self.now);
         let Progress::Through = progress else { return None };
         let remote = self.worker.links.remove(key).expect("it was there");
         let mut out = Vec::new();
@@ -218,7 +218,7 @@ impl EntryNode {
         self.take_requests().0
     }
 
-    /// As [`EntryNode::take_frame`], with the requests of the frame's only group.
+    /// As [`Entering::take_frame`], with the requests of the frame's only group.
     fn take_requests(&mut self) -> (u64, Vec<u8>) {
         let queued = self.worker.links.queued(PEER).to_vec();
         let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
@@ -258,7 +258,7 @@ impl EntryNode {
 
 #[test]
 fn transaction_is_aborted_if_its_slot_moves_to_the_entry_node_without_the_watch() {
-    let mut entry = EntryNode::watching();
+    let mut entry = Entering::watching();
     entry.route(Route::Parked);
     let exec = entry.send(&EXEC);
     assert_eq!(entry.go_on(exec), None);
@@ -269,21 +269,21 @@ fn transaction_is_aborted_if_its_slot_moves_to_the_entry_node_without_the_watch(
 
 #[test]
 fn entry_node_that_took_over_returns_the_reply_of_a_transaction_that_ran_before() {
-    let mut entry = EntryNode::watching();
+    let mut entry = Entering::watching();
     assert_eq!(entry.exec_and_take_over(|node, id| remember(node, id, Some(b"*1\r\n:1\r\n"))), "*1|:1|");
     assert_eq!(entry.run("EXISTS k"), ":0|", "it is not executed again");
 }
 
 #[test]
 fn entry_node_that_took_over_aborts_a_transaction_that_did_not_run_before() {
-    let mut entry = EntryNode::watching();
+    let mut entry = Entering::watching();
     assert_eq!(entry.exec_and_take_over(|_, _| {}), "*-1|");
     assert_eq!(entry.run("EXISTS k"), ":0|");
 }
 
 #[test]
 fn entry_node_that_took_over_without_the_kept_reply_reports_an_unknown_outcome() {
-    let mut entry = EntryNode::watching();
+    let mut entry = Entering::watching();
     let reply = entry.exec_and_take_over(|node, id| remember(node, id, None));
     assert!(reply.starts_with("-UNKNOWN The outcome"), "{reply}");
 }
@@ -293,11 +293,11 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
     for (change, reply) in [("SET other 1", "*1|:1|"), ("SET k 7", "*-1|")] {
         let mut settings = Settings::default();
         settings.cluster.write_acks = 1;
-        let mut entry = EntryNode::new(settings);
+        let mut entry = Entering::new(settings);
         entry.node.cluster.awaited.set_possible(1);
         assert_eq!(entry.collect(&["WATCH k"]), None, "its own node watches");
         let exec = entry.send(&EXEC);
-        assert_eq!(entry.go_on(exec), None, "there is no copy yet");
+        assert_eq!(entry.go_on(exec), None, "there is no replica yet");
         let lowered = entry.node.settings.update(|settings| {
             settings.cluster.write_acks = 0;
             Ok::<_, ()>(())
@@ -312,7 +312,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
 
 #[test]
 fn blocked_command_that_loses_its_owner_gets_the_full_deadline_again() {
-    let mut entry = EntryNode::new(Settings::default());
+    let mut entry = Entering::new(Settings::default());
     let deadline = Duration::from_millis(entry.node.settings.load().cluster.request_deadline_ms);
     entry.route(Route::Peer(PEER));
     let waits = entry.send(&["BLPOP k 0"]);
@@ -343,7 +343,7 @@ fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
         ("BLPOP k 60", None, "BLPOP k 39.000"),
         ("BLPOP k 0", None, "BLPOP k 0"),
     ] {
-        let mut entry = EntryNode::new(Settings::default());
+        let mut entry = Entering::new(Settings::default());
         entry.route(Route::Peer(PEER));
         let waits = entry.send(&[line]);
         assert_eq!(entry.go_on(waits), None);

@@ -261,12 +261,12 @@ impl Serving {
         encoder.finish(out, Status::Later);
         let mut written = Vec::new();
         late::write_written(forward.id, &worker.runner.tools.scratch.written, &mut written);
-        if !worker.runner.tools.scratch.withheld.is_empty() && out.len() - start <= FRAME_LEN_MAX {
+        if !worker.runner.tools.scratch.unacked.is_empty() && out.len() - start <= FRAME_LEN_MAX {
             let payload = out.split_off(start + frame::HEADER_LEN);
             out.truncate(start);
             out.append(&mut written);
-            let withheld = std::mem::take(&mut worker.runner.tools.scratch.withheld);
-            tokio::spawn(late::confirm(self.node.clone(), payload, count, withheld, self.late.clone()));
+            let unacked = std::mem::take(&mut worker.runner.tools.scratch.unacked);
+            tokio::spawn(late::confirm(self.node.clone(), payload, count, unacked, self.late.clone()));
             return Ok(());
         }
         if frame::finish(out, begun, FRAME_LEN_MAX).is_err() {
@@ -342,7 +342,7 @@ impl Serving {
         let mut served = Served::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
         let start = out.len();
-        let withheld_before = worker.runner.tools.scratch.withheld.len();
+        let unacked_before = worker.runner.tools.scratch.unacked.len();
         self.parser.restart();
         let mode = BatchMode::Serve(&mut served);
         let input = Input { parser: &mut self.parser, buf: group.requests, from: &mut from };
@@ -375,7 +375,7 @@ impl Serving {
             keep_last_reply(out, start, &mut ends);
         }
         // Sets the index of each write's request in the frame.
-        for write in &mut worker.runner.tools.scratch.withheld[withheld_before..] {
+        for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
             let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.done() + nth);
         }

@@ -151,10 +151,10 @@ pub(crate) fn take_frame(
         kind::INVALIDATE => {
             let tracking = &node.hub.tracking;
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
-                Invalidation::Key(key) => tracking.invalidate_elsewhere(None, key),
-                Invalidation::KeyBy(writer, key) => tracking.invalidate_elsewhere(Some(writer), key),
+                Invalidation::Key(key) => tracking.invalidate_for_peer(None, key),
+                Invalidation::KeyBy(writer, key) => tracking.invalidate_for_peer(Some(writer), key),
                 Invalidation::ReadBy(reader, key) => _ = tracking.remember_if_own(reader, key),
-                Invalidation::All => tracking.invalidate_all_elsewhere(),
+                Invalidation::All => tracking.invalidate_all_for_peer(),
                 // Keys that were read before this point may have changed before it.
                 Invalidation::Begun => tracking.invalidate_after_gap(),
             }
@@ -257,9 +257,9 @@ async fn run_timer(node: Arc<Node>) {
 /// Connects with the handshake of the bus: both sides prove that they know the cluster's secret, and the peer proves
 /// its identity.
 #[derive(Clone, Debug)]
-pub struct BusDial {
+pub(crate) struct BusDial {
     /// This node's credentials for every handshake.
-    pub credentials: Arc<Credentials>,
+    pub(crate) credentials: Arc<Credentials>,
     /// Provides the addresses of other members, through which a peer may be reached. Weak, because the node holds this
     /// value.
     pub node: Weak<Node>,

@@ -8,7 +8,7 @@ use super::links::Links;
 use crate::{command::long_replies::LongReplies, node::Node, session::batch::Runner};
 
 /// The size of one read. Requests are parsed directly from this buffer, which stays in the processor's cache.
-pub const READ_BUF_LEN: usize = 64 * 1024;
+pub(crate) const READ_BUF_LEN: usize = 64 * 1024;
 
 /// Buffers and state that the connections of one worker share.
 pub(crate) struct Worker {

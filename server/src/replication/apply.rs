@@ -12,12 +12,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_cluster::{plane::Event, table::Row};
+use rondache_cluster::{storage::Event, table::Row};
 use rondache_protocol::{
     bus::{
         codec,
         identity::Identity,
-        replicate::{Ack, Entry, Fill, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
+        replicate::{Ack, Fill, KeyRecord, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
     },
     command::{self, Flags},
     slot::Database,
@@ -55,7 +55,7 @@ use crate::{
 const RECORD_LEN_MAX: usize = 1 << 30;
 
 /// The circumstances of a replica. At the time 0 no key has expired.
-const AS_REPLICA: Circumstances = Circumstances { touch: true, role: ExpiryRole::Copy, ..Circumstances::at(0) };
+const AS_REPLICA: Circumstances = Circumstances { touch: true, role: ExpiryRole::Replica, ..Circumstances::at(0) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
 const OUT_KEPT_MAX: usize = 64 * 1024;
@@ -130,13 +130,13 @@ impl Applier {
 
     /// The position of the last applied frame.
     #[must_use]
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.inbound.lock().applied
     }
 
     /// Appends the earlier refusals, because the connection that carried them may have broken. They are sent first on a
     /// connection, before the position. The owner ignores refusals of replicas that it has made again since.
-    pub fn put_refusals(&self, acks: &mut Vec<u8>) {
+    pub(crate) fn put_refusals(&self, acks: &mut Vec<u8>) {
         for (slot, Refused { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
         }
@@ -371,7 +371,7 @@ impl Frame<'_, '_, '_> {
             return Err(Refusal::Diverged);
         }
         if self.replication.node.memory.is_breached() && spec.flags.contains(Flags::DENYOOM) {
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         let shard = usize::from(head.slot) % SHARDS;
         let ks = &mut *self.executor.ks;
@@ -398,13 +398,13 @@ impl Frame<'_, '_, '_> {
 
     /// Stores a key of a replica that is being made, even if its deadline has passed: the owner decides when a key
     /// expires.
-    fn put_entry(&mut self, entry: &Entry<'_>) -> Result<(), Refusal> {
+    fn put_entry(&mut self, entry: &KeyRecord<'_>) -> Result<(), Refusal> {
         let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
         if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
             return Err(Refusal::Diverged);
         }
         if self.replication.node.memory.is_breached() {
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         let limits = &self.executor.settings.encoding;
         let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {

@@ -23,9 +23,9 @@ use tokio::{
 use super::{Replication, apply::Applier, shedding::ShedRequests};
 
 /// The kind of frames with records.
-pub const KIND_RECORDS: u8 = frame::KINDS_FROM;
+pub(crate) const KIND_RECORDS: u8 = frame::KINDS_FROM;
 /// The kind of frames with acknowledgements and refusals.
-pub const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
+pub(crate) const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
 
 /// The longest payload of a frame. A frame is closed once it is full, and may exceed its limit by one record.
 const PAYLOAD_LEN_MAX: usize = 4 * PART_LEN_MAX + FRAME_HEAD_LEN;
@@ -46,7 +46,7 @@ const TURN_MIN: Duration = Duration::from_millis(1);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub enum LinkError {
+pub(crate) enum LinkError {
     /// The socket failed, or was closed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -69,7 +69,7 @@ pub enum LinkError {
 ///
 /// # Errors
 /// See [`LinkError`].
-pub async fn send(
+pub(crate) async fn send(
     replication: &Replication,
     outgoing: &Arc<Outgoing>,
     connection: impl AsyncRead + AsyncWrite + Unpin,
@@ -127,7 +127,7 @@ pub async fn send(
 ///
 /// # Errors
 /// Always returns an error, see [`LinkError`], even if the other side closed the connection normally.
-pub async fn receive(
+pub(crate) async fn receive(
     replication: &Arc<Replication>,
     from: Identity,
     (stream, session): (u16, u64),
@@ -220,7 +220,11 @@ const REDIAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Carries a stream over one connection after another, each made by `dial`, until its peer is gone for good or the node
 /// stops. [`super::Outlets::opened`] provides the streams that need this.
-pub async fn keep_sending<C: AsyncRead + AsyncWrite + Unpin, E: std::fmt::Display, D: Future<Output = Result<C, E>>>(
+pub(crate) async fn keep_sending<
+    C: AsyncRead + AsyncWrite + Unpin,
+    E: std::fmt::Display,
+    D: Future<Output = Result<C, E>>,
+>(
     replication: Arc<Replication>,
     outgoing: Arc<Outgoing>,
     mut dial: impl FnMut(Arc<Outgoing>) -> D,

@@ -2,7 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`plane`] | carries out the coordinator's orders on the store and the routes |
+//! | [`storage`] | carries out the coordinator's orders on the store and the routes |
 //! | [`apply`] | the replica's side: applies a stream's records |
 //! | `inbound` | the state of a peer's stream, kept between two connections |
 //! | `ahead` | prefetches memory for the next records |
@@ -14,12 +14,12 @@
 //! or read a clock.
 
 mod ahead;
-pub mod apply;
+pub(crate) mod apply;
 mod inbound;
-pub mod link;
-pub mod mover;
-pub mod plane;
+pub(crate) mod link;
+pub(crate) mod mover;
 mod shedding;
+pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +29,7 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex, RwLock};
-use rondache_cluster::plane::Event;
+use rondache_cluster::storage::Event;
 use rondache_protocol::bus::{
     identity::Identity,
     replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
@@ -87,7 +87,7 @@ pub struct Outlets {
     /// Events for the coordinator.
     pub events: mpsc::UnboundedReceiver<(u16, Event)>,
     /// New streams that need a connection: see [`link::send`].
-    pub opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
+    pub(crate) opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
 }
 
 impl Replication {
@@ -136,7 +136,7 @@ impl Replication {
 
     /// How many streams this node opens to each peer.
     #[must_use]
-    pub fn stream_count(&self) -> u16 {
+    pub(crate) fn stream_count(&self) -> u16 {
         self.stream_count
     }
 
@@ -148,7 +148,7 @@ impl Replication {
 
     /// The records and bytes in all streams that are not acknowledged, and the longest delay of any stream.
     #[must_use]
-    pub fn lag(&self, now_ms: u64) -> StreamLag {
+    pub(crate) fn lag(&self, now_ms: u64) -> StreamLag {
         let lags = self.streams().into_iter().map(|stream| stream.lag(now_ms));
         lags.fold(StreamLag::default(), |worst, lag| StreamLag {
             records: worst.records + lag.records,
@@ -158,7 +158,7 @@ impl Replication {
     }
 
     /// Forgets a dead peer: its replicas are lost, and the state of its own streams is dropped.
-    pub fn close_peer(&self, peer: &Identity) {
+    pub(crate) fn close_peer(&self, peer: &Identity) {
         let streams = self.outgoing.write().remove(peer);
         for (_, inbound) in self.inbound.lock().iter().filter(|((from, _), _)| from == peer) {
             inbound.lock().close();
@@ -222,14 +222,14 @@ impl Replication {
     }
 
     /// Sends heartbeats on idle streams, so that both ends see that the other is alive. Call it about once a second.
-    pub fn beat(&self, now_ms: u64) {
+    pub(crate) fn beat(&self, now_ms: u64) {
         self.look_at_reach();
         self.streams().iter().for_each(|stream| stream.beat(now_ms));
     }
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
     /// Like the methods below, it may wait for a shard's lock.
-    pub fn forget_lost_replicas(&self, slots: u16) {
+    pub(crate) fn forget_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
         if losses.has_overflowed || !losses.closed.is_empty() {
             self.forget_lost(slots);
@@ -246,7 +246,7 @@ impl Replication {
 
     /// Drops replicas that were started but never listed in the slot table, and whose owner no longer feeds them. Call
     /// it about once a second.
-    pub fn drop_abandoned(&self) {
+    pub(crate) fn drop_abandoned(&self) {
         let mut abandoned = Vec::new();
         self.inbound.lock().retain(|_, stream| {
             // If the lock is taken, a frame is being applied, so the stream is connected.
@@ -283,7 +283,7 @@ impl Replication {
     ///
     /// # Errors
     /// The frame is malformed. The caller must close the connection.
-    pub fn on_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<(), ReplicateError> {
+    pub(crate) fn on_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<(), ReplicateError> {
         for ack in Acks::new(frame) {
             match ack? {
                 Ack::Applied { position } => outgoing.acknowledge(position),
@@ -300,7 +300,7 @@ impl Replication {
     ///
     /// # Errors
     /// As [`Self::on_acks`].
-    pub fn on_first_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
+    pub(crate) fn on_first_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
         let mut has_resumed = false;
         for ack in Acks::new(frame) {
             match ack? {
@@ -330,7 +330,7 @@ impl Replication {
     }
 
     /// Sends digests of these slots to their replicas, which compare them with their own data.
-    pub fn compare(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
+    pub(crate) fn compare(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
         for slot in slots {
             self.node.store.control(slot, |control| control.compare(now_ms));
         }

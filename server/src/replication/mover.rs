@@ -49,7 +49,7 @@ const COMPARED_SLOTS: u16 = 2;
 
 /// The result of a step of the mover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// There is nothing to replicate.
     Idle,
     /// Something was sent.
@@ -59,7 +59,7 @@ pub enum Step {
 }
 
 /// Makes replicas. See the [module](self).
-pub struct Mover {
+pub(crate) struct Mover {
     replication: Arc<Replication>,
     pace: Pace,
     /// The replica that is being made.
@@ -76,7 +76,7 @@ pub struct Mover {
 impl Mover {
     /// A mover with nothing under way.
     #[must_use]
-    pub const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
+    pub(crate) const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
         Self {
             replication,
             pace: Pace::new(now_ms),
@@ -100,7 +100,7 @@ impl Mover {
     }
 
     /// Checks existing replicas if that is due. `slots`: the number of slots; `boot_ms`: a clock that never goes back.
-    pub fn care(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
+    pub(crate) fn care(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
         if boot_ms < self.care_due_ms {
             return;
         }
@@ -115,7 +115,7 @@ impl Mover {
     }
 
     /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
-    pub fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
+    pub(crate) fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
         let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else {
             return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_REST_MS) };
         };
@@ -196,7 +196,7 @@ impl Mover {
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn spawn(replication: Arc<Replication>) -> std::io::Result<thread::JoinHandle<()>> {
+    pub(crate) fn spawn(replication: Arc<Replication>) -> std::io::Result<thread::JoinHandle<()>> {
         let memory = replication.node.memory.clone();
         memory.spawn("mover", move || {
             let mut mover = Self::new(replication.clone(), clock::unix_ms());
@@ -242,7 +242,8 @@ impl Replication {
 
     /// The length of the queue.
     #[must_use]
-    pub fn fills_waiting(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn fills_waiting(&self) -> usize {
         self.fills.lock().len()
     }
 
@@ -257,7 +258,7 @@ impl Replication {
 /// A token bucket. Tokens are bytes. The balance may become negative, because a chunk's size is known only after it was
 /// sent.
 #[derive(Debug)]
-pub struct Pace {
+pub(crate) struct Pace {
     tokens: i64,
     filled_ms: u64,
 }
@@ -268,12 +269,12 @@ const BURST_MS: u64 = 100;
 impl Pace {
     /// An empty bucket that fills from `now_ms` on.
     #[must_use]
-    pub const fn new(now_ms: u64) -> Self {
+    pub(crate) const fn new(now_ms: u64) -> Self {
         Self { tokens: 0, filled_ms: now_ms }
     }
 
     /// How many ms to wait before the next bytes may be sent. 0: they may be sent now. A rate of 0 means no limit.
-    pub fn wait_ms(&mut self, bytes_per_s: u64, now_ms: u64) -> u64 {
+    pub(crate) fn wait_ms(&mut self, bytes_per_s: u64, now_ms: u64) -> u64 {
         if bytes_per_s == 0 {
             return 0;
         }
@@ -289,7 +290,7 @@ impl Pace {
     }
 
     /// Records that this many bytes were sent.
-    pub fn spend(&mut self, bytes: usize) {
+    pub(crate) fn spend(&mut self, bytes: usize) {
         self.tokens = self.tokens.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 }

@@ -44,7 +44,7 @@ const MODE: u32 = 0o600;
 /// An event. `user` is the user of the client that caused it.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// A client has logged in.
     Login {
         /// Its user.
@@ -155,7 +155,7 @@ struct Line<'a> {
 
 /// The audit log. Any thread can add events.
 #[derive(Debug)]
-pub struct Audit {
+pub(crate) struct Audit {
     is_on: AtomicBool,
     shows_keys: AtomicBool,
     /// `audit-log`
@@ -169,7 +169,7 @@ pub struct Audit {
 impl Audit {
     /// A log that follows changes of the settings.
     #[must_use]
-    pub fn new(settings: &SettingsCell) -> Arc<Self> {
+    pub(crate) fn new(settings: &SettingsCell) -> Arc<Self> {
         let (lines, queue) = mpsc::channel(LINES_MAX);
         let audit = Arc::new(Self {
             is_on: AtomicBool::new(false),
@@ -193,25 +193,25 @@ impl Audit {
     /// Whether there is an audit log.
     #[inline]
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
     }
 
     /// A key, channel or database for [`Event::Denied`], if the settings want it.
     #[must_use]
-    pub fn object(&self, object: &str) -> Option<String> {
+    pub(crate) fn object(&self, object: &str) -> Option<String> {
         self.shows_keys.load(Relaxed).then(|| cut(object).to_owned())
     }
 
     /// Adds an event. Never waits.
-    pub fn add(&self, event: &Event<'_>) {
+    pub(crate) fn add(&self, event: &Event<'_>) {
         if self.is_on() && self.lines.try_send(line_of(event)).is_err() {
             self.lost.fetch_add(1, Relaxed);
         }
     }
 
     /// Writes the lines until the node shuts down. Only the first call does anything.
-    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let Some(mut queue) = self.queue.lock().take() else { return };
         let mut lines = Vec::new();
         let mut has_failed = false;
@@ -262,7 +262,7 @@ fn line_of(event: &Event<'_>) -> String {
 
 /// The beginning of a text that may be long.
 #[must_use]
-pub fn cut(text: &str) -> &str {
+pub(crate) fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_LEN_MAX)]
 }
 

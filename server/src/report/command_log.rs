@@ -15,35 +15,35 @@ const ARG_LEN_MAX: usize = 128;
 
 /// The three logs.
 #[derive(Debug, Default)]
-pub struct CommandLogs {
+pub(crate) struct CommandLogs {
     /// Commands by their duration in µs. This is also the log of SLOWLOG.
     pub slow: CommandLog,
     /// Commands by the bytes of their request.
-    pub large_requests: CommandLog,
+    pub(crate) large_requests: CommandLog,
     /// Commands by the bytes of their reply.
-    pub large_replies: CommandLog,
+    pub(crate) large_replies: CommandLog,
 }
 
 /// A logged command.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct LoggedCommand {
     /// Counts up from 0 since the start of the node.
     pub id: u64,
     /// When it was executed (Unix time in seconds).
-    pub time_s: u64,
+    pub(crate) time_s: u64,
     /// Its duration or size.
-    pub amount: u64,
+    pub(crate) amount: u64,
     /// Its arguments, shortened.
     pub args: Vec<Vec<u8>>,
     /// The client's address.
-    pub client_addr: String,
+    pub(crate) client_addr: String,
     /// The client's name.
-    pub client_name: String,
+    pub(crate) client_name: String,
 }
 
 /// One log. Bound: [`LogLimits::len_max`]. The oldest entry is removed first.
 #[derive(Debug, Default)]
-pub struct CommandLog {
+pub(crate) struct CommandLog {
     /// Guards the entries. Locked only for commands that are logged.
     inner: Mutex<Inner>,
 }
@@ -52,12 +52,12 @@ pub struct CommandLog {
 struct Inner {
     next_id: u64,
     /// The latest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LoggedCommand>,
 }
 
 impl CommandLog {
     /// Adds a command if its duration or size reaches the threshold.
-    pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
+    pub(crate) fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
         if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
             return;
         }
@@ -68,30 +68,24 @@ impl CommandLog {
         let mut inner = self.inner.lock();
         let id = inner.next_id;
         inner.next_id += 1;
-        inner.entries.push_front(Entry { id, time_s, amount, args, client_addr, client_name });
+        inner.entries.push_front(LoggedCommand { id, time_s, amount, args, client_addr, client_name });
         inner.entries.truncate(limits.len_max);
     }
 
     /// The latest entries.
     #[must_use]
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<LoggedCommand> {
         self.inner.lock().entries.iter().take(count).cloned().collect()
     }
 
     /// The number of entries.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.inner.lock().entries.len()
     }
 
-    /// Whether there is none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Removes all entries. Their ids are not used again.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.inner.lock().entries.clear();
     }
 }

@@ -11,7 +11,7 @@ const BUCKETS: usize = ((EXPONENT_MAX - SUB_BITS + 1) as usize) << SUB_BITS;
 
 /// A distribution of times in ns. Only one thread may write to it. Others may read it.
 #[derive(Debug)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: Box<[Counter]>,
 }
 
@@ -24,17 +24,17 @@ impl Default for Histogram {
 impl Histogram {
     /// Adds `times` executions of `ns` each.
     #[inline]
-    pub fn record(&self, ns: u64, times: u64) {
+    pub(crate) fn record(&self, ns: u64, times: u64) {
         self.buckets[bucket_of(ns)].add(times);
     }
 
     /// Resets all counts.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.buckets.iter().for_each(Counter::reset);
     }
 
     /// Adds the counts to `sum`.
-    pub fn add_to(&self, sum: &mut Distribution) {
+    pub(crate) fn add_to(&self, sum: &mut Distribution) {
         for (total, bucket) in sum.counts.iter_mut().zip(&self.buckets) {
             *total += bucket.get();
         }
@@ -43,7 +43,7 @@ impl Histogram {
 
 /// The sum of several histograms.
 #[derive(Clone, Debug)]
-pub struct Distribution {
+pub(crate) struct Distribution {
     counts: Vec<u64>,
 }
 
@@ -56,13 +56,13 @@ impl Default for Distribution {
 impl Distribution {
     /// The number of values.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// The value in µs that `percentile` percent of the values do not exceed.
     #[must_use]
-    pub fn percentile_us(&self, percentile: f64) -> f64 {
+    pub(crate) fn percentile_us(&self, percentile: f64) -> f64 {
         let total = self.count();
         let rank = ((percentile / 100.0 * total as f64).ceil() as u64).clamp(1, total.max(1));
         let mut seen = 0;
@@ -78,7 +78,7 @@ impl Distribution {
     /// The number of values between each of the ascending `bounds_us` (µs) and the previous one. The last element is
     /// the number of values above all bounds.
     #[must_use]
-    pub fn counts_up_to_us(&self, bounds_us: &[u64]) -> Vec<u64> {
+    pub(crate) fn counts_up_to_us(&self, bounds_us: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; bounds_us.len() + 1];
         for (bucket, count) in self.counts.iter().enumerate() {
             let within = bounds_us.partition_point(|us| *us * 1000 < highest_of(bucket));
@@ -90,7 +90,7 @@ impl Distribution {
     /// Pairs of a power of two in µs and the number of values up to it, for `LATENCY HISTOGRAM`. From the first power
     /// with any value to the first with all.
     #[must_use]
-    pub fn powers_of_two_us(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn powers_of_two_us(&self) -> Vec<(u64, u64)> {
         let total = self.count();
         let mut pairs: Vec<(u64, u64)> = Vec::new();
         let (mut bucket, mut seen) = (0, 0);

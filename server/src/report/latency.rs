@@ -5,40 +5,40 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::Mutex;
 
 /// The number of samples that are kept per kind. The oldest is removed first.
-pub const SAMPLES_MAX: usize = 160;
+pub(crate) const SAMPLES_MAX: usize = 160;
 
 /// The time and duration of an event. For each second only the longest is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// Unix time in seconds.
-    pub time_s: u64,
+    pub(crate) time_s: u64,
     /// Its duration.
     pub ms: u64,
 }
 
 /// The events of one kind.
 #[derive(Clone, Debug, Default)]
-pub struct Event {
+pub(crate) struct Event {
     /// Oldest first.
-    pub samples: VecDeque<Sample>,
+    pub(crate) samples: VecDeque<Sample>,
     /// The longest duration so far.
-    pub max_ms: u64,
+    pub(crate) max_ms: u64,
     /// The sum of all durations so far.
-    pub sum_ms: u64,
+    pub(crate) sum_ms: u64,
     /// The number of events so far.
     pub count: u64,
 }
 
 /// Slow events by kind. Bound: there is a fixed set of kinds, and [`SAMPLES_MAX`] samples for each.
 #[derive(Debug, Default)]
-pub struct LatencyMonitor {
+pub(crate) struct LatencyMonitor {
     /// Locked only after something was slow.
     events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
 impl LatencyMonitor {
     /// Adds a sample.
-    pub fn add(&self, kind: &'static str, time_s: u64, ms: u64) {
+    pub(crate) fn add(&self, kind: &'static str, time_s: u64, ms: u64) {
         let mut events = self.events.lock();
         let event = events.entry(kind).or_default();
         event.max_ms = event.max_ms.max(ms);
@@ -57,18 +57,18 @@ impl LatencyMonitor {
 
     /// All kinds with samples.
     #[must_use]
-    pub fn all(&self) -> Vec<(&'static str, Event)> {
+    pub(crate) fn all(&self) -> Vec<(&'static str, Event)> {
         self.events.lock().iter().map(|(kind, event)| (*kind, event.clone())).collect()
     }
 
     /// The events of one kind.
     #[must_use]
-    pub fn get(&self, kind: &str) -> Option<Event> {
+    pub(crate) fn get(&self, kind: &str) -> Option<Event> {
         self.events.lock().get(kind).cloned()
     }
 
     /// Removes the samples of some kinds, or of all if none is given. Returns the number of removed kinds.
-    pub fn reset<'a>(&self, kinds: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+    pub(crate) fn reset<'a>(&self, kinds: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
         let mut events = self.events.lock();
         if kinds.len() == 0 {
             return std::mem::take(&mut *events).len();

@@ -135,7 +135,7 @@ impl<K> Default for Quiet<K> {
 
 impl<K: Copy + Eq + Hash> Quiet<K> {
     /// Whether to log a problem of `source`. `now_ms` may come from any monotonic clock.
-    pub fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
+    pub(crate) fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
         let source = (source, kind);
         let silence_ms = SILENCE.as_millis() as u64;
         if self.mentioned_ms.len() >= SOURCES_MAX {

@@ -43,13 +43,13 @@ pub struct CommandCounters {
     /// How often it was executed.
     pub calls: Counter,
     /// The total execution time in ns.
-    pub ns: Counter,
+    pub(crate) ns: Counter,
     /// How often it was refused before its execution.
     pub rejected: Counter,
     /// How often its execution failed.
-    pub failed: Counter,
+    pub(crate) failed: Counter,
     /// The distribution of its execution times. Created at the first execution.
-    pub times: OnceLock<Histogram>,
+    pub(crate) times: OnceLock<Histogram>,
 }
 
 /// The counters of one worker.
@@ -60,25 +60,25 @@ pub struct WorkerStats {
     /// Executed commands.
     pub executed: Counter,
     /// Grows as long as the worker's runtime executes its tasks, even without commands.
-    pub beats: Counter,
+    pub(crate) beats: Counter,
     /// Reads that found their key.
     pub hits: Counter,
     /// Reads that did not.
-    pub misses: Counter,
+    pub(crate) misses: Counter,
     /// Changes to keys.
     pub changes: Counter,
     /// Expired keys that were removed.
-    pub expired: Counter,
+    pub(crate) expired: Counter,
     /// Fields of hashes that expired.
-    pub expired_fields: Counter,
+    pub(crate) expired_fields: Counter,
     /// Evicted keys.
-    pub evicted: Counter,
+    pub(crate) evicted: Counter,
     /// Relative TTLs that were shortened by jitter.
-    pub ttls_jittered: Counter,
+    pub(crate) ttls_jittered: Counter,
     /// Received bytes.
-    pub bytes_in: Counter,
+    pub(crate) bytes_in: Counter,
     /// Sent bytes.
-    pub bytes_out: Counter,
+    pub(crate) bytes_out: Counter,
     /// Reads from sockets that returned data.
     pub reads: Counter,
     /// Writes to sockets.
@@ -112,7 +112,7 @@ impl Default for WorkerStats {
 impl WorkerStats {
     /// Counts an executed command.
     #[inline]
-    pub fn count_call(&self, index: u16) {
+    pub(crate) fn count_call(&self, index: u16) {
         self.executed.add(1);
         if let Some(counters) = self.commands.get(usize::from(index)) {
             counters.calls.add(1);
@@ -121,7 +121,7 @@ impl WorkerStats {
 
     /// Adds `times` executions of `ns` each to a command's time.
     #[inline]
-    pub fn add_time(&self, slot: u16, ns: u64, times: u64, to_histogram: bool) {
+    pub(crate) fn add_time(&self, slot: u16, ns: u64, times: u64, to_histogram: bool) {
         let Some(counters) = self.commands.get(usize::from(slot)) else { return };
         counters.ns.add(ns * times);
         if to_histogram {
@@ -130,7 +130,7 @@ impl WorkerStats {
     }
 
     /// Counts a command that has failed.
-    pub fn count_failure(&self, index: u16, error: &CommandError) {
+    pub(crate) fn count_failure(&self, index: u16, error: &CommandError) {
         if let Some(counters) = self.commands.get(usize::from(index)) {
             counters.failed.add(1);
         }
@@ -148,7 +148,7 @@ impl WorkerStats {
     }
 
     /// Counts a command that was refused before its execution.
-    pub fn count_rejection(&self, index: Option<u16>, error: &CommandError) {
+    pub(crate) fn count_rejection(&self, index: Option<u16>, error: &CommandError) {
         if let Some(counters) = index.and_then(|index| self.commands.get(usize::from(index))) {
             counters.rejected.add(1);
         }
@@ -168,7 +168,7 @@ impl WorkerStats {
 
     /// Adds the counts of a keyspace.
     #[inline]
-    pub fn add_keyspace(&self, counts: &KeyspaceCounts) {
+    pub(crate) fn add_keyspace(&self, counts: &KeyspaceCounts) {
         self.hits.add(counts.hits);
         self.misses.add(counts.misses);
         self.changes.add(counts.changes);
@@ -209,7 +209,7 @@ impl WorkerStats {
 
     /// Errors by code.
     #[must_use]
-    pub fn errors(&self) -> Vec<(String, u64)> {
+    pub(crate) fn errors(&self) -> Vec<(String, u64)> {
         self.errors.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
     }
 }
@@ -223,16 +223,16 @@ pub struct Stats {
     /// Accepted connections.
     pub connections: AtomicU64,
     /// Refused connections.
-    pub connections_refused: AtomicU64,
+    pub(crate) connections_refused: AtomicU64,
     /// Clients that were closed because of the size of their buffers.
-    pub clients_evicted: AtomicU64,
+    pub(crate) clients_evicted: AtomicU64,
     /// Rare events by name.
     pub events: DashMap<&'static str, u64>,
 }
 
 impl Stats {
     /// Creates the counters of another worker.
-    pub fn register(&self) -> Arc<CachePadded<WorkerStats>> {
+    pub(crate) fn register(&self) -> Arc<CachePadded<WorkerStats>> {
         let stats = Arc::new(CachePadded::new(WorkerStats::default()));
         self.workers.lock().push(stats.clone());
         stats
@@ -251,7 +251,7 @@ impl Stats {
     /// The distribution of execution times for these counters, over all workers. `None`: the command was never
     /// executed.
     #[must_use]
-    pub fn times_of(&self, slot: usize) -> Option<Distribution> {
+    pub(crate) fn times_of(&self, slot: usize) -> Option<Distribution> {
         let mut sum = None;
         for worker in self.workers() {
             if let Some(times) = worker.commands.get(slot).and_then(|counters| counters.times.get()) {
@@ -281,11 +281,11 @@ impl Stats {
 
 /// Average rates over the last 1.6 s.
 #[derive(Debug, Default)]
-pub struct Rates {
+pub(crate) struct Rates {
     /// Commands per second.
     pub commands: AtomicU64,
     /// Received bytes per second.
-    pub bytes_in: AtomicU64,
+    pub(crate) bytes_in: AtomicU64,
     /// Sent bytes per second.
-    pub bytes_out: AtomicU64,
+    pub(crate) bytes_out: AtomicU64,
 }

@@ -114,7 +114,7 @@ impl<'a> Args<'a> {
     ///
     /// # Errors
     /// [`CommandError::NotInteger`]
-    pub fn integer(&self, index: usize) -> Result<i64, CommandError> {
+    pub(crate) fn integer(&self, index: usize) -> Result<i64, CommandError> {
         number::parse_i64(self.get(index)).ok_or(CommandError::NotInteger)
     }
 
@@ -123,7 +123,7 @@ impl<'a> Args<'a> {
     ///
     /// # Errors
     /// [`CommandError::NotInteger`], or out of range.
-    pub fn signed_count(&self, index: usize) -> Result<i64, CommandError> {
+    pub(crate) fn signed_count(&self, index: usize) -> Result<i64, CommandError> {
         let count = self.integer(index)?;
         if count == i64::MIN {
             return Err(CommandError::coded(
@@ -137,7 +137,7 @@ impl<'a> Args<'a> {
     ///
     /// # Errors
     /// `refusal`.
-    pub fn integer_from(&self, index: usize, min: i64, refusal: &'static str) -> Result<i64, CommandError> {
+    pub(crate) fn integer_from(&self, index: usize, min: i64, refusal: &'static str) -> Result<i64, CommandError> {
         number::parse_i64(self.get(index)).filter(|&value| value >= min).ok_or(CommandError::coded(refusal))
     }
 
@@ -145,7 +145,7 @@ impl<'a> Args<'a> {
     ///
     /// # Errors
     /// [`CommandError::NotFloat`]
-    pub fn float(&self, index: usize) -> Result<f64, CommandError> {
+    pub(crate) fn float(&self, index: usize) -> Result<f64, CommandError> {
         number::parse_f64(self.get(index)).ok_or(CommandError::NotFloat)
     }
 
@@ -187,7 +187,7 @@ pub struct OwnedArgs {
 
 impl OwnedArgs {
     /// Arguments from separate byte strings.
-    pub fn from_parts<T: AsRef<[u8]>>(parts: impl IntoIterator<Item = T>) -> Self {
+    pub(crate) fn from_parts<T: AsRef<[u8]>>(parts: impl IntoIterator<Item = T>) -> Self {
         let mut buf = Vec::new();
         let ranges = parts
             .into_iter()
@@ -202,13 +202,13 @@ impl OwnedArgs {
 
     /// The arguments in the form that handlers take.
     #[must_use]
-    pub fn as_args(&self) -> Args<'_> {
+    pub(crate) fn as_args(&self) -> Args<'_> {
         Args::new(&self.buf, &self.ranges)
     }
 
     /// Heap bytes held.
     #[must_use]
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         self.buf.len() + size_of_val(&*self.ranges)
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
 }
 
 /// Longest payload of a frame: the longest request or reply, and some room.
-pub const FRAME_LEN_MAX: usize = 1 << 31;
+pub(crate) const FRAME_LEN_MAX: usize = 1 << 31;
 
 /// Encodes a blocking command as a request with another timeout. `None`: for ever.
 pub(crate) fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u64>) -> Vec<u8> {

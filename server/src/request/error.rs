@@ -6,7 +6,7 @@ use rondache_store::object::WrongType;
 
 /// Why a command failed. The text starts with the error's code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CommandError {
+pub(crate) enum CommandError {
     /// The options are unknown, or contradict each other.
     #[error("ERR syntax error")]
     Syntax,
@@ -56,18 +56,18 @@ pub enum CommandError {
 
 impl CommandError {
     /// An error with the generic code `ERR`.
-    pub fn err(text: impl std::fmt::Display) -> Self {
+    pub(crate) fn err(text: impl std::fmt::Display) -> Self {
         Self::Other(Cow::Owned(format!("ERR {text}")))
     }
 
     /// An error whose text contains its own code.
-    pub const fn coded(text: &'static str) -> Self {
+    pub(crate) const fn coded(text: &'static str) -> Self {
         Self::Other(Cow::Borrowed(text))
     }
 
     /// The first word of the text, by which clients distinguish errors.
     #[must_use]
-    pub fn code(&self) -> Cow<'static, str> {
+    pub(crate) fn code(&self) -> Cow<'static, str> {
         match self {
             Self::WrongType(_) => Cow::Borrowed("WRONGTYPE"),
             Self::OutOfMemory => Cow::Borrowed("OOM"),
@@ -76,13 +76,6 @@ impl CommandError {
             Self::Other(text) => Cow::Owned(text.split([' ', '\r', '\n']).next().unwrap_or("ERR").to_owned()),
             _ => Cow::Borrowed("ERR"),
         }
-    }
-
-    /// Whether the same command may succeed later. Such an error always means that nothing was executed.
-    #[must_use]
-    pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::OutOfMemory)
-            || matches!(self.code().as_ref(), "TRYAGAIN" | "BUSY" | "LOADING" | "NOREPLICAS")
     }
 }
 
@@ -97,4 +90,4 @@ pub(crate) const WRONG_PASSWORD: CommandError =
     CommandError::coded("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// The result of a handler.
-pub type CommandResult = Result<(), CommandError>;
+pub(crate) type CommandResult = Result<(), CommandError>;

@@ -4,7 +4,7 @@ use super::error::CommandError;
 
 /// Why a remote request failed. The first word of the text is the error code that client libraries check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ForwardFailure {
+pub(crate) enum ForwardFailure {
     /// The owner could not be reached until the deadline. Nothing was executed.
     #[error("CLUSTERDOWN The node that owns this slot could not be reached in time; nothing was executed")]
     Unreachable,
@@ -40,7 +40,7 @@ pub enum ForwardFailure {
         "NOREPLICAS Not enough good replicas to write: fewer are in sync than write-acks asks for, and no other was in time; \
          nothing was executed"
     )]
-    TooFewCopies,
+    TooFewReplicas,
     /// A script holds up the owner. Nothing was executed.
     #[error(
         "BUSY The node that owns this slot is busy running a script. SCRIPT KILL or FUNCTION KILL at any node ends it"
@@ -60,10 +60,16 @@ pub enum ForwardFailure {
 impl ForwardFailure {
     /// Whether the same request may be sent again without being executed twice.
     #[must_use]
-    pub fn is_retryable(self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_retryable(self) -> bool {
         matches!(
             self,
-            Self::Unreachable | Self::BetweenOwners | Self::Down | Self::TooManyWait | Self::TooFewCopies | Self::Busy
+            Self::Unreachable
+                | Self::BetweenOwners
+                | Self::Down
+                | Self::TooManyWait
+                | Self::TooFewReplicas
+                | Self::Busy
         )
     }
 }

@@ -10,13 +10,13 @@
 //! | [`error`] | errors of commands |
 //! | [`failure`] | the errors that a client gets if no owner replied |
 
-pub mod args;
-pub mod encode;
-pub mod error;
-pub mod failure;
+pub(crate) mod args;
+pub(crate) mod encode;
+pub(crate) mod error;
+pub(crate) mod failure;
 pub(crate) mod keys;
-pub mod table;
-pub mod timeout;
+pub(crate) mod table;
+pub(crate) mod timeout;
 
 /// The version of Redis whose commands and replies this node has, for clients that ask for a version.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";

@@ -21,13 +21,13 @@ static SUBCOMMAND_COUNTERS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
 
 /// The number of counters: one per command and one per subcommand.
 #[must_use]
-pub fn counters() -> usize {
+pub(crate) fn counters() -> usize {
     SUBCOMMAND_COUNTERS.last().copied().map_or(0, usize::from)
 }
 
 /// The indexes of the counters of a command's subcommands, in their order in the command table.
 #[must_use]
-pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
+pub(crate) fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
     let at = usize::from(index);
     match SUBCOMMAND_COUNTERS.get(at..at + 2) {
         Some([first, next]) => *first..*next,
@@ -37,7 +37,7 @@ pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
 
 /// The index of a subcommand's counter, or of the command's counter if there is no such subcommand.
 #[must_use]
-pub fn subcommand_counter(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
+pub(crate) fn subcommand_counter(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
     match (spec.subcommand(name), SUBCOMMAND_COUNTERS.get(usize::from(index))) {
         (Some((place, _)), Some(first)) => first + place as u16,
         _ => index,
@@ -46,7 +46,7 @@ pub fn subcommand_counter(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
 
 /// The index of every counter, with the full name of its command, such as `config|get`. A command with subcommands has
 /// its own counter, too, for calls without a valid subcommand.
-pub fn counter_names() -> impl Iterator<Item = (usize, String)> {
+pub(crate) fn counter_names() -> impl Iterator<Item = (usize, String)> {
     let commands = command::all().enumerate().map(|(index, spec)| (index, spec.name.to_owned()));
     let subcommands = command::all()
         .flat_map(|spec| spec.subcommands.iter().map(|subcommand| format!("{}|{}", spec.name, subcommand.name)));
@@ -62,17 +62,17 @@ pub(crate) fn counter_of(index: u16, spec: &CommandSpec, args: &Args<'_>) -> u16
 
 /// A command or subcommand. Fits into one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastCommand {
+pub(crate) struct LastCommand {
     /// Index in the command table.
     pub index: u16,
     /// Index among its subcommands.
-    pub subcommand: Option<u16>,
+    pub(crate) subcommand: Option<u16>,
 }
 
 impl LastCommand {
     /// The command of a call. `index` is its index in the command table.
     #[must_use]
-    pub fn of(index: u16, args: &Args<'_>) -> Self {
+    pub(crate) fn of(index: u16, args: &Args<'_>) -> Self {
         let subcommand = command::spec(index).subcommand(args.get(1)).map(|(subcommand, _)| subcommand as u16);
         Self { index, subcommand }
     }
@@ -88,7 +88,7 @@ impl LastCommand {
 
     /// The name for CLIENT LIST, such as `get` or `client|list`.
     #[must_use]
-    pub fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         let spec = command::spec(self.index);
         match self.subcommand.and_then(|subcommand| spec.subcommands.get(usize::from(subcommand))) {
             Some(subcommand) => format!("{}|{}", spec.name, subcommand.name),

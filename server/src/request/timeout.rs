@@ -20,7 +20,7 @@ const NEGATIVE: CommandError = CommandError::coded("ERR timeout is negative");
 ///
 /// # Errors
 /// It is not a number, negative, or too large for a deadline.
-pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub(crate) fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let seconds =
         number::parse_f64(args.get(index)).ok_or(CommandError::coded("ERR timeout is not a float or out of range"))?;
     let timeout_ms = (seconds * 1000.0).ceil();
@@ -38,7 +38,7 @@ pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u
 ///
 /// # Errors
 /// It is not an integer, negative, or too large for a deadline.
-pub fn whole_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub(crate) fn whole_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let timeout_ms =
         args.integer(index).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
     with_deadline(u64::try_from(timeout_ms).map_err(|_| NEGATIVE)?, now_ms)
@@ -78,14 +78,14 @@ pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> Strin
 
 /// The reply of a blocking command whose time is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeoutReply {
+pub(crate) enum TimeoutReply {
     /// RESP2 `*-1`, RESP3 `_`.
     NullArray,
     /// RESP2 `$-1`, RESP3 `_`.
     Null,
     /// FETCH: no value, no token, and no time.
     NotFetched,
-    /// The error of a login, which was withheld.
+    /// The error of a login, which was delayed.
     WrongPassword,
     /// CLIENT KILL with an address.
     Ok,
@@ -95,7 +95,7 @@ pub enum TimeoutReply {
 
 impl TimeoutReply {
     /// Writes the reply.
-    pub fn write(self, reply: &mut ReplyWriter<'_>) {
+    pub(crate) fn write(self, reply: &mut ReplyWriter<'_>) {
         match self {
             TimeoutReply::NullArray => reply.null_array(),
             TimeoutReply::Null => reply.null(),

@@ -33,7 +33,7 @@ const REST: Duration = Duration::from_millis(1);
 const LONG_REST: Duration = Duration::from_millis(10);
 
 /// Runs the sweep until the node shuts down.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -132,19 +132,19 @@ impl Seat {
         self.parser.restart();
         worker.runner.tools.scratch.clear();
         let (session, parser, reply, mut from) = (&mut self.session, &mut self.parser, &mut self.reply, 0);
-        let (end, went_elsewhere) = if node.cluster.routing.is_clustered() {
+        let (end, was_remote) = if node.cluster.routing.is_clustered() {
             let mut remote = worker.links.lend();
             let input = Input { parser, buf: request, from: &mut from };
             let end = worker.runner.run(node, session, input, reply, BatchMode::Collect(&mut *remote));
-            let went_elsewhere = !remote.is_empty();
+            let was_remote = !remote.is_empty();
             worker.links.give_back(remote);
-            (end, went_elsewhere)
+            (end, was_remote)
         } else {
             let input = Input { parser, buf: request, from: &mut from };
             (worker.runner.run(node, session, input, reply, BatchMode::Alone), false)
         };
         node.hub.tracking.flush();
-        let is_whole = from == request.len() && !went_elsewhere;
+        let is_whole = from == request.len() && !was_remote;
         (!matches!(end, BatchEnd::Close) || session.modes.closes)
             .then_some(is_whole && matches!(end, BatchEnd::Drained | BatchEnd::Flush))
     }

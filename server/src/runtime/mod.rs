@@ -14,14 +14,14 @@
 //! | [`local`] | requests of a service that embeds the node |
 
 mod advertise;
-pub mod cluster;
 pub(crate) mod evicting;
-pub mod expiring;
+pub(crate) mod expiring;
 pub mod limits;
-pub mod local;
-pub mod periodic;
-pub mod reload;
+pub(crate) mod local;
+pub(crate) mod member;
+pub(crate) mod periodic;
+pub(crate) mod reload;
 mod sockets;
 pub mod start;
 pub mod systemd;
-pub mod topology_push;
+pub(crate) mod topology_push;

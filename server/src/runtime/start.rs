@@ -1,7 +1,7 @@
 //! Start and end of a node.
 //!
 //! ```text
-//! start: bind ─► workers (data plane) ─► control thread: accepts, keeps house, applies settings, admin HTTP, certificates
+//! start: bind ─► workers (storage) ─► control thread: accepts, keeps house, applies settings, admin HTTP, certificates
 //! end:   shutdown ─► control stops accepting; the workers' connections send their remaining replies, and end
 //! ```
 
@@ -19,10 +19,9 @@ use rustix::fs::Access;
 use tokio::task::JoinSet;
 
 use super::{
-    advertise,
-    cluster::{self, saved_catalog::CatalogFile},
-    evicting, expiring, limits,
+    advertise, evicting, expiring, limits,
     local::LocalNode,
+    member::{self, saved_catalog::CatalogFile},
     periodic,
     sockets::Sockets,
     topology_push,
@@ -146,7 +145,6 @@ pub struct RunningNode {
     node: Arc<Node>,
     plain: ClientPorts,
     tls: ClientPorts,
-    admin_addrs: Vec<SocketAddr>,
     workers: Workers,
     threads: Vec<thread::JoinHandle<()>>,
 }
@@ -181,7 +179,7 @@ impl Node {
         node.apply_settings();
         let settings = node.settings.load();
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
-        threads.extend(cluster::start(&node, &workers, bus, seeds, saved).map_err(|error| {
+        threads.extend(member::start(&node, &workers, bus, seeds, saved).map_err(|error| {
             // The workers are already running.
             node.shutdown.cancel();
             StartError::Thread(error)
@@ -194,7 +192,7 @@ impl Node {
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
-        Ok(RunningNode { node, plain, tls, admin_addrs: settings.admin_addrs(), workers, threads })
+        Ok(RunningNode { node, plain, tls, workers, threads })
     }
 }
 
@@ -238,22 +236,10 @@ impl RunningNode {
         &self.plain.redirect
     }
 
-    /// All addresses at which cluster clients without TLS read from replicas.
-    #[must_use]
-    pub fn replica_addrs(&self) -> &[SocketAddr] {
-        &self.plain.replica
-    }
-
     /// All addresses for clients with TLS.
     #[must_use]
     pub fn tls_ports(&self) -> &ClientPorts {
         &self.tls
-    }
-
-    /// All addresses of the admin HTTP server.
-    #[must_use]
-    pub fn admin_addrs(&self) -> &[SocketAddr] {
-        &self.admin_addrs
     }
 
     /// Stops the node. It first hands its slots to other nodes, if there are any. Then it accepts no more connections,

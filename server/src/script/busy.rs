@@ -4,7 +4,7 @@
 //! get a BUSY error instead of waiting. The script can be killed as long as it has not written anything.
 //!
 //! In a cluster, the request to kill it may wait on a link of the very worker that runs the script. So the entry node
-//! also sends it through the control plane, which has threads of its own. A script that cannot be killed makes its node
+//! also sends it through the cluster layer, which has threads of its own. A script that cannot be killed makes its node
 //! count as stalled, so that the other members take its slots over.
 
 use std::{
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::{args::OwnedArgs, error::CommandError};
 
-/// How long after a kill through the control plane its request may still arrive.
+/// How long after a kill through the cluster layer its request may still arrive.
 const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// A script or a function.
@@ -74,7 +74,7 @@ pub(crate) struct Busy {
     /// The length of `list`. It is read before every command, so it needs no lock.
     len: AtomicUsize,
     list: Mutex<Vec<Arc<Overdue>>>,
-    /// The last kill through the control plane, until its request arrives. Lock order: after `list`.
+    /// The last kill through the cluster layer, until its request arrives. Lock order: after `list`.
     killed_ahead: Mutex<Option<(Kind, Instant)>>,
 }
 
@@ -119,7 +119,7 @@ impl Busy {
         self.list.lock().first().cloned()
     }
 
-    /// As [`Busy::kill`], for a message of the control plane. The request that follows it reports the success.
+    /// As [`Busy::kill`], for a message of the cluster layer. The request that follows it reports the success.
     pub(crate) fn kill_ahead(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {

@@ -12,7 +12,7 @@ use super::{execute::Executor, place::Place};
 use crate::{
     clients::session::Session,
     config::settings::Settings,
-    node::{Node, withheld::Withheld},
+    node::{Node, unacked::UnackedWrite},
     request::{
         args::Args,
         error::CommandError,
@@ -61,11 +61,11 @@ impl Executor<'_, '_> {
         let (mut fewest, mut is_full) = (wanted, false);
         let slots = slots_of(db, spec, args, |slot| {
             if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
-                let copies = self.ks.listed_replicas(slot);
-                if copies < wanted {
+                let replicas = self.ks.listed_replicas(slot);
+                if replicas < wanted {
                     awaited.insert(slot);
                 }
-                fewest = fewest.min(copies);
+                fewest = fewest.min(replicas);
                 is_full |= self.ks.has_full_replica(slot);
             }
         });
@@ -90,11 +90,11 @@ impl Executor<'_, '_> {
         let awaited = &self.node.cluster.awaited;
         let (mut lacking, mut fewest) = (Vec::new(), wanted);
         self.ks.for_each_slot(|shard, slot| {
-            let copies = shard.listed_replicas(slot);
-            if copies < wanted {
+            let replicas = shard.listed_replicas(slot);
+            if replicas < wanted {
                 lacking.push(slot);
             }
-            fewest = fewest.min(copies);
+            fewest = fewest.min(replicas);
         });
         lacking.iter().for_each(|slot| awaited.insert(*slot));
         match lacking.is_empty() {
@@ -113,7 +113,7 @@ impl Executor<'_, '_> {
     /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. `invalidates`: also
     /// with `write-acks 0`, for the slots that have a replica.
     #[cold]
-    pub(super) fn withhold_flush(&mut self, reply: Range<usize>, invalidates: bool) {
+    pub(super) fn await_acks_of_flush(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
         if wanted == 0 && !invalidates {
             return;
@@ -123,7 +123,7 @@ impl Executor<'_, '_> {
             slots.push((Written { slot, at: shard.position(slot) }, shard.replica_places(slot)));
         });
         let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
-        self.scratch.withheld.append(&mut Withheld::grouped(slots, wanted.max(1), &reply, nth));
+        self.scratch.unacked.append(&mut UnackedWrite::grouped(slots, wanted.max(1), &reply, nth));
     }
 
     /// Whether the last command has deleted or replaced a key that the shield protects. Its reply waits for a replica
@@ -140,7 +140,7 @@ impl Executor<'_, '_> {
         true
     }
 
-    /// Gives each slot that the last writes left unchanged an effect for [`Executor::withhold`] to wait for. A DEL may find
+    /// Gives each slot that the last writes left unchanged an effect for [`Executor::await_acks`] to wait for. A DEL may find
     /// nothing because of a write that no replica has yet, or because this node has lost the slot without knowing it.
     #[cold]
     pub(super) fn confirm_unchanged<'a>(
@@ -166,13 +166,13 @@ impl Executor<'_, '_> {
     /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. `invalidates`: see
     /// [`Executor::invalidates`].
     #[cold]
-    pub(super) fn withhold(&mut self, reply: Range<usize>, invalidates: bool) {
+    pub(super) fn await_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
-        let withheld = &mut self.scratch.withheld;
+        let unacked = &mut self.scratch.unacked;
         self.ks.take_written_to(|written, replicas| {
             if wanted > 0 || invalidates && !replicas.is_empty() {
-                withheld.push(Withheld {
+                unacked.push(UnackedWrite {
                     written,
                     others: Vec::new(),
                     replicas,
@@ -195,7 +195,7 @@ impl Executor<'_, '_> {
         self.ks.note_rewritten(slot);
         self.note_written(session);
         if self.terms.guards_writes {
-            self.withhold(from..out.len(), false);
+            self.await_acks(from..out.len(), false);
         }
     }
 }

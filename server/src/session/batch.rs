@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// The largest number of requests in a batch.
-pub const BATCH_LEN_MAX: usize = 64;
+pub(crate) const BATCH_LEN_MAX: usize = 64;
 
 /// The largest number of keys that are prefetched for commands with several keys. More would evict each other from the
 /// processor's cache.
@@ -52,11 +52,11 @@ const PREFETCHED_KEYS_MAX: usize = 1024;
 const PLANNED_ARGS_MAX: usize = 4096;
 
 /// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
-pub const REPLY_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const REPLY_BYTES_MAX: usize = 256 * 1024;
 
 /// Why a batch ended.
 #[derive(Debug)]
-pub enum BatchEnd {
+pub(crate) enum BatchEnd {
     /// All complete requests were executed. More bytes are needed.
     Drained,
     /// The replies, also those of other nodes, must be sent before the next requests.
@@ -71,7 +71,7 @@ pub enum BatchEnd {
 
 /// What the next command of a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delay {
+pub(crate) enum Delay {
     /// The replies of the earlier requests: it must be alone in its batch.
     Replies,
     /// The end of CLIENT PAUSE.
@@ -117,7 +117,7 @@ const UNKNOWN: u16 = u16::MAX;
 
 /// The buffers of a batch, which all connections of a worker share.
 #[derive(Default)]
-pub struct Batch {
+pub(crate) struct Batch {
     args: Vec<ArgRange>,
     requests: Vec<Parsed>,
     /// The keys of requests with several keys.
@@ -383,7 +383,7 @@ fn run_one(
             let status = match outcome {
                 Outcome::Remote(detour) => {
                     executor.refuse(detour.place);
-                    if detour.lacks_replicas { Status::TooFewCopies } else { Status::NotMine }
+                    if detour.lacks_replicas { Status::TooFewReplicas } else { Status::NotMine }
                 }
                 Outcome::Pending => Status::Pending,
                 Outcome::Unknown => Status::Unknown,
@@ -543,10 +543,10 @@ impl Runner {
         let terms = &mut executor.terms;
         (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
         terms.guards_writes = super::acks::must_guard_writes(node, settings);
-        terms.reads_replicas = mode.reads_copies(settings.cluster.read_from);
+        terms.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
         if node.pause.holds_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-            terms.role = ExpiryRole::Copy;
+            terms.role = ExpiryRole::Replica;
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
         let batch = &mut self.batch;
@@ -609,11 +609,11 @@ impl BatchMode<'_> {
 
     /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, for another
     /// node its request.
-    pub(crate) fn reads_copies(&self, read_from: ReadFrom) -> bool {
+    pub(crate) fn reads_replicas(&self, read_from: ReadFrom) -> bool {
         match self {
             Self::Alone => false,
             Self::Collect(_) => read_from != ReadFrom::Owner,
-            Self::Serve(served) => served.reads_copy,
+            Self::Serve(served) => served.reads_replica,
         }
     }
 

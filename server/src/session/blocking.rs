@@ -193,12 +193,12 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
         (Ok(()), None) => {
             // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does
             // not.
-            let own = executor.scratch.withheld.len();
+            let own = executor.scratch.unacked.len();
             let written = executor.ks.written().to_vec();
             if executor.terms.guards_writes {
-                executor.withhold(0..reply.len(), false);
+                executor.await_acks(0..reply.len(), false);
             }
-            Served::Answered(Answer { reply, withheld: executor.scratch.withheld.split_off(own), written })
+            Served::Answered(Answer { reply, unacked: executor.scratch.unacked.split_off(own), written })
         }
         (Err(error), _) => {
             executor.stats.count_failure(command.index, &error);

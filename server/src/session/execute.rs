@@ -33,7 +33,7 @@ use crate::{
         unknown_command,
     },
     config::settings::Settings,
-    node::{Node, blocked::Blocked, withheld::Withheld},
+    node::{Node, blocked::Blocked, unacked::UnackedWrite},
     report::stats::WorkerStats,
     request::{
         args::Args,
@@ -134,7 +134,7 @@ pub(crate) struct Scratch {
     /// Slots for which an earlier request of the batch waits for another node. Later requests for them must wait, too.
     pub(crate) refused: SlotSet,
     /// Writes that replicas must acknowledge before the replies are sent.
-    pub(crate) withheld: Vec<Withheld>,
+    pub(crate) unacked: Vec<UnackedWrite>,
     /// The slots that another node's requests have written to, with their positions.
     pub(crate) written: Vec<Written>,
 }
@@ -143,7 +143,7 @@ impl Scratch {
     /// Removes what the last batch has left.
     pub(crate) fn clear(&mut self) {
         self.refused.clear();
-        self.withheld.clear();
+        self.unacked.clear();
         self.written.clear();
     }
 }
@@ -193,11 +193,11 @@ impl<'e, 's> Executor<'e, 's> {
     pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
         if !session.is_plain && !matches!(outcome, Outcome::Paused | Outcome::Pending) {
-            let goes_elsewhere = matches!(outcome, Outcome::Remote(_));
-            if goes_elsewhere {
-                self.remember_elsewhere(session, planned);
+            let is_remote = matches!(outcome, Outcome::Remote(_));
+            if is_remote {
+                self.remember_remote_reads(session, planned);
             }
-            settle(session, planned, goes_elsewhere, out);
+            settle(session, planned, is_remote, out);
         }
         outcome
     }
@@ -278,7 +278,8 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         let is_redirected = session.is_redirected(&self.node.store);
-        let reads_replica = self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_copies(session);
+        let reads_replica =
+            self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_replicas(session);
         let remote = |place| Ok(Some(Outcome::Remote(Detour { place, reads_replica, lacks_replicas: false })));
         // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
         let is_routed = !is_redirected || spec.waits_for_replicas();
@@ -328,7 +329,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Lets the running command hide expired keys instead of deleting them.
     pub(super) fn read_as_replica(&mut self) {
-        self.ks.begin(Circumstances { role: ExpiryRole::Copy, ..*self.ks.circumstances() });
+        self.ks.begin(Circumstances { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
     }
 
     /// See [`Keyspace::remember_unchanged`].
@@ -411,8 +412,8 @@ impl<'e, 's> Executor<'e, 's> {
                     self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
                 }
                 match self.empties_all_slots(spec) {
-                    true => self.withhold_flush(reply_from..out.len(), invalidates),
-                    false => self.withhold(reply_from..out.len(), invalidates),
+                    true => self.await_acks_of_flush(reply_from..out.len(), invalidates),
+                    false => self.await_acks(reply_from..out.len(), invalidates),
                 }
             }
         }
@@ -583,7 +584,7 @@ impl<'e, 's> Executor<'e, 's> {
         if take_silence(session) {
             self.take_back(reply_from, out);
             // Such a reply is empty while it waits for replicas, and no error may replace it.
-            let of_it = self.scratch.withheld.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
+            let of_it = self.scratch.unacked.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
             of_it.for_each(|write| write.reply = reply_from..reply_from);
         }
     }
@@ -605,7 +606,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Records the keys that the client is going to read at other nodes, before the request is sent.
     #[cold]
-    fn remember_elsewhere(&self, session: &Session, planned: &Planned<'_>) {
+    fn remember_remote_reads(&self, session: &Session, planned: &Planned<'_>) {
         let Some(command) = planned.index.and_then(registry::by_index) else { return };
         remember_keys(self.node, session, command.spec, &planned.args);
         for (spec, args) in session.transaction.iter().flat_map(|transaction| transaction.specs()) {
@@ -666,18 +667,18 @@ fn reads_only(spec: &CommandSpec) -> bool {
 
 /// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
 /// invalidations and watches are only correct for values that were read from the owner.
-fn may_read_copies(session: &Session) -> bool {
+fn may_read_replicas(session: &Session) -> bool {
     session.pushes.tracking.is_none() && session.watch.is_none() && session.remote.watched == Slots::None
 }
 
 /// The steps after a command of a connection with special state.
 #[cold]
-fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, out: &mut Vec<u8>) {
+fn settle(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
     let configures =
         |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
     // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
     if session.transaction.is_none()
-        && !goes_elsewhere
+        && !is_remote
         && let Some(tracking) = &mut session.pushes.tracking
         && !planned.index.is_some_and(configures)
     {
@@ -685,7 +686,7 @@ fn settle(session: &mut Session, planned: &Planned<'_>, goes_elsewhere: bool, ou
     }
     // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
     // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
-    if !goes_elsewhere && !session.caller.is_node() && session.client.mailbox.is_filled() {
+    if !is_remote && !session.caller.is_node() && session.client.mailbox.is_filled() {
         session.client.mailbox.take(out);
     }
 }
@@ -722,7 +723,7 @@ pub(crate) struct Served {
     pub(crate) is_retry: bool,
     pub(crate) age_ms: u32,
     /// Whether this node may execute them on its replica.
-    pub(crate) reads_copy: bool,
+    pub(crate) reads_replica: bool,
     /// The client that reads, for the shield.
     pub(crate) reader: ReadingClient,
     /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
@@ -741,7 +742,7 @@ impl Served {
             is_unit: manner.is_unit,
             is_retry: manner.is_retry,
             age_ms: manner.age_ms,
-            reads_copy: manner.reads_copy,
+            reads_replica: manner.reads_replica,
             reader: ReadingClient { id, patience: manner.patience, waited_ms: manner.age_ms },
             full_at,
         }

@@ -132,12 +132,12 @@ impl Harness {
     }
 
     /// Applies the effects since the last call to another node, as a replica.
-    pub(crate) fn replicate_to(&self, copy: &mut Harness) {
-        copy.role = ExpiryRole::Copy;
+    pub(crate) fn replicate_to(&self, replica: &mut Harness) {
+        replica.role = ExpiryRole::Replica;
         for effect in self.tap.drain() {
-            copy.session.db = effect.db;
+            replica.session.db = effect.db;
             let words: Vec<&[u8]> = effect.args.iter().map(|arg| &**arg).collect();
-            let reply = copy.run_words(&words);
+            let reply = replica.run_words(&words);
             assert!(!reply.starts_with(b"-"), "{}: {}", show(&effect), reply.escape_ascii());
         }
     }

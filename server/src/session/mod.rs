@@ -15,13 +15,13 @@
 //! Requests for other nodes go on in [`remote`](crate::remote).
 
 pub(crate) mod acks;
-pub mod batch;
-pub mod blocking;
+pub(crate) mod batch;
+pub(crate) mod blocking;
 mod checks;
-pub mod execute;
+pub(crate) mod execute;
 mod foreign;
 #[cfg(test)]
 pub(crate) mod harness;
-pub mod place;
+pub(crate) mod place;
 pub(crate) mod redirect;
-pub mod transaction;
+pub(crate) mod transaction;

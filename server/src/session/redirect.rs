@@ -35,11 +35,11 @@ pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 
 /// The treatment of a command on the redirect port and the replica port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Treatment {
     /// Execute it here: this node owns the slot, or there is no key.
     Here,
     /// Execute it on this node's replica: it only reads, and the client has sent READONLY.
-    OnCopy,
+    OnReplica,
     /// Let it wait, or forward it: the slot has no owner yet or has just moved, or it is a read at the replica port and
     /// this node has no replica.
     Proxied(u16),
@@ -48,22 +48,22 @@ pub(crate) enum Place {
 }
 
 /// Where a command runs whose keys are all in `slot`.
-pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> Place {
+pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> Treatment {
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
         Route::Mine if session.caller.is_on_replica_port() && !reads => {
-            return Place::Refused(moved_to_own_port(node, session, slot));
+            return Treatment::Refused(moved_to_own_port(node, session, slot));
         }
-        Route::Mine => return Place::Here,
-        Route::Parked | Route::Down => return Place::Proxied(slot),
+        Route::Mine => return Treatment::Here,
+        Route::Parked | Route::Down => return Treatment::Proxied(slot),
         Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
         // Only the owner wakes clients that wait for a key.
-        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Place::OnCopy,
-        Route::Peer(_) if session.caller.is_on_replica_port() => return Place::Proxied(slot),
+        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Treatment::OnReplica,
+        Route::Peer(_) if session.caller.is_on_replica_port() => return Treatment::Proxied(slot),
         Route::Peer(_) => {}
     }
-    moved(node, session, slot).map_or(Place::Proxied(slot), Place::Refused)
+    moved(node, session, slot).map_or(Treatment::Proxied(slot), Treatment::Refused)
 }
 
 /// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
@@ -128,14 +128,14 @@ impl Executor<'_, '_> {
         let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
         match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
             // An earlier request of the batch waits for the slot's owner, and must be executed first.
-            Place::Here | Place::OnCopy if self.scratch.refused.contains(slot) => Ok(Some(slot)),
-            Place::Here => Ok(None),
-            Place::OnCopy => {
+            Treatment::Here | Treatment::OnReplica if self.scratch.refused.contains(slot) => Ok(Some(slot)),
+            Treatment::Here => Ok(None),
+            Treatment::OnReplica => {
                 self.read_as_replica();
                 Ok(None)
             }
-            Place::Proxied(slot) => Ok(Some(slot)),
-            Place::Refused(error) => Err(error),
+            Treatment::Proxied(slot) => Ok(Some(slot)),
+            Treatment::Refused(error) => Err(error),
         }
     }
 
@@ -157,12 +157,12 @@ impl Executor<'_, '_> {
         let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
         match place_of(self.node, session, flags, slot) {
-            Place::Here => Ok(ExpiryRole::Owner),
-            Place::OnCopy => Ok(ExpiryRole::Copy),
-            Place::Proxied(slot) => {
+            Treatment::Here => Ok(ExpiryRole::Owner),
+            Treatment::OnReplica => Ok(ExpiryRole::Replica),
+            Treatment::Proxied(slot) => {
                 Err(moved(self.node, session, slot).unwrap_or_else(|| why_proxied(self.node, slot)))
             }
-            Place::Refused(error) => Err(error),
+            Treatment::Refused(error) => Err(error),
         }
     }
 }
@@ -192,7 +192,7 @@ mod tests {
 
     /// A connection at the redirect port of a node that shares the slots with one other node. The other node owns the
     /// slot of `theirs`.
-    fn sharing(theirs: &str, is_copy: bool) -> Harness {
+    fn sharing(theirs: &str, is_replica: bool) -> Harness {
         let harness = Harness::redirecting();
         let at = |port| ([127, 0, 0, 1], port).into();
         let peer = Peer {
@@ -209,7 +209,7 @@ mod tests {
         };
         let routing = &harness.node().cluster.routing;
         let index = routing.put_peer(peer).unwrap();
-        routing.set(slot_of(theirs.as_bytes()), Route::Peer(index), is_copy);
+        routing.set(slot_of(theirs.as_bytes()), Route::Peer(index), is_replica);
         routing.set_clustered(true);
         harness
     }

@@ -141,7 +141,7 @@ impl Executor<'_, '_> {
         }
         if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
-            if self.check_redirect_queued(session, queued)? == ExpiryRole::Copy {
+            if self.check_redirect_queued(session, queued)? == ExpiryRole::Replica {
                 self.read_as_replica();
             }
         }
@@ -212,7 +212,7 @@ impl Executor<'_, '_> {
         if is_guarded || invalidates {
             let writes = commands.iter().filter(|queued| queued.has(Flags::WRITE));
             self.confirm_unchanged(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
-            self.withhold(reply_from..out.len(), invalidates);
+            self.await_acks(reply_from..out.len(), invalidates);
         }
         Ok(Outcome::Done)
     }

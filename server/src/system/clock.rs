@@ -4,7 +4,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// The Unix time in ms.
 #[must_use]
-pub fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     #[cfg(test)]
     if let Some(times) = simulated::times() {
         return times.unix_ms;
@@ -14,13 +14,13 @@ pub fn unix_ms() -> u64 {
 
 /// The Unix time in µs.
 #[must_use]
-pub fn unix_us() -> u64 {
+pub(crate) fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
 /// Milliseconds since the machine started. This clock cannot be set, and it also counts while the machine sleeps.
 #[must_use]
-pub fn boot_ms() -> u64 {
+pub(crate) fn boot_ms() -> u64 {
     #[cfg(test)]
     if let Some(times) = simulated::times() {
         return times.boot_ms;
@@ -31,7 +31,7 @@ pub fn boot_ms() -> u64 {
 
 /// [`Instant::now`] for code that the simulation runs.
 #[must_use]
-pub fn instant() -> Instant {
+pub(crate) fn instant() -> Instant {
     #[cfg(test)]
     if let Some(times) = simulated::times() {
         return simulated::instant_at(times.boot_ms);

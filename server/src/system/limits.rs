@@ -9,19 +9,19 @@ const FILES_OF_MACOS: u64 = 10_240;
 
 /// The largest number of open files.
 #[must_use]
-pub fn files() -> usize {
+pub(crate) fn files() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 /// The number of open files beyond which clients are refused. The rest is for other nodes and the admin port.
 #[must_use]
-pub fn files_for_clients() -> usize {
+pub(crate) fn files_for_clients() -> usize {
     let files = files();
     files - (files / 4).min(FILES_RESERVED_MAX)
 }
 
 /// Raises the limit of open files to the hard limit. If that fails, it stays as it is.
-pub fn raise_files() {
+pub(crate) fn raise_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
     let _ = raise(maximum).or_else(|_| raise(current.map(|files| files.max(FILES_OF_MACOS))));

@@ -8,6 +8,6 @@
 //!
 //! Connections between nodes do not use TLS: see [`bus`](crate::cluster::bus).
 
-pub mod certificates;
+pub(crate) mod certificates;
 mod ciphers;
-pub mod current;
+pub(crate) mod current;

@@ -83,7 +83,7 @@ impl Sweeper {
             slots.recent.trim(retention);
             slots.trim_changes(limits);
         }
-        if ks.circumstances.role == ExpiryRole::Copy || ks.shard(self.shard).owned_slots().is_empty() {
+        if ks.circumstances.role == ExpiryRole::Replica || ks.shard(self.shard).owned_slots().is_empty() {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
@@ -330,7 +330,7 @@ mod tests {
         let mut ks = keyspace(&store, 1000);
         put(&mut ks, "a", 1001);
         ks.circumstances.now_ms = 2000;
-        ks.circumstances.role = ExpiryRole::Copy;
+        ks.circumstances.role = ExpiryRole::Replica;
         round(&mut Sweeper::default(), &mut ks);
         assert_eq!(ks.len(), 1);
     }

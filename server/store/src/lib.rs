@@ -77,7 +77,7 @@ pub struct Store {
     stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
-    wide_shards: shield::loads::WideShards,
+    wide_shards: shield::records::WideShards,
     invalidated: shield::prefixes::InvalidatedPrefixes,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
@@ -101,7 +101,7 @@ impl Store {
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
             invalidated: Default::default(),
-            wide_shards: shield::loads::WideShards::default(),
+            wide_shards: shield::records::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
             changes: Default::default(),

@@ -15,8 +15,8 @@ use super::{
     key::Key,
     object::Object,
     replicate::{ShardSlots, Slots, SlotsHint},
-    shield::loads::Loads,
-    table::{Place, Table, TableHint},
+    shield::records::Records,
+    table::{Location, Table, TableHint},
     waiters::{Waiters, WatchFlag},
 };
 use crate::types::hashing::KeyedMap;
@@ -200,7 +200,7 @@ pub struct Shard {
     /// The position of eviction's hand.
     pub(crate) hand: Hand,
     /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
-    pub(crate) loads: Option<Box<Loads>>,
+    pub(crate) loads: Option<Box<Records>>,
 }
 
 impl Shard {
@@ -261,7 +261,7 @@ impl Shard {
     }
 
     /// Finds a key of the small queue by the part of its hash that the queue's records contain.
-    pub(crate) fn find_small(&self, partial_hash: u64) -> Option<(usize, Place)> {
+    pub(crate) fn find_small(&self, partial_hash: u64) -> Option<(usize, Location)> {
         (0..self.db_count())
             .find_map(|db| Some((db, self.db(db)?.table.find_marked(partial_hash, super::bucket::META_SMALL)?)))
     }

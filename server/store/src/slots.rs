@@ -38,7 +38,7 @@ impl Keyspace<'_> {
     /// Deletes no expired keys, because this node may be a replica.
     fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
         let database = self.database();
-        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Copy);
+        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);
         self.for_each_entry_of_shard(shard, |entry| visit(database.slot_of(entry.key()), entry.key()));
         self.circumstances.role = role;
     }

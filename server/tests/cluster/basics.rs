@@ -1,6 +1,6 @@
 //! Any node serves any key.
 
-use rondache_server::cluster::routing::Route;
+use rondache_server::testing::Route;
 
 use super::{formed::Formed, support::Cluster};
 

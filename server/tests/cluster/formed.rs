@@ -6,7 +6,7 @@ use std::{
 };
 
 use rondache_protocol::slot::{SLOTS, slot_of};
-use rondache_server::{cluster::routing::Route, config::settings::Settings, node::Node, runtime::start::RunningNode};
+use rondache_server::{Node, RunningNode, Settings, testing::Route};
 use rondache_test_kit::wire::Wire;
 
 use super::support::settings;
@@ -28,14 +28,14 @@ impl Formed {
     /// Starts nodes with one replica per slot, and waits until every slot has it and none moves any more.
     pub(crate) fn start(count: usize, change: impl Fn(&mut Settings)) -> Self {
         let formed = Self::launch(count, change);
-        formed.wait_until("every node owns slots, and every slot has a copy", |formed| {
+        formed.wait_until("every node owns slots, and every slot has a replica", |formed| {
             let slots = || 0..SLOTS;
             let owns = |at| slots().filter(|slot| formed.owner(*slot) == Some(at)).count();
             let fair = usize::from(SLOTS) / count;
             let statuses = || formed.nodes.iter().map(|running| running.node().cluster_status());
             statuses().all(|status| status.is_settled && status.live_members as usize == count)
                 && (0..count).all(|at| owns(at) * 2 > fair)
-                && slots().all(|slot| formed.owner(slot).is_some() && formed.copy(slot).is_some())
+                && slots().all(|slot| formed.owner(slot).is_some() && formed.replica(slot).is_some())
         });
         formed
     }
@@ -86,15 +86,15 @@ impl Formed {
     }
 
     /// A node with a replica of a slot that is in sync.
-    pub(crate) fn copy(&self, slot: u16) -> Option<usize> {
+    pub(crate) fn replica(&self, slot: u16) -> Option<usize> {
         self.nodes.iter().position(|node| node.node().cluster.routing.is_replica(slot))
     }
 
     /// A key that one node owns and another replicates.
-    pub(crate) fn key_with(&self, owner: usize, copy: usize) -> String {
+    pub(crate) fn key_with(&self, owner: usize, replica: usize) -> String {
         let fits = |key: &String| {
             let slot = slot_of(key.as_bytes());
-            self.owner(slot) == Some(owner) && self.copy(slot) == Some(copy)
+            self.owner(slot) == Some(owner) && self.replica(slot) == Some(replica)
         };
         (0..100_000).map(|number| format!("key:{number}")).find(fits).expect("such a key is among so many")
     }

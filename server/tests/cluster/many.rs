@@ -6,7 +6,7 @@ use std::{
 };
 
 use rondache_protocol::slot::slot_of;
-use rondache_server::cluster::routing::Route;
+use rondache_server::testing::Route;
 use rondache_test_kit::wire::Wire;
 
 use super::support::Cluster;

@@ -1,6 +1,6 @@
 //! Messages reach the subscribers of every node.
 
-use rondache_server::config::settings::Settings;
+use rondache_server::Settings;
 use rondache_store::observer::EventClass;
 use rondache_test_kit::wire::Wire;
 

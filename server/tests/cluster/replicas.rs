@@ -3,7 +3,7 @@
 
 use super::formed::Formed;
 
-fn with_acks(settings: &mut rondache_server::config::settings::Settings) {
+fn with_acks(settings: &mut rondache_server::Settings) {
     settings.cluster.write_acks = 1;
 }
 
@@ -15,8 +15,8 @@ fn acknowledged_write_is_on_the_replica_through_any_node() {
         let key = format!("w{number}");
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         formed.connect(at).call(&format!("SET {key} v{number}"), "+OK\r\n");
-        let copy = formed.copy(slot).expect("the slot has a copy");
-        let mut reader = formed.connect_redirecting(copy);
+        let replica = formed.replica(slot).expect("the slot has a replica");
+        let mut reader = formed.connect_redirecting(replica);
         reader.call("READONLY", "+OK\r\n");
         let value = format!("v{number}");
         reader.call(&format!("GET {key}"), &format!("${}\r\n{value}\r\n", value.len()));
@@ -116,7 +116,7 @@ fn write_waits_for_the_replacement_of_a_dead_replica() {
     clients[0].call(&format!("WATCH {watched}"), "+OK\r\n");
     // This node stops at once, without handing its slots over.
     formed.nodes[2].node().shutdown.cancel();
-    formed.wait_until("its copies are missed", |formed| {
+    formed.wait_until("its replicas are missed", |formed| {
         let routing = &formed.nodes[0].node().cluster.routing;
         routing.peers().iter().any(|peer| peer.is_dead)
     });
@@ -165,8 +165,8 @@ fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
         let keys = [formed.key_with(0, 1), formed.key_with(1, 0)];
         keys.iter().for_each(|key| client.call(&format!("SET {key} 1"), "+OK\r\n"));
         client.call(flush, "+OK\r\n");
-        for (copy, key) in [1, 0].into_iter().zip(&keys) {
-            let mut reader = formed.connect_redirecting(copy);
+        for (replica, key) in [1, 0].into_iter().zip(&keys) {
+            let mut reader = formed.connect_redirecting(replica);
             reader.call("READONLY", "+OK\r\n");
             reader.call(&format!("GET {key}"), "$-1\r\n");
         }
@@ -189,7 +189,7 @@ fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
 #[test]
 fn without_a_quorum_writes_are_refused_and_reads_served() {
     let formed = Formed::start(2, |settings| {
-        settings.cluster.partition_policy = rondache_server::config::cluster::PartitionPolicy::Majority;
+        settings.cluster.partition_policy = rondache_server::PartitionPolicy::Majority;
     });
     let key = formed.key_with(0, 1);
     let mut client = formed.connect(0);
@@ -212,7 +212,7 @@ fn read_from_makes_the_main_port_read_replicas() {
     let hits = || formed.nodes[1].node().stats.sum(|worker| worker.hits.get());
     let before = hits();
     client.call(&format!("GET {key}"), "$1\r\n1\r\n");
-    assert_eq!(hits(), before + 1, "the copy itself answered");
+    assert_eq!(hits(), before + 1, "the replica itself answered");
     // In one pipeline, a read sees the write before it.
     client.send_all(&[&format!("SET {key} 2"), &format!("GET {key}")]);
     client.expect("+OK\r\n$1\r\n2\r\n");
@@ -225,11 +225,11 @@ fn read_from_makes_the_main_port_read_replicas() {
 fn replica_on_another_node_is_read_unless_the_client_watches() {
     let formed = Formed::start(3, |settings| {
         with_acks(settings);
-        settings.cluster.read_from = rondache_server::config::cluster::ReadFrom::Replica;
+        settings.cluster.read_from = rondache_server::ReadFrom::Replica;
     });
     let key = formed.key_with(0, 1);
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
-    formed.wait_until("the copy is chosen", |formed| {
+    formed.wait_until("the replica is chosen", |formed| {
         let cluster = &formed.nodes[2].node().cluster;
         let chosen = cluster.read_routes.peer(slot).and_then(|peer| cluster.routing.peer(peer));
         chosen.is_some_and(|peer| peer.identity == formed.nodes[1].node().cluster.identity)
@@ -240,7 +240,7 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
     let before = (hits(0), hits(1));
     client.call(&format!("GET {key}"), "$1\r\n1\r\n");
     client.call(&format!("MGET {key} {key}"), "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
-    assert_eq!((hits(0), hits(1)), (before.0, before.1 + 3), "the copy answered");
+    assert_eq!((hits(0), hits(1)), (before.0, before.1 + 3), "the replica answered");
     // Reads and writes of a pipeline keep their order, although they go to different nodes.
     let lines = [format!("GET {key}"), format!("INCR {key}"), format!("GET {key}"), format!("INCR {key}")];
     client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());

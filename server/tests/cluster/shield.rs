@@ -1,13 +1,13 @@
 //! Protected keys through any node.
 
 use rondache_protocol::slot::slot_of;
-use rondache_server::config::{parameters, settings::Settings};
+use rondache_server::{Settings, testing::parameter};
 
 use super::{formed::Formed, support::Cluster};
 
 /// Protects the keys of these tests. Waits are much longer than the tests.
 fn protect(settings: &mut Settings) {
-    let rules = parameters::lookup("shield-rules").expect("a setting");
+    let rules = parameter("shield-rules").expect("a setting");
     rules.set(settings, "key: WAIT 30s LEASE 60s JITTER 0").expect("valid rules");
     settings.cluster.request_deadline_ms = 60_000;
 }
@@ -120,7 +120,7 @@ fn invalidation_is_on_all_owners_and_replicas_when_the_client_has_its_reply() {
         client.call(&format!("MSET kept v{pairs}"), "+OK\r\n");
         client.call("INVALIDATE gone:", ":3000\r\n");
         for key in (0..100).map(|number| format!("gone:{number}")).filter(|_| db == 0) {
-            let mut reader = formed.connect_redirecting(formed.copy(slot_of(key.as_bytes())).expect("a replica"));
+            let mut reader = formed.connect_redirecting(formed.replica(slot_of(key.as_bytes())).expect("a replica"));
             reader.call("READONLY", "+OK\r\n");
             reader.call(&format!("EXISTS {key}"), ":0\r\n");
         }
@@ -163,8 +163,8 @@ fn deletion_is_on_the_replica_when_the_client_has_its_reply() {
         let mut client = formed.connect(number % 2);
         client.call(&format!("SET {key} v"), "+OK\r\n");
         client.call(&format!("DEL {key}"), ":1\r\n");
-        let copy = formed.copy(slot_of(key.as_bytes())).expect("the slot has a copy");
-        let mut reader = formed.connect_redirecting(copy);
+        let replica = formed.replica(slot_of(key.as_bytes())).expect("the slot has a replica");
+        let mut reader = formed.connect_redirecting(replica);
         reader.call("READONLY", "+OK\r\n");
         reader.call(&format!("EXISTS {key}"), ":0\r\n");
     }
@@ -182,7 +182,7 @@ fn rules_belong_to_the_whole_cluster() {
 #[test]
 fn replica_replies_itself_that_a_key_without_a_rule_is_missing() {
     let formed = Formed::start(2, protect);
-    let mut reader = formed.connect_redirecting(formed.copy(slot_of(b"other")).expect("the slot has a replica"));
+    let mut reader = formed.connect_redirecting(formed.replica(slot_of(b"other")).expect("the slot has a replica"));
     reader.call("READONLY", "+OK\r\n");
     reader.call("GET other", NIL);
 }

@@ -9,13 +9,7 @@ use std::{
 use rondache_cluster::member::Addrs;
 use rondache_protocol::slot::{SLOTS, slot_of};
 use rondache_server::{
-    cluster::{
-        bus::forwarding::PlainDial,
-        routing::{Peer, PeerIndex, Route},
-    },
-    config::settings::Settings,
-    node::Node,
-    runtime::start::RunningNode,
+    Node, RunningNode, Settings, testing::Peer, testing::PeerIndex, testing::PlainDial, testing::Route,
 };
 use rondache_test_kit::wire::Wire;
 
@@ -75,7 +69,7 @@ impl Cluster {
         usize::from(slot) * self.nodes.len() / usize::from(SLOTS)
     }
 
-    fn routing(&self, at: usize) -> &rondache_server::cluster::routing::Routing {
+    fn routing(&self, at: usize) -> &rondache_server::testing::Routing {
         &self.nodes[at].node().cluster.routing
     }
 

@@ -1,7 +1,7 @@
 //! Transactions through any node.
 
 use rondache_protocol::slot::slot_of;
-use rondache_server::cluster::routing::Route;
+use rondache_server::testing::Route;
 
 use super::support::Cluster;
 

@@ -77,7 +77,7 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     client.expect("+OK\r\n$-1\r\n");
     formed.add(|_| {});
     formed.wait_until("the slots are in their places", |formed| {
-        formed.copy(slot).is_some() && formed.nodes.iter().all(|node| node.node().cluster_status().is_settled)
+        formed.replica(slot).is_some() && formed.nodes.iter().all(|node| node.node().cluster_status().is_settled)
     });
     for at in 0..2 {
         let mut client = formed.connect_redirecting(at);

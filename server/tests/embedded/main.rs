@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use rondache_server::{config::settings::Settings, node::Node, runtime::local::LocalNode};
+use rondache_server::{LocalNode, Node, Settings};
 
 /// The same allocator as in the `rondache` program. Without it a node cannot measure its memory.
 #[global_allocator]

@@ -73,7 +73,7 @@ async fn change_during_load(bench: &Arc<Bench>, options: &LoadOptions, change: i
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalidation_elsewhere_keeps_what_was_loading_out_of_the_cache() {
+async fn an_invalidation_by_another_process_keeps_what_was_loading_out_of_the_cache() {
     let bench = Arc::new(Bench::new());
     change_during_load(&bench, &leased(), async |elsewhere| {
         assert!(elsewhere.invalidate("key").await.is_ok());
@@ -97,7 +97,7 @@ async fn an_invalidation_on_its_way_while_the_value_is_stored_wins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalidation_elsewhere_keeps_a_refreshed_value_out_too() {
+async fn an_invalidation_by_another_process_keeps_a_refreshed_value_out_too() {
     let bench = Arc::new(Bench::new());
     let options = leased().with_stale_while_revalidate(20 * SECOND);
     assert!(matches!(bench.get("key", &options).await, Ok(1)));
@@ -111,7 +111,7 @@ async fn an_invalidation_elsewhere_keeps_a_refreshed_value_out_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalidation_elsewhere_keeps_a_batch_out_too() {
+async fn an_invalidation_by_another_process_keeps_a_batch_out_too() {
     let bench = Arc::new(Bench::new());
     let elsewhere = process(&bench.backend, 8, 8);
     let loader = |places: Vec<usize>| async move {
@@ -130,7 +130,7 @@ async fn an_invalidation_elsewhere_keeps_a_batch_out_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_was_put_elsewhere_is_not_overwritten_by_an_older_one() {
+async fn a_value_that_was_put_by_another_process_is_not_overwritten_by_an_older_one() {
     let bench = Arc::new(Bench::new());
     change_during_load(&bench, &leased(), async |elsewhere| {
         assert!(elsewhere.put("key", &77usize, &leased()).await.is_ok());

@@ -63,7 +63,7 @@ fn weights_of_zero_or_that_are_no_numbers_still_find_a_copy() {
 }
 
 #[test]
-fn least_outstanding_takes_the_idle_copy_and_spreads_ties() {
+fn least_outstanding_takes_the_idle_replica_and_spreads_ties() {
     let mut nodes = nodes(3);
     nodes[0].outstanding = 4;
     let shares = shares(ReadPolicy::LeastOutstanding, &nodes);
@@ -80,14 +80,14 @@ fn fastest_leaves_the_slowest_of_three_alone() {
 }
 
 #[test]
-fn fastest_tries_a_copy_of_which_nothing_is_known() {
+fn fastest_tries_a_replica_of_which_nothing_is_known() {
     let mut nodes = nodes(2);
     nodes[0].latency = Some(Duration::from_micros(100));
     assert_eq!(shares(ReadPolicy::Fastest, &nodes), [0, 1000]);
 }
 
 #[test]
-fn same_zone_first_leaves_the_zone_only_when_no_copy_is_there() {
+fn same_zone_first_leaves_the_zone_only_when_no_replica_is_there() {
     let mut nodes = nodes(3);
     nodes[2].is_same_zone = true;
     nodes[2].latency = Some(Duration::from_secs(1));
@@ -98,7 +98,7 @@ fn same_zone_first_leaves_the_zone_only_when_no_copy_is_there() {
 
 proptest! {
     #[test]
-    fn every_policy_finds_an_available_copy_if_there_is_one(
+    fn every_policy_finds_an_available_replica_if_there_is_one(
         available in prop::collection::vec(any::<bool>(), 1..6), at in 0..POLICIES.len(), seed: u64
     ) {
         let mut nodes = nodes(available.len());

@@ -23,7 +23,7 @@ pub enum Status {
     /// The write was executed, but too few replicas acknowledged it in time.
     Unconfirmed = 5,
     /// Not executed: the slot has fewer replicas than the write needs. New replicas are being made.
-    TooFewCopies = 6,
+    TooFewReplicas = 6,
     /// The write was executed, but its slot moved before enough replicas acknowledged it, so it may be lost. Retry at
     /// the next owner with the same write id: the owner knows whether it has the write.
     Lost = 7,
@@ -42,7 +42,7 @@ impl Status {
             3 => Ok(Self::Moved),
             4 => Ok(Self::Later),
             5 => Ok(Self::Unconfirmed),
-            6 => Ok(Self::TooFewCopies),
+            6 => Ok(Self::TooFewReplicas),
             7 => Ok(Self::Lost),
             8 => Ok(Self::Pending),
             9 => Ok(Self::Leased),

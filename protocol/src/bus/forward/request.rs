@@ -38,7 +38,7 @@ pub struct Manner {
     /// Whether the transaction has watched keys at the peer. Then it runs only if none of them has changed.
     pub is_watched: bool,
     /// Whether the peer may execute reads on its replica.
-    pub reads_copy: bool,
+    pub reads_replica: bool,
     /// Whether the client receives no invalidations for its own writes (NOLOOP).
     pub is_noloop: bool,
     /// Whether the peer reports the keys that the requests read, for the client's cache.
@@ -62,7 +62,7 @@ mod flag {
     pub(super) const RETRY: u8 = 1 << 2;
     pub(super) const UNIT: u8 = 1 << 3;
     pub(super) const WATCHED: u8 = 1 << 4;
-    pub(super) const READS_COPY: u8 = 1 << 5;
+    pub(super) const READS_REPLICA: u8 = 1 << 5;
     pub(super) const NOLOOP: u8 = 1 << 6;
     /// The client has no state. Its field is four times its id, plus its patience.
     pub(super) const READER: u8 = 1 << 7;
@@ -124,7 +124,7 @@ impl ForwardEncoder {
             (manner.is_retry, flag::RETRY),
             (manner.is_unit, flag::UNIT),
             (manner.is_watched, flag::WATCHED),
-            (manner.reads_copy, flag::READS_COPY),
+            (manner.reads_replica, flag::READS_REPLICA),
             (manner.is_noloop, flag::NOLOOP),
             (has_reader, flag::READER),
         ];
@@ -222,7 +222,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
         is_retry: flags & flag::RETRY != 0,
         is_unit: flags & flag::UNIT != 0,
         is_watched: flags & flag::WATCHED != 0,
-        reads_copy: flags & flag::READS_COPY != 0,
+        reads_replica: flags & flag::READS_REPLICA != 0,
         is_noloop: flags & flag::NOLOOP != 0,
         is_tracked: db & flag::TRACKED != 0,
         age_ms,

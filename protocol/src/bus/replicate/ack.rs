@@ -20,14 +20,14 @@ pub enum Refusal {
     /// The record has an older epoch, or one whose beginning the replica has not seen.
     Epoch = 2,
     /// The node is not a replica of the slot.
-    NoCopy = 3,
+    NoReplica = 3,
     /// An effect failed, or the digests differ: the replica's data differs from the owner's.
     Diverged = 4,
 }
 
 impl Refusal {
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Gap, Self::Epoch, Self::NoCopy, Self::Diverged].into_iter().find(|refusal| *refusal as u8 == byte)
+        [Self::Gap, Self::Epoch, Self::NoReplica, Self::Diverged].into_iter().find(|refusal| *refusal as u8 == byte)
     }
 }
 

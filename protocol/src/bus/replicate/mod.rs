@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     ack::{Ack, Acks, Refusal, SHARE_ALL, put_ack},
     record::{
-        Effect, EffectHead, EffectWords, Entry, Fill, PART_LEN_MAX, Record, Records, Rejoin, Write, put_caught_up,
+        Effect, EffectHead, EffectWords, Fill, KeyRecord, PART_LEN_MAX, Record, Records, Rejoin, Write, put_caught_up,
         put_changes, put_digest, put_drop, put_effect, put_effect_words, put_entry, put_fill_begin, put_fill_end,
         put_heartbeat, put_lead, put_part, put_word, put_words_count, put_wrote,
     },

@@ -113,7 +113,7 @@ impl<'a> EffectWords<'a> {
 
 /// One key with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub struct KeyRecord<'a> {
     /// The slot.
     pub slot: u16,
     /// The owner's epoch.
@@ -161,7 +161,7 @@ pub enum Record<'a> {
     /// A write.
     Effect(Effect<'a>),
     /// One key of a slot that is being copied, with its present value.
-    Entry(Entry<'a>),
+    Entry(KeyRecord<'a>),
     /// Only the reply of a write. The effect is not needed, because the key was not copied yet and will arrive as an
     /// [`Record::Entry`].
     Wrote {
@@ -310,14 +310,14 @@ fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError
     Ok(Effect { head: EffectHead { slot, at, db, now_ms, write }, words })
 }
 
-fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<Entry<'a>, ReplicateError> {
+fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateError> {
     let flags = reader.u8()?;
     let (slot, db, epoch) = (reader.slot()?, reader.u8()?, reader.u64()?);
     let deadline_ms = if flags & HAS_DEADLINE != 0 { Some(reader.u64()?) } else { None };
     let access = reader.u32()?;
     let key = reader.bytes()?;
     let payload = std::mem::take(&mut reader.0);
-    Ok(Entry { slot, epoch, db, deadline_ms, access, key, payload })
+    Ok(KeyRecord { slot, epoch, db, deadline_ms, access, key, payload })
 }
 
 fn read_fill<'a>(reader: &mut Reader<'a>) -> Result<Fill<'a>, ReplicateError> {
@@ -412,7 +412,7 @@ pub fn put_effect_words(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[&[u8]
 }
 
 /// Appends a key with its value.
-pub fn put_entry(buf: &mut Vec<u8>, entry: &Entry<'_>) {
+pub fn put_entry(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
     put(buf, kind::ENTRY, |buf| {
         buf.push(if entry.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
         buf.extend_from_slice(&entry.slot.to_le_bytes());

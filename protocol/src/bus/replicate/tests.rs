@@ -33,7 +33,7 @@ fn effect_is_decoded_unchanged() {
 #[test]
 fn entry_is_decoded_unchanged() {
     for deadline_ms in [None, Some(12)] {
-        let entry = Entry { slot: 1, epoch: 2, db: 3, deadline_ms, access: 77, key: b"key", payload: b"payload" };
+        let entry = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms, access: 77, key: b"key", payload: b"payload" };
         let mut buf = Vec::new();
         put_entry(&mut buf, &entry);
         assert_eq!(decode(&buf), [Record::Entry(entry)]);

@@ -173,7 +173,7 @@ pub struct OpenBulk {
 pub struct RequestParser {
     limits: RequestLimits,
     /// How far the cut request has been parsed.
-    place: Place,
+    place: Cursor,
     /// The arguments of the cut request so far, as offsets from the request's start.
     partial: Vec<ArgRange>,
     bytes_wanted: usize,
@@ -181,7 +181,7 @@ pub struct RequestParser {
 
 /// How far a request has been parsed. Offsets count from the request's start, because the caller may move its bytes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct Cursor {
     /// The number of consumed bytes. 0: nothing is known about the request yet.
     pos: usize,
     /// Up to where there is no line end.
@@ -206,7 +206,7 @@ impl RequestParser {
     /// Forgets a cut request: the next call starts at a request's first byte. For a caller that parsed ahead, and then
     /// did not consume what it had parsed.
     pub fn restart(&mut self) {
-        self.place = Place::default();
+        self.place = Cursor::default();
         self.partial.clear();
         self.bytes_wanted = 0;
     }
@@ -243,7 +243,7 @@ impl RequestParser {
             && buf.len() <= u32::MAX as usize
         {
             let before = args.len();
-            let mut place = Place { pos: header_len, args_left: argc, ..Place::default() };
+            let mut place = Cursor { pos: header_len, args_left: argc, ..Cursor::default() };
             self.take_short_bulks(rest, from, &mut place, args);
             if place.args_left == 0 {
                 return Ok(Step::Request { argc, end: from + place.pos });
@@ -256,7 +256,7 @@ impl RequestParser {
     /// The fast path: takes arguments that are complete and have headers of one or two digits, which is nearly all of
     /// them. Adds `base` to their offsets.
     #[inline]
-    fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Place, args: &mut Vec<ArgRange>) {
+    fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Cursor, args: &mut Vec<ArgRange>) {
         let bulk_len_max = self.limits.bulk_len_max;
         let (mut pos, mut left) = (place.pos, place.args_left);
         let mut unread = rest.get(pos..).unwrap_or_default();
@@ -280,7 +280,7 @@ impl RequestParser {
 
     /// Stores the position in a request that the fast path could not finish.
     #[cold]
-    fn suspend(&mut self, place: Place, from: usize, args: &mut Vec<ArgRange>, before: usize) {
+    fn suspend(&mut self, place: Cursor, from: usize, args: &mut Vec<ArgRange>, before: usize) {
         let from = from as u32;
         let taken = args.drain(before..);
         self.partial.extend(taken.map(|arg| ArgRange { start: arg.start - from, end: arg.end - from }));
@@ -307,13 +307,13 @@ impl RequestParser {
             // Redis ignores negative counts, too.
             let argc = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
             if argc == 0 {
-                self.place = Place::default();
+                self.place = Cursor::default();
                 return Ok(Step::Request { argc: 0, end: from + behind });
             }
             if argc > self.limits.args_max {
                 return Err(self.limits.args_error());
             }
-            self.place = Place { pos: behind, args_left: argc, ..Place::default() };
+            self.place = Cursor { pos: behind, args_left: argc, ..Cursor::default() };
         }
         self.take_bulks(rest, from, args)
     }
@@ -342,14 +342,14 @@ impl RequestParser {
                 return Err(ProtocolError::InvalidLineEnd);
             }
             self.partial.push(ArgRange { start: start as u32, end: end as u32 });
-            self.place = Place { pos: end + 2, args_left: self.place.args_left - 1, ..Place::default() };
+            self.place = Cursor { pos: end + 2, args_left: self.place.args_left - 1, ..Cursor::default() };
         }
         let argc = self.partial.len();
         let shift = from as u32;
         args.extend(self.partial.drain(..).map(|arg| ArgRange { start: arg.start + shift, end: arg.end + shift }));
         self.partial.shrink_to(PARTIAL_CAPACITY_KEPT);
         let end = from + self.place.pos;
-        self.place = Place::default();
+        self.place = Cursor::default();
         Ok(Step::Request { argc, end })
     }
 
@@ -424,7 +424,7 @@ impl RequestParser {
         let line = rest.get(..newline).unwrap_or_default();
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let args = inline::split_words(line)?;
-        self.place = Place::default();
+        self.place = Cursor::default();
         let end = from + newline + 1;
         if args.is_empty() { Ok(Step::Request { argc: 0, end }) } else { Ok(Step::Inline { args, end }) }
     }

@@ -4,7 +4,7 @@
 //! come out. So a whole cluster of coordinators runs in a deterministic simulation.
 //!
 //! ```text
-//!     view ──┐                        ┌── orders ──────────────────────────────────────────► data plane
+//!     view ──┐                        ┌── orders ──────────────────────────────────────────► storage
 //!  messages ─┼──► Coordinator ────────┤
 //!    events ─┘  table, placement      └── rows, digests, placements, questions ────────────► other coordinators
 //! ```
@@ -41,7 +41,7 @@ use self::{
 use crate::{
     member::{Health, MemberInfo, Standing, View},
     ownership::{Input, PartitionPolicy},
-    plane::{DataPlane, Event, Order},
+    storage::{Event, Order, Storage},
     table::{Claim, Row, SlotTable},
 };
 
@@ -82,8 +82,8 @@ impl Members {
 pub struct Io<'a> {
     /// The time, by a clock of this node that never goes back.
     pub now_ms: u64,
-    /// The data plane.
-    pub plane: &'a mut dyn DataPlane,
+    /// The storage.
+    pub storage: &'a mut dyn Storage,
     /// Messages to be sent.
     pub out: &'a mut Vec<Outgoing>,
 }
@@ -155,8 +155,8 @@ impl Coordinator {
     /// Starts as a node that is about to join. Its requests wait until it knows the owners.
     pub fn join(&mut self, io: &mut Io<'_>) {
         for slot in 0..self.settings.slots {
-            io.plane.order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
-            io.plane.order(slot, Order::Discard);
+            io.storage.order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
+            io.storage.order(slot, Order::Discard);
         }
     }
 
@@ -210,8 +210,8 @@ impl Coordinator {
         }
     }
 
-    /// Handles an event of the data plane.
-    pub fn plane_event(&mut self, io: &mut Io<'_>, slot: u16, event: Event) {
+    /// Handles an event of the storage.
+    pub fn storage_event(&mut self, io: &mut Io<'_>, slot: u16, event: Event) {
         self.input(io, slot, Input::Event(event));
     }
 

@@ -3,7 +3,7 @@
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Coordinator, placement::Placement};
-use crate::{plane::Start, table::SlotTable};
+use crate::{storage::Start, table::SlotTable};
 
 /// The slot table and the placement side by side, for walks over all slots.
 ///

@@ -14,7 +14,7 @@ use rondache_protocol::bus::identity::Identity;
 use super::{Coordinator, Io, slots::SlotSet};
 use crate::{
     ownership::{Input, PartitionPolicy},
-    plane::Event,
+    storage::Event,
     table::{HOLDERS_MAX, Row},
 };
 
@@ -307,7 +307,7 @@ impl Coordinator {
     /// Checks which members can hold replicas now.
     pub(super) fn tick_members(&mut self, io: &mut Io<'_>) {
         let unreachable: BTreeSet<Identity> =
-            io.plane.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
+            io.storage.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
         let may_copy = self.settings.policy == PartitionPolicy::Available && io.now_ms >= self.reconcile.alone_from_ms;
         let is_alone = !self.members.has_quorum() && may_copy;
         if unreachable != self.reconcile.unreachable || is_alone != self.reconcile.is_alone {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     member::Standing,
     ownership::{Context, Input, Message, Output, Slot, step},
-    plane::{Data, Event, Order},
+    storage::{Data, Event, Order},
     table::{Row, exchange::BATCH_ROWS_MAX},
 };
 
@@ -63,7 +63,7 @@ impl Coordinator {
     /// Becomes the first owner of a slot.
     pub(super) fn found_slot(&mut self, io: &mut Io<'_>, row: &Row) {
         self.table.merge(row);
-        io.plane.order(row.slot, self.slots.states[usize::from(row.slot)].found(row));
+        io.storage.order(row.slot, self.slots.states[usize::from(row.slot)].found(row));
         self.slots.owned += 1;
     }
 
@@ -73,7 +73,7 @@ impl Coordinator {
         self.slots.known_before.clone_from(&self.members.others);
         self.fence(io);
         for slot in (0..self.settings.slots).filter(|slot| !self.settings.whole_slots.contains(slot)) {
-            if io.plane.held(slot).is_none_or(|held| held.data != Data::Nothing) {
+            if io.storage.held(slot).is_none_or(|held| held.data != Data::Nothing) {
                 self.slots.thawed.insert(slot);
             }
         }
@@ -104,7 +104,7 @@ impl Coordinator {
             known_before: &self.slots.known_before,
             is_heir: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
             is_whole_database: self.settings.whole_slots.contains(&slot),
-            held: io.plane.held(slot),
+            held: io.storage.held(slot),
         };
         let (mut row, state) = (before.clone(), &mut self.slots.states[usize::from(slot)]);
         let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
@@ -133,7 +133,7 @@ impl Coordinator {
     fn carry_out(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
         let slot = row.slot;
         let is_alive = |node: &Identity| self.members.standing(node) == Standing::Alive;
-        let report = |to| self.slots.get(slot).report(row, to, io.plane, is_alive).map(|report| (to, report));
+        let report = |to| self.slots.get(slot).report(row, to, io.storage, is_alive).map(|report| (to, report));
         let message = match output {
             Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
             Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),
@@ -145,7 +145,7 @@ impl Coordinator {
                 if matches!(order, Order::Own { .. } | Order::Discard) {
                     self.slots.thawed.remove(slot);
                 }
-                return io.plane.order(slot, order);
+                return io.storage.order(slot, order);
             }
             Output::Broadcast => {
                 self.slots.changed.insert(slot);
@@ -170,7 +170,7 @@ impl Coordinator {
     pub(super) fn on_slot_message(&mut self, io: &mut Io<'_>, from: Identity, message: Message) {
         let slot = message.row().slot;
         let is_taken_in = message.changes().is_some() && slot < self.settings.slots && self.owns(slot);
-        let mine = is_taken_in.then(|| io.plane.changes(slot, usize::MAX)).flatten();
+        let mine = is_taken_in.then(|| io.storage.changes(slot, usize::MAX)).flatten();
         self.input(io, slot, Input::Message(from, message, mine));
     }
 

@@ -22,7 +22,7 @@ use crate::member::MemberInfo;
 
 /// A node's knowledge of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct MemberRecord {
     /// The member's own info.
     pub info: MemberInfo,
     /// How often this run of the member came back after it had been declared dead.
@@ -31,12 +31,12 @@ pub struct Entry {
     pub dead_for_ms: Option<u64>,
 }
 
-/// An [`Entry`] without the info.
+/// An [`MemberRecord`] without the info.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The node and its generation.
     pub identity: Identity,
-    /// As in [`Entry`].
+    /// As in [`MemberRecord`].
     pub renewal: u32,
     /// The version of its info.
     pub version: u32,
@@ -54,7 +54,7 @@ pub enum Exchange {
     /// News for the receiver, and the sender's requests.
     Entries {
         /// Entries that may be new to the receiver.
-        entries: Vec<Entry>,
+        entries: Vec<MemberRecord>,
         /// Members about which the receiver seems to know more.
         wanted: Vec<NodeId>,
     },
@@ -79,8 +79,8 @@ impl Summary {
     }
 }
 
-impl From<&Entry> for Summary {
-    fn from(entry: &Entry) -> Self {
+impl From<&MemberRecord> for Summary {
+    fn from(entry: &MemberRecord) -> Self {
         Self {
             identity: entry.info.identity,
             renewal: entry.renewal,
@@ -120,7 +120,7 @@ impl Membership {
             Exchange::Summary(theirs) => self.compare(from, &theirs),
             Exchange::Entries { entries, wanted } => {
                 entries.into_iter().for_each(|entry| self.merge(entry, true));
-                let entries: Vec<Entry> =
+                let entries: Vec<MemberRecord> =
                     self.entries().into_iter().filter(|entry| wanted.contains(&entry.info.identity.id)).collect();
                 if !entries.is_empty() {
                     let message = Exchange::Entries { entries, wanted: Vec::new() };
@@ -134,12 +134,12 @@ impl Membership {
 
     /// All members that this node knows, itself included. A joining node gets this list.
     #[must_use]
-    pub fn entries(&self) -> Vec<Entry> {
+    pub fn entries(&self) -> Vec<MemberRecord> {
         let now_ms = self.runtime.now_ms;
         let mut entries = self.directory.with(|known| {
             let entry = |state: &MemberState| {
                 let info = known.infos.get(&state.gossip_id.identity.id)?;
-                (info.identity == state.gossip_id.identity).then(|| Entry {
+                (info.identity == state.gossip_id.identity).then(|| MemberRecord {
                     info: info.clone(),
                     renewal: state.gossip_id.renewal,
                     dead_for_ms: state.dead_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
@@ -148,14 +148,14 @@ impl Membership {
             self.states.all().filter_map(entry).collect::<Vec<_>>()
         });
         let renewal = self.foca.identity().renewal;
-        entries.push(Entry { info: self.me.clone(), renewal, dead_for_ms: None });
+        entries.push(MemberRecord { info: self.me.clone(), renewal, dead_for_ms: None });
         entries.sort_unstable_by_key(|entry| entry.info.identity.id);
         entries
     }
 
     /// Merges what another member knows about a member. If it `is_new`, also gossips it.
-    pub(super) fn merge(&mut self, entry: Entry, is_new: bool) {
-        let Entry { info, renewal, dead_for_ms } = entry;
+    pub(super) fn merge(&mut self, entry: MemberRecord, is_new: bool) {
+        let MemberRecord { info, renewal, dead_for_ms } = entry;
         let now_ms = self.runtime.now_ms;
         if check(&info).is_err() {
             return;
@@ -188,7 +188,8 @@ impl Membership {
         let mine: BTreeMap<_, _> = self.summaries().into_iter().map(|summary| (summary.identity.id, summary)).collect();
         let wanted =
             theirs.iter().filter(|(id, summary)| summary.is_newer_than(mine.get(id))).map(|(id, _)| *id).collect();
-        let is_new = |entry: &Entry| Summary::from(entry).is_newer_than(theirs.get(&entry.info.identity.id).copied());
+        let is_new =
+            |entry: &MemberRecord| Summary::from(entry).is_newer_than(theirs.get(&entry.info.identity.id).copied());
         let entries = self.entries().into_iter().filter(is_new).collect();
         self.outputs.push(Output::Control { to: with, message: Exchange::Entries { entries, wanted } });
     }

@@ -37,7 +37,7 @@ use rondache_protocol::bus::{
 pub use self::gossip::Tuning;
 use self::{
     directory::{Directory, GossipItem, MemberState, MemberStates, check},
-    exchange::{Entry, Exchange, digest},
+    exchange::{Exchange, MemberRecord, digest},
     gossip::{FocaRuntime, GossipCodec, GossipId, without_scope},
 };
 use crate::member::{Health, Member, MemberInfo, Standing, View};
@@ -131,7 +131,7 @@ impl Membership {
     }
 
     /// This node has joined, or has asked its seeds again: `members` are the members that the seed knows.
-    pub fn on_welcome(&mut self, now_ms: u64, members: Vec<Entry>) {
+    pub fn on_welcome(&mut self, now_ms: u64, members: Vec<MemberRecord>) {
         self.begin_call(now_ms);
         // The other members know all this already. Gossiping it again would fill this node's datagrams for many
         // seconds.
@@ -146,7 +146,7 @@ impl Membership {
         self.begin_call(now_ms);
         if check(&info).is_ok() {
             self.broadcast(&GossipItem::Info(info.clone()));
-            self.merge(Entry { info, renewal: 0, dead_for_ms: None }, true);
+            self.merge(MemberRecord { info, renewal: 0, dead_for_ms: None }, true);
             self.gossip_now();
         }
         self.end_call();

@@ -7,6 +7,10 @@
 //! The cipher is XChaCha20-Poly1305. Its nonce of 24 bytes has room for the sender's id and for a number that the
 //! sender uses only once. The receiver is named in the payload.
 //!
+//! **Why not Noise**, as on the connections: a Noise session needs a handshake for each pair of nodes. Gossip must reach
+//! a member at the first try, also one whose connections are stuck, because that is what it has to detect. memberlist
+//! encrypts its datagrams with a key of the cluster for the same reason.
+//!
 //! **The key** is random. The node that starts the cluster makes it, and only the members have it, in memory: a joining
 //! node receives it over an encrypted connection. So the cluster's secret alone does not decrypt recorded datagrams,
 //! and a datagram that opens comes from an admitted node. The key is never written to disk. A node that was cut off

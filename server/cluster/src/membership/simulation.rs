@@ -16,7 +16,7 @@ use rondache_protocol::bus::{
 
 use super::{
     Membership, Output, Tuning,
-    exchange::{Entry, Exchange},
+    exchange::{Exchange, MemberRecord},
     seal::{DATAGRAM_LEN_MAX, DatagramKey, Sealer},
 };
 use crate::{
@@ -80,8 +80,8 @@ impl Network {
     pub(super) fn new(seed: u64, count: usize) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let infos: Vec<MemberInfo> = (0..count).map(|at| info(ID_BASE + at as u128, 1000 + at as u64)).collect();
-        let entries: Vec<Entry> =
-            infos.iter().map(|info| Entry { info: info.clone(), renewal: 0, dead_for_ms: None }).collect();
+        let entries: Vec<MemberRecord> =
+            infos.iter().map(|info| MemberRecord { info: info.clone(), renewal: 0, dead_for_ms: None }).collect();
         let mut net = Self {
             nodes: Vec::new(),
             by_ip: infos.iter().enumerate().map(|(at, info)| (info.addrs.bus.ip(), at)).collect(),

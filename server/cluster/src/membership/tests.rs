@@ -9,7 +9,7 @@ use rondache_protocol::bus::identity::NodeId;
 
 use super::{
     Membership, Output, Tuning,
-    exchange::{Entry, Exchange},
+    exchange::{Exchange, MemberRecord},
     simulation::Network,
 };
 use crate::{
@@ -23,8 +23,8 @@ fn lone(id: u128) -> Membership {
     Membership::new(info(id, 1), Tuning { forget_after: FORGET, ..Tuning::default() }, 1, 0)
 }
 
-fn entry(info: MemberInfo) -> Entry {
-    Entry { info, renewal: 0, dead_for_ms: None }
+fn entry(info: MemberInfo) -> MemberRecord {
+    MemberRecord { info, renewal: 0, dead_for_ms: None }
 }
 
 fn probes(membership: &mut Membership) -> usize {

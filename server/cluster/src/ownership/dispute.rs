@@ -24,7 +24,7 @@ use rondache_protocol::bus::{
 use super::{ANSWER_MS, Message, Output, PartitionPolicy, Report, Role, Step, owner::Wait};
 use crate::{
     member::Standing,
-    plane::{Data, Order, Start},
+    storage::{Data, Order, Start},
     table::{Claim, Row, supersedes},
 };
 

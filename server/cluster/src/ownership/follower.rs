@@ -7,7 +7,7 @@ use rondache_protocol::bus::identity::Identity;
 use super::{ANSWER_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_MS};
 use crate::{
     member::Standing,
-    plane::{Data, Held, Order, Start},
+    storage::{Data, Held, Order, Start},
     table::{Claim, Row, epoch_count},
 };
 

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use self::owner::{Owner, Wait};
 use crate::{
     member::Standing,
-    plane::{Data, DataPlane, Event, Held, Order, Start},
+    storage::{Data, Event, Held, Order, Start, Storage},
     table::{Row, supersedes},
 };
 
@@ -165,7 +165,7 @@ pub enum Input {
     Row(Identity, Row),
     /// A node has sent a message. If that has changes, so has the input: this node's own.
     Message(Identity, Message, Option<ChangeList>),
-    /// The data plane reports an event.
+    /// The storage reports an event.
     Event(Event),
     /// The members or the placement have changed.
     Members,
@@ -182,7 +182,7 @@ pub enum Input {
 /// Something that the caller has to do, in the order given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Pass an order to the data plane.
+    /// Pass an order to the storage.
     Order(Order),
     /// Send [`Message::Ask`] with [`Slot::report`].
     Ask(Identity),
@@ -285,15 +285,15 @@ impl Slot {
         &self,
         row: &Row,
         to: Identity,
-        plane: &dyn DataPlane,
+        storage: &dyn Storage,
         is_alive: impl Fn(&Identity) -> bool,
     ) -> Option<Report> {
-        let held = plane.held(row.slot)?;
+        let held = storage.held(row.slot)?;
         let wants_in = match self.owner() {
             Some(owner) => held.data == Data::Own && owner.rival().is_some_and(|rival| rival.owner == to),
             None => held.data == Data::Behind && row.owner == to,
         };
-        let changes = if wants_in { Some(Arc::new(plane.changes(row.slot, SENT_CHANGES_MAX)?)) } else { None };
+        let changes = if wants_in { Some(Arc::new(storage.changes(row.slot, SENT_CHANGES_MAX)?)) } else { None };
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
         Some(Report { row: row.clone(), held, is_orphan: self.is_orphan(), live_learners, changes })
     }
@@ -335,7 +335,7 @@ impl Step<'_> {
             Input::Event(Event::Synced { epoch, to }) if self.owns_in(epoch) => self.on_synced(to),
             Input::Event(Event::Lost { epoch, to }) if self.owns_in(epoch) => self.lose(to),
             Input::Event(Event::CaughtUp { epoch, to }) if self.owns_in(epoch) => self.on_caught_up(to),
-            // The slot has moved on since the data plane sent it.
+            // The slot has moved on since the storage sent it.
             Input::Event(_) => {}
             Input::Timer(0) => self.report_unnamed_data(),
             Input::Members => self.on_members(),

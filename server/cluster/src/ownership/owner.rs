@@ -7,7 +7,7 @@ use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate:
 use super::{ANSWER_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
 use crate::{
     member::Standing,
-    plane::{Data, Order, Start},
+    storage::{Data, Order, Start},
     table::{Claim, HOLDERS_MAX, Row},
 };
 

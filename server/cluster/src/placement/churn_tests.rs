@@ -225,7 +225,7 @@ fn from_env(name: &str) -> Option<u64> {
 #[expect(clippy::print_stdout, reason = "the table is what the test is run for by hand")]
 fn shares_stay_even_and_little_moves() {
     let seed = from_env("RONDACHE_CHURN_SEED").unwrap_or(1);
-    println!("seed {seed}, one copy; lightest and heaviest share; what moved against the minimum, worst and mean");
+    println!("seed {seed}, one replica; lightest and heaviest share; what moved against the minimum, worst and mean");
     println!("nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs");
     for (size, quick_steps) in [(3, 8), (4, 8), (10, 6), (50, 4), (200, 3), (1000, 1)] {
         for kind in [Kind::Equal, Kind::Weighted, Kind::Zoned] {

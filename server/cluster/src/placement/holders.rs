@@ -163,7 +163,11 @@ mod tests {
         assert_eq!(placement.replicas(0).collect::<Vec<_>>(), [node(1), node(2)]);
         assert_eq!(placement.owner(1), None);
         assert_eq!(placement.holders(7).collect::<Vec<_>>(), [node(1)]);
-        assert_eq!(placement.replicas(9).collect::<Vec<_>>(), [node(1)], "neither the owner nor a copy counts twice");
+        assert_eq!(
+            placement.replicas(9).collect::<Vec<_>>(),
+            [node(1)],
+            "neither the owner nor a replica counts twice"
+        );
         assert_eq!(placement.owner(20_000), None);
     }
 

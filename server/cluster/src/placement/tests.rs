@@ -248,7 +248,7 @@ fn a_zone_with_most_of_the_weight_keeps_some_replicas_to_itself() {
     let nodes = in_zones(&["a", "a", "a", "b"]);
     let placement = place(&nodes, &Holders::default(), 1);
     let (_, held) = loads(&placement, &nodes.iter().collect::<Vec<_>>());
-    assert!(held[3] > 8192 && held[3] <= 9012, "b holds what balance allows, not a copy of all of a: {held:?}");
+    assert!(held[3] > 8192 && held[3] <= 9012, "b holds what balance allows, not a replica of all of a: {held:?}");
     assert_eq!(slots_sharing_a_zone(&placement, &nodes), usize::from(SLOTS) - held[3] as usize);
 }
 
@@ -273,7 +273,7 @@ fn a_dead_nodes_slots_are_spread_evenly_from_the_first_moment() {
     for count in [3, 4, 5, 10] {
         let before = (1..=count).fold(Holders::default(), |placement, count| place(&equals(count), &placement, 1));
         for dead in (1..=count).map(identity) {
-            let heir = |slot| before.holders(slot).find(|node| *node != dead).expect("a copy");
+            let heir = |slot| before.holders(slot).find(|node| *node != dead).expect("a replica");
             let load = |node| (0..SLOTS).filter(|slot| heir(*slot) == node).count() as f64;
             let heaviest = (1..=count).map(identity).map(load).fold(0.0, f64::max);
             let fair = f64::from(SLOTS) / (count - 1) as f64;

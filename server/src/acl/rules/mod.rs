@@ -210,7 +210,7 @@ fn read_rights(text: &str) -> Result<Rights, RuleError> {
 
 /// Whether a name or a pattern can be written into a list of rules.
 #[must_use]
-pub fn is_one_word(text: &str) -> bool {
+pub(crate) fn is_one_word(text: &str) -> bool {
     !text.contains(|char: char| char.is_ascii_whitespace() || matches!(char, '\0' | '\x0b'))
 }
 
@@ -362,12 +362,12 @@ pub struct Facts {
     /// Patterns such as `&news`.
     pub channels: String,
     /// `alldbs` or a rule such as `db=0,1`; empty: none.
-    pub databases: String,
+    pub(crate) databases: String,
 }
 
 impl Facts {
     /// The fields of the user's permissions outside of parentheses, followed by those of each selector.
-    pub fn of_user(user: &User) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_user(user: &User) -> impl Iterator<Item = Self> {
         std::iter::once(&user.root).chain(&user.selectors).map(Self::of)
     }
 

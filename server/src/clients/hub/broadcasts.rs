@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::request::encode::FRAME_LEN_MAX;
 
 /// Bytes of messages that wait to be sent. Further messages are lost for other nodes.
-pub const BROADCAST_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const BROADCAST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Messages that wait to be sent to other nodes.
 ///

@@ -43,7 +43,7 @@ impl Subscriptions {
 
     /// The number of subscriptions of one kind.
     #[must_use]
-    pub fn len_of(&self, kind: Kind) -> usize {
+    pub(crate) fn len_of(&self, kind: Kind) -> usize {
         self.of(kind).len()
     }
 
@@ -156,7 +156,7 @@ impl Channels {
 
     /// Whether a message on a plain channel could have any receiver.
     #[must_use]
-    pub fn has_listeners(&self) -> bool {
+    pub(crate) fn has_listeners(&self) -> bool {
         self.plain_len.load(Ordering::Relaxed) > 0 || self.patterns_len.load(Ordering::Relaxed) > 0
     }
 
@@ -167,7 +167,7 @@ impl Channels {
 
     /// As [`Channels::publish`], for a keyspace event of another node. Clients at the redirect port do not get it: as
     /// in Redis Cluster, they subscribe to events at every node.
-    pub fn publish_event_of_peer(&self, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish_event_of_peer(&self, channel: &[u8], message: &[u8]) -> usize {
         self.publish_where(channel, message, |client| !client.is_redirecting.load(Ordering::Relaxed))
     }
 
@@ -184,7 +184,7 @@ impl Channels {
     }
 
     /// Sends a message to the subscribers of a shard channel. Returns the number of receivers.
-    pub fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
         self.send(&self.shard, channel, |_| true, |reply| write_message(reply, "smessage", channel, message))
     }
 
@@ -251,7 +251,7 @@ impl Channels {
 
     /// The number of subscribers of a channel.
     #[must_use]
-    pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
+    pub(crate) fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
         match self.registry(kind) {
             Some(registry) => registry.get(name).map_or(0, |subscribers| subscribers.len()),
             None => self.patterns.lock().get(name).map_or(0, HashMap::len),

@@ -10,11 +10,11 @@
 //! store, a registry's lock, a mailbox. Nothing waits for a client: if a mailbox exceeds its limit, the client is
 //! closed.
 
-pub mod broadcasts;
-pub mod channels;
-pub mod late;
-pub mod monitor;
-pub mod tracking;
+pub(crate) mod broadcasts;
+pub(crate) mod channels;
+pub(crate) mod late;
+pub(crate) mod monitor;
+pub(crate) mod tracking;
 
 use std::sync::{
     Arc,
@@ -39,9 +39,9 @@ pub struct Hub {
     /// Channels, patterns and shard channels.
     pub channels: Channels,
     /// Clients that use client-side caching.
-    pub tracking: Tracking,
+    pub(crate) tracking: Tracking,
     /// Clients that use MONITOR.
-    pub monitors: Monitors,
+    pub(crate) monitors: Monitors,
     /// Messages for the subscribers of other nodes.
     pub broadcasts: Broadcasts,
     live: Arc<Live>,
@@ -90,12 +90,12 @@ impl Hub {
     /// Whether any client uses MONITOR.
     #[inline]
     #[must_use]
-    pub fn has_monitors(&self) -> bool {
+    pub(crate) fn has_monitors(&self) -> bool {
         self.monitors.len() > 0
     }
 
     /// Removes all registrations of a connection, at its end and for RESET.
-    pub fn forget(&self, session: &mut Session) {
+    pub(crate) fn forget(&self, session: &mut Session) {
         if let Some(subscriptions) = session.pushes.subscriptions.take() {
             self.channels.forget(session.client.id, &subscriptions);
         }

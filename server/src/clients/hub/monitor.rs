@@ -16,7 +16,7 @@ use crate::clients::client::Client;
 
 /// The clients that use MONITOR.
 #[derive(Debug)]
-pub struct Monitors {
+pub(crate) struct Monitors {
     /// Their number. Read before each command.
     len: AtomicUsize,
     /// One lock, so that all of them see the commands in the same order.
@@ -33,12 +33,12 @@ impl Monitors {
     #[inline]
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "see Hub::has_monitors")]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }
 
     /// Adds a client.
-    pub fn add(&self, client: &Arc<Client>) {
+    pub(crate) fn add(&self, client: &Arc<Client>) {
         let mut list = self.list.lock();
         if list.iter().all(|other| other.id != client.id) {
             list.push(client.clone());
@@ -48,7 +48,7 @@ impl Monitors {
     }
 
     /// Removes a client.
-    pub fn remove(&self, client: &Client) {
+    pub(crate) fn remove(&self, client: &Client) {
         if !std::mem::take(&mut client.facts.lock().is_monitor) {
             return;
         }
@@ -58,7 +58,7 @@ impl Monitors {
     }
 
     /// Shows a command to all monitors, with the address that it came from.
-    pub fn show<'a>(&self, now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn show<'a>(&self, now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
         let line = Bytes::from(line(now_us, db, source, args));
         let limit = self.live.push_limit();
         for client in self.list.lock().iter() {

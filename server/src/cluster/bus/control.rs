@@ -1,4 +1,4 @@
-//! The messages of the control plane.
+//! The messages of the cluster layer.
 //!
 //! Messages may be lost when a link breaks, and the link never repeats them. The sender repeats important messages, and
 //! regular comparisons of the states make up for the others. Messages on one link keep their order.
@@ -9,7 +9,7 @@ use rondache_cluster::{
     coordinator::message::CoordinatorMessage,
     member::MemberInfo,
     membership::{
-        exchange::{Entry, Exchange},
+        exchange::{Exchange, MemberRecord},
         seal::DatagramKey,
     },
 };
@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// The kind of the frames that carry a [`Control`].
-pub const CONTROL_KIND: u8 = KINDS_FROM;
+pub(crate) const CONTROL_KIND: u8 = KINDS_FROM;
 /// The kind of the frames that carry a [`Question`] or an [`Answer`].
-pub const QUESTION_KIND: u8 = KINDS_FROM + 1;
+pub(crate) const QUESTION_KIND: u8 = KINDS_FROM + 1;
 
 /// Messages between members. New variants are added at the end: an older node drops what it does not know.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,21 +61,21 @@ pub enum Control {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// Its id and hash seed.
-    pub facts: ClusterFacts,
+    pub(crate) facts: ClusterFacts,
     /// The answering member. If it is a seed of a node outside its cluster, all other live members follow.
     pub members: Vec<MemberInfo>,
     /// How many members count for its quorum.
-    pub counted: usize,
+    pub(crate) counted: usize,
     /// When its oldest live member started (Unix time in ms).
-    pub since_ms: u64,
+    pub(crate) since_ms: u64,
     /// The other clusters that the answering member has found among its seeds.
-    pub at_seeds: Vec<ClusterId>,
+    pub(crate) at_seeds: Vec<ClusterId>,
 }
 
 impl Introduction {
     /// Of two clusters that merge, the one with the higher rank stays: the larger one, else the older one.
     #[must_use]
-    pub fn rank(&self) -> impl Ord + use<> {
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
         (self.counted, Reverse(self.since_ms), self.facts.id.0)
     }
 }
@@ -84,7 +84,7 @@ impl Introduction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outdated {
     /// The seed of the keys' hashes.
-    pub hash_seed: u64,
+    pub(crate) hash_seed: u64,
     /// The changes of each slot.
     pub slots: Vec<(u16, Vec<Change>)>,
 }
@@ -119,7 +119,7 @@ pub enum Answer {
         /// The key with which the answering member encrypts its datagrams.
         datagram_key: DatagramKey,
         /// Its members, the answering one included.
-        members: Vec<Entry>,
+        members: Vec<MemberRecord>,
     },
     /// The answering node's cluster.
     Introduction(Introduction),
@@ -135,7 +135,7 @@ pub enum Answer {
 
 /// Why a message could not be sent or read.
 #[derive(Debug, thiserror::Error)]
-pub enum MessageError {
+pub(crate) enum MessageError {
     /// It cannot be encoded or decoded, or is too long.
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -148,7 +148,7 @@ pub enum MessageError {
 ///
 /// # Errors
 /// It is too long.
-pub fn to_frame<T: Serialize>(kind: u8, message: &T) -> Result<Vec<u8>, MessageError> {
+pub(crate) fn to_frame<T: Serialize>(kind: u8, message: &T) -> Result<Vec<u8>, MessageError> {
     let payload = codec::encode(message)?;
     let mut bytes = Vec::with_capacity(frame::HEADER_LEN + payload.len());
     frame::encode(&mut bytes, kind, 0, &payload, MESSAGE_LEN_MAX)?;

@@ -23,29 +23,29 @@ use tokio_util::sync::CancellationToken;
 use super::{paths::Paths, traffic::Traffic};
 
 /// Whether the node at an address may be a member together with this one, by the current settings.
-pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
+pub(crate) type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 
 /// This node's credentials for every handshake. Shared by all threads that open connections.
-pub struct Credentials {
+pub(crate) struct Credentials {
     identity: Identity,
     keys: watch::Sender<Keys>,
     admits: Admits,
     /// Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
     /// The results of the attempts to connect with these credentials.
-    pub paths: Paths,
+    pub(crate) paths: Paths,
     /// The bytes that the connections with these credentials have sent.
     pub traffic: Traffic,
 }
 
 /// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
 #[derive(Debug)]
-pub struct Keys(Vec<(ClusterKey, CancellationToken)>);
+pub(crate) struct Keys(Vec<(ClusterKey, CancellationToken)>);
 
 impl Keys {
     /// One key or two.
     #[must_use]
-    pub fn all(&self) -> Vec<ClusterKey> {
+    pub(crate) fn all(&self) -> Vec<ClusterKey> {
         self.0.iter().map(|(key, _)| key.clone()).collect()
     }
 
@@ -68,7 +68,7 @@ pub struct ClusterFacts {
     /// The cluster.
     pub id: ClusterId,
     /// The seed of the keys' hash. It is the same on all nodes, so that a SCAN cursor has the same meaning everywhere.
-    pub hash_seed: u64,
+    pub(crate) hash_seed: u64,
     /// The databases that live in one slot each.
     #[serde(default)]
     pub whole_databases: WholeDatabases,
@@ -83,14 +83,14 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// The credentials of a node that is not in a cluster yet. A name that is too long is truncated.
     #[must_use]
-    pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
+    pub(crate) fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
         let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
         Self { identity, keys, admits, facts: OnceLock::new(), paths: Paths::default(), traffic: Traffic::default() }
     }
 
     /// Replaces the secrets. An empty second one counts as none.
-    pub fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
+    pub(crate) fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
         let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
         let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
         self.keys.send_if_modified(|keys| keys.replace(&new));
@@ -98,7 +98,7 @@ impl Credentials {
 
     /// The keys, now and after each change.
     #[must_use]
-    pub fn keys(&self) -> watch::Receiver<Keys> {
+    pub(crate) fn keys(&self) -> watch::Receiver<Keys> {
         self.keys.subscribe()
     }
 
@@ -119,7 +119,7 @@ impl Credentials {
 
     /// The node and its generation.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         self.identity
     }
 
@@ -128,24 +128,24 @@ impl Credentials {
     ///
     /// # Errors
     /// The setting that is missing.
-    pub fn admits(&self, addr: IpAddr) -> Result<(), Refusal> {
+    pub(crate) fn admits(&self, addr: IpAddr) -> Result<(), Refusal> {
         (self.admits)(addr)
     }
 
     /// The cluster that the node is in, if any.
     #[must_use]
-    pub fn facts(&self) -> Option<ClusterFacts> {
+    pub(crate) fn facts(&self) -> Option<ClusterFacts> {
         self.facts.get().copied()
     }
 
     /// Sets the node's cluster, which cannot change later. Returns whether the node was in none.
-    pub fn join(&self, facts: ClusterFacts) -> bool {
+    pub(crate) fn join(&self, facts: ClusterFacts) -> bool {
         self.facts.set(facts).is_ok()
     }
 
     /// The node's credentials in a handshake.
     #[must_use]
-    pub fn local(&self) -> Local {
+    pub(crate) fn local(&self) -> Local {
         Local {
             identity: self.identity,
             cluster: self.facts().map(|facts| facts.id),
@@ -157,7 +157,7 @@ impl Credentials {
 
 /// `name`, truncated to the length that other nodes accept.
 #[must_use]
-pub fn cut(name: &str) -> &str {
+pub(crate) fn cut(name: &str) -> &str {
     let mut end = name.len().min(NAME_LEN_MAX);
     while !name.is_char_boundary(end) {
         end -= 1;

@@ -29,19 +29,19 @@ use super::{
 };
 
 /// Limit for establishing the TCP connection.
-pub const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 /// Limit for a handshake.
-pub const HELLO_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const HELLO_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Limit for the answer to a question.
-pub const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Limit for [`check_advertised`], on which an answer may wait.
 const CHECK_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// Why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum DialError {
+pub(crate) enum DialError {
     /// The system could not connect.
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
@@ -59,7 +59,7 @@ pub enum DialError {
 impl DialError {
     /// Whether the reason is temporary, because one of both sides is about to join a cluster.
     #[must_use]
-    pub fn is_of_joining(&self) -> bool {
+    pub(crate) fn is_of_joining(&self) -> bool {
         matches!(
             self,
             Self::Hello(
@@ -71,7 +71,7 @@ impl DialError {
 
     /// The kind of refusal, without its details. `None`: it is not a refusal.
     #[must_use]
-    pub fn refusal_kind(&self) -> Option<Discriminant<Refusal>> {
+    pub(crate) fn refusal_kind(&self) -> Option<Discriminant<Refusal>> {
         match self {
             Self::Hello(HelloError::Refusing(refusal) | HelloError::Refused(refusal)) => Some(discriminant(refusal)),
             _ => None,
@@ -80,13 +80,13 @@ impl DialError {
 
     /// Whether the network between both nodes may be the cause.
     #[must_use]
-    pub fn is_of_network(&self) -> bool {
+    pub(crate) fn is_of_network(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::Broken(_) | Self::Timeout) && !self.proves_absence()
     }
 
     /// Whether this proves that the expected node is not at that address: nothing listens there, or another node does.
     #[must_use]
-    pub fn proves_absence(&self) -> bool {
+    pub(crate) fn proves_absence(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::Hello(HelloError::Refusing(Refusal::Itself | Refusal::OtherIdentity { .. })) => true,
@@ -99,7 +99,7 @@ impl DialError {
 ///
 /// # Errors
 /// Nothing listens there, it is the wrong node, one side rejects the other, or the address is not admitted.
-pub async fn dial(
+pub(crate) async fn dial(
     addr: SocketAddr,
     credentials: &Credentials,
     purpose: Purpose,
@@ -167,7 +167,7 @@ async fn shake(stream: &mut TcpStream, dialer: Dialer) -> Result<(Peer, Option<R
 ///
 /// # Errors
 /// There is no connection, or no answer.
-pub async fn ask(
+pub(crate) async fn ask(
     addr: SocketAddr,
     credentials: &Credentials,
     expected: Option<Identity>,
@@ -189,7 +189,7 @@ pub async fn ask(
 ///
 /// # Errors
 /// There is no connection.
-pub async fn tell(addr: SocketAddr, credentials: &Credentials, question: &Question) -> Result<(), DialError> {
+pub(crate) async fn tell(addr: SocketAddr, credentials: &Credentials, question: &Question) -> Result<(), DialError> {
     let (mut stream, _) = dial(addr, credentials, Purpose::Ask, None).await?;
     let frame = to_frame(QUESTION_KIND, question).map_err(io::Error::other)?;
     Ok(timeout(ANSWER_DEADLINE, stream.send(&frame)).await.map_err(|_| DialError::Timeout)??)
@@ -199,7 +199,7 @@ pub async fn tell(addr: SocketAddr, credentials: &Credentials, question: &Questi
 ///
 /// # Errors
 /// The reason why not, with the remedy.
-pub async fn check_advertised(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
+pub(crate) async fn check_advertised(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
     let (name, addr) = (&info.name, info.addrs.bus);
     let dialled = timeout(CHECK_DEADLINE, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;
     let reason = match dialled.unwrap_or(Err(DialError::Timeout)) {

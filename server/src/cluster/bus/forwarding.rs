@@ -37,7 +37,7 @@ impl Forwarding {
 }
 
 /// A connection attempt. Its result is authenticated and ready for frames.
-pub type Dialled = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
+pub(crate) type Dialled = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
 
 /// Opens connections that carry requests to a peer. Called on worker threads.
 pub trait Dial: Send + Sync {

@@ -12,14 +12,14 @@ use tokio::sync::oneshot;
 use crate::system::limits;
 
 /// Limit of running handshakes. A node of this cluster needs two round trips for its own.
-pub const HANDSHAKES_MAX: usize = 256;
+pub(crate) const HANDSHAKES_MAX: usize = 256;
 /// The share of one address while others want to start a handshake. A node that opens all its links at once needs a few
 /// for each of its threads.
 const SHARE: usize = 32;
 
 /// The running handshakes, the oldest first.
 #[derive(Debug)]
-pub struct Handshakes {
+pub(crate) struct Handshakes {
     running: Mutex<VecDeque<Handshake>>,
     len_max: usize,
 }
@@ -47,7 +47,7 @@ impl Handshakes {
     /// address that is not a member's (`is_member`). Among those: the address with the most handshakes, and of these
     /// the oldest one. So connections that are opened and stay silent displace mainly each other, even if they come
     /// from a member's address.
-    pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
+    pub(crate) fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
         let (lease, ended) = oneshot::channel();
         let mut all = self.running.lock();
         all.retain(|handshake| !handshake.lease.is_closed());

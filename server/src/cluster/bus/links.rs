@@ -5,7 +5,7 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -19,15 +19,15 @@ use super::{
     credentials::Credentials,
     link::{self, Link},
 };
-/// Messages that may wait for one member's link. When the queue is full, the newest message is dropped and counted:
+/// Messages that may wait for one member's link. When the queue is full, the newest message is dropped:
 /// later comparisons of the states make up for it, and messages must not overtake each other.
-pub const QUEUE_LEN_MAX: usize = 1024;
+pub(crate) const QUEUE_LEN_MAX: usize = 1024;
 /// Bytes that may wait for one member's link. The same rule applies.
-pub const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Sends control messages to members. Cheap to clone, usable from any thread.
 #[derive(Clone)]
-pub struct ControlLinks {
+pub(crate) struct ControlLinks {
     shared: Arc<Shared>,
 }
 
@@ -36,7 +36,6 @@ struct Shared {
     queues: Mutex<HashMap<Identity, Queue>>,
     /// To the [`Keeper`], which runs the links. At most one entry per member waits there.
     opened: mpsc::UnboundedSender<Opened>,
-    dropped: AtomicU64,
 }
 
 struct Queue {
@@ -67,13 +66,13 @@ impl ControlLinks {
     /// The links, and the [`Keeper`] that must run them.
     pub(in crate::cluster) fn new() -> (Self, Keeper) {
         let (sender, opened) = mpsc::unbounded_channel();
-        let shared = Shared { queues: Mutex::default(), opened: sender, dropped: AtomicU64::new(0) };
+        let shared = Shared { queues: Mutex::default(), opened: sender };
         let links = Self { shared: Arc::new(shared) };
         (links.clone(), Keeper { links, opened })
     }
 
     /// Queues a message for a member. Returns whether it was queued. A queued message can still be lost.
-    pub fn send(&self, to: Identity, message: &Control) -> bool {
+    pub(crate) fn send(&self, to: Identity, message: &Control) -> bool {
         match to_frame(CONTROL_KIND, message) {
             Ok(frame) => self.send_frame(to, frame),
             Err(error) => {
@@ -84,7 +83,7 @@ impl ControlLinks {
     }
 
     /// Queues a message for several members, encoding it once. Returns how many queues took it.
-    pub fn send_all(&self, to: impl IntoIterator<Item = Identity>, message: &Control) -> usize {
+    pub(crate) fn send_all(&self, to: impl IntoIterator<Item = Identity>, message: &Control) -> usize {
         match to_frame(CONTROL_KIND, message) {
             Ok(frame) => to.into_iter().filter(|to| self.send_frame(*to, frame.clone())).count(),
             Err(error) => {
@@ -96,23 +95,11 @@ impl ControlLinks {
 
     /// Opens the link to a member before there is anything to send, so that the end of the connection is detected at
     /// once.
-    pub fn open(&self, to: Identity) {
+    pub(crate) fn open(&self, to: Identity) {
         let mut queues = self.shared.queues.lock();
         if queues.get(&to).is_none_or(|queue| queue.frames.is_closed()) {
             queues.insert(to, self.opened(to));
         }
-    }
-
-    /// Messages that were dropped because a queue was full.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.shared.dropped.load(Ordering::Relaxed)
-    }
-
-    /// How many links are open or being opened.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.shared.queues.lock().values().filter(|queue| !queue.frames.is_closed()).count()
     }
 
     fn send_frame(&self, to: Identity, frame: Vec<u8>) -> bool {
@@ -127,7 +114,6 @@ impl ControlLinks {
             return true;
         }
         queue.queued_bytes.fetch_sub(len, Ordering::Relaxed);
-        self.shared.dropped.fetch_add(1, Ordering::Relaxed);
         false
     }
 

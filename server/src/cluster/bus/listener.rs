@@ -42,14 +42,14 @@ const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
 
 /// Takes accepted connections of [`Purpose::Forward`], [`Purpose::Replicate`] and [`Purpose::Relay`], and this node's
 /// credentials. It is called on the cluster's thread and passes the connection to a worker.
-pub type OnStream = Arc<dyn Fn(Peer, DetachedStream, &Arc<Credentials>) + Send + Sync>;
+pub(crate) type OnStream = Arc<dyn Fn(Peer, DetachedStream, &Arc<Credentials>) + Send + Sync>;
 
 /// Is told of refused connections: where they came from, and why. Limited like the log lines about them.
-pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
+pub(crate) type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 
 /// Arrivals at the bus port for the cluster's thread itself.
 #[derive(Debug)]
-pub enum Inbound {
+pub(crate) enum Inbound {
     /// A control message from that node.
     Control(Identity, Control),
     /// A question of that node, and where to send the answer.
@@ -57,21 +57,21 @@ pub enum Inbound {
 }
 
 /// Serves the bus port.
-pub struct BusListener {
+pub(crate) struct BusListener {
     /// This node's credentials for every handshake.
-    pub credentials: Arc<Credentials>,
+    pub(crate) credentials: Arc<Credentials>,
     /// The running handshakes.
-    pub handshakes: Handshakes,
+    pub(crate) handshakes: Handshakes,
     /// The members.
     pub view: watch::Receiver<Arc<View>>,
     /// Takes forward links and replication streams.
-    pub on_stream: OnStream,
+    pub(crate) on_stream: OnStream,
     /// For the audit log.
-    pub on_refusal: OnRefusal,
+    pub(crate) on_refusal: OnRefusal,
     /// Takes everything else. While it is full, the links wait.
-    pub inbound: mpsc::Sender<Inbound>,
+    pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Limits log lines about rejected connections.
-    pub quiet: Mutex<Quiet<Option<Discriminant<Refusal>>>>,
+    pub(crate) quiet: Mutex<Quiet<Option<Discriminant<Refusal>>>>,
     /// When the node started, for `quiet`.
     pub started: Instant,
 }
@@ -84,7 +84,7 @@ impl fmt::Debug for BusListener {
 
 impl BusListener {
     /// Accepts connections until this future is dropped, which also ends the connections that are served here.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
+    pub(crate) async fn run(self: Arc<Self>, listener: TcpListener) {
         let mut tasks = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -237,7 +237,7 @@ impl BusListener {
 
 /// Reads messages from a connection.
 #[derive(Debug)]
-pub struct MessageReader {
+pub(crate) struct MessageReader {
     kind: u8,
     buf: Vec<u8>,
 }
@@ -245,7 +245,7 @@ pub struct MessageReader {
 impl MessageReader {
     /// Reads frames of `kind` and skips others.
     #[must_use]
-    pub fn new(kind: u8) -> Self {
+    pub(crate) fn new(kind: u8) -> Self {
         Self { kind, buf: Vec::new() }
     }
 
@@ -254,7 +254,10 @@ impl MessageReader {
     ///
     /// # Errors
     /// The connection broke, or the bytes are not a frame.
-    pub async fn next<T: DeserializeOwned>(&mut self, stream: &mut BusStream) -> std::io::Result<Option<Option<T>>> {
+    pub(crate) async fn next<T: DeserializeOwned>(
+        &mut self,
+        stream: &mut BusStream,
+    ) -> std::io::Result<Option<Option<T>>> {
         loop {
             let found = match frame::decode(&self.buf, MESSAGE_LEN_MAX) {
                 Ok(found) => found,
@@ -278,7 +281,7 @@ impl MessageReader {
 ///
 /// # Errors
 /// The peer does not speak the protocol, is too slow, or one side rejects the other.
-pub async fn accept(
+pub(crate) async fn accept(
     mut stream: TcpStream,
     credentials: &Credentials,
     gate: impl FnOnce(&Peer) -> Result<(), Refusal>,

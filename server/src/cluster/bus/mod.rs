@@ -2,7 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`control`] | the messages of the control plane |
+//! | [`control`] | the messages of the cluster layer |
 //! | [`credentials`] | this node's identity and secret |
 //! | [`dial`] | the connecting side of the handshake |
 //! | [`handshakes`] | the limit of running handshakes |
@@ -19,17 +19,17 @@
 //! everything is encrypted. A cluster without a secret must stay on one machine, and is not encrypted. Datagrams have a
 //! key of their own: see [`seal`](rondache_cluster::membership::seal).
 
-pub mod control;
-pub mod credentials;
-pub mod dial;
-pub mod forwarding;
-pub mod handshakes;
+pub(crate) mod control;
+pub(crate) mod credentials;
+pub(crate) mod dial;
+pub(crate) mod forwarding;
+pub(crate) mod handshakes;
 mod link;
-pub mod links;
-pub mod listener;
-pub mod paths;
-pub mod relay;
-pub mod stream;
+pub(crate) mod links;
+pub(crate) mod listener;
+pub(crate) mod paths;
+pub(crate) mod relay;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
-pub mod traffic;
+pub(crate) mod traffic;

@@ -10,7 +10,7 @@ const LEN_MAX: usize = 1024;
 
 /// The result of an attempt to connect to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Path {
+pub(crate) enum Path {
     /// It was reached.
     Direct,
     /// It was reached through a third node.
@@ -23,7 +23,7 @@ pub enum Path {
 
 /// The findings that the cluster thread has not taken yet.
 #[derive(Debug, Default)]
-pub struct Paths {
+pub(crate) struct Paths {
     found: Mutex<Vec<(Identity, Path)>>,
     has_news: Notify,
 }

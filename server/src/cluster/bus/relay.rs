@@ -45,7 +45,7 @@ const BUFFER_LEN: usize = 16 * 1024;
 ///
 /// # Errors
 /// The error of the direct connection, as for [`dial`].
-pub async fn dial_member(
+pub(crate) async fn dial_member(
     addr: SocketAddr,
     credentials: &Credentials,
     purpose: Purpose,
@@ -125,7 +125,7 @@ async fn dial_through(
 ///
 /// # Errors
 /// The member cannot be reached from here either, or a connection broke.
-pub async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credentials) -> Result<(), DialError> {
+pub(crate) async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credentials) -> Result<(), DialError> {
     let mut onward = connect(to, credentials).await?;
     for stream in [&asker, &onward] {
         // Closes with RST, so that the kernel drops undelivered bytes. Otherwise a request could arrive long after it

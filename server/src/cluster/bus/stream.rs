@@ -86,7 +86,7 @@ impl BusStream {
 
     /// The socket, for its options and addresses.
     #[must_use]
-    pub fn socket(&self) -> &TcpStream {
+    pub(crate) fn socket(&self) -> &TcpStream {
         &self.tcp
     }
 
@@ -103,7 +103,7 @@ impl BusStream {
     ///
     /// # Errors
     /// The system's error.
-    pub fn detach(self) -> io::Result<DetachedStream> {
+    pub(crate) fn detach(self) -> io::Result<DetachedStream> {
         Ok(DetachedStream { tcp: self.tcp.into_std()?, cipher: self.cipher, sent_bytes: self.sent_bytes })
     }
 }
@@ -113,7 +113,7 @@ impl DetachedStream {
     ///
     /// # Errors
     /// The system's error.
-    pub fn attach_bare(self) -> io::Result<TcpStream> {
+    pub(crate) fn attach_bare(self) -> io::Result<TcpStream> {
         self.tcp.set_nonblocking(true)?;
         TcpStream::from_std(self.tcp)
     }
@@ -122,7 +122,7 @@ impl DetachedStream {
     ///
     /// # Errors
     /// The system's error.
-    pub fn attach(self) -> io::Result<BusStream> {
+    pub(crate) fn attach(self) -> io::Result<BusStream> {
         self.tcp.set_nonblocking(true)?;
         Ok(BusStream { tcp: TcpStream::from_std(self.tcp)?, cipher: self.cipher, sent_bytes: self.sent_bytes })
     }

@@ -11,7 +11,7 @@ use rondache_protocol::bus::identity::Identity;
 /// One counter for each connection. Bound: the open connections, and those that were closed since the last
 /// reading.
 #[derive(Debug, Default)]
-pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
+pub(crate) struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 
 impl Traffic {
     /// The counter for a new connection to this node.

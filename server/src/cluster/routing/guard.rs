@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Milliseconds between two heartbeats of the cluster's thread.
-pub const BEAT_INTERVAL_MS: u64 = 100;
+pub(crate) const BEAT_INTERVAL_MS: u64 = 100;
 
 /// Whether this node may execute requests.
 #[derive(Debug, Default)]
-pub struct Guard {
+pub(crate) struct Guard {
     /// The highest allowed age of a heartbeat in ms. 0: the guard is off, as on a single node.
     gap_max_ms: AtomicU64,
     /// The time of the last heartbeat, by the boot-time clock in ms.
@@ -30,7 +30,7 @@ pub struct Guard {
 
 impl Guard {
     /// Turns the guard on. A gap of more than `gap_max_ms` between heartbeats closes it.
-    pub fn arm(&self, gap_max_ms: u64, now_boot_ms: u64) {
+    pub(crate) fn arm(&self, gap_max_ms: u64, now_boot_ms: u64) {
         // A guard that is already on keeps its last heartbeat: this call may be the first thing that runs after a
         // freeze.
         if self.gap_max_ms.load(Ordering::Acquire) == 0 {
@@ -39,16 +39,10 @@ impl Guard {
         self.gap_max_ms.store(gap_max_ms.max(1), Ordering::Release);
     }
 
-    /// Turns the guard off, because there is no other node that could have taken over.
-    pub fn disarm(&self) {
-        self.gap_max_ms.store(0, Ordering::Release);
-        self.open();
-    }
-
     /// Whether requests may run at `now_boot_ms`.
     #[inline]
     #[must_use]
-    pub fn may_run(&self, now_boot_ms: u64) -> bool {
+    pub(crate) fn may_run(&self, now_boot_ms: u64) -> bool {
         if self.is_closed.load(Ordering::Acquire) {
             return false;
         }
@@ -68,7 +62,7 @@ impl Guard {
     /// Records a heartbeat of the cluster's thread. Returns `false` if there was a gap or the guard is closed: the node
     /// then has to ask whether it is still a member.
     #[must_use]
-    pub fn beat(&self, now_boot_ms: u64) -> bool {
+    pub(crate) fn beat(&self, now_boot_ms: u64) -> bool {
         if self.has_gap(now_boot_ms) {
             // Closed before the heartbeat is stored. Otherwise a worker could see a fresh heartbeat and an open guard.
             self.is_closed.store(true, Ordering::Release);
@@ -81,7 +75,7 @@ impl Guard {
     /// Returns `true` once for each gap of twice the limit. Others may have declared this node dead then. The caller may
     /// be the first to run after the gap, before the next heartbeat.
     #[must_use]
-    pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
+    pub(crate) fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_from_ms(now_boot_ms);
         self.taken_from_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
     }
@@ -93,13 +87,13 @@ impl Guard {
     }
 
     /// Lets requests run. The node is still a member, and its routes are up to date.
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         self.is_closed.store(false, Ordering::Release);
         self.opened.notify_waiters();
     }
 
     /// Waits while the guard is closed.
-    pub async fn wait_open(&self) {
+    pub(crate) async fn wait_open(&self) {
         loop {
             let opened = self.opened.notified();
             tokio::pin!(opened);

@@ -1,4 +1,4 @@
-//! The node that executes each slot's commands, as the data plane looks it up: one relaxed load per command.
+//! The node that executes each slot's commands, as the workers look it up: one relaxed load per command.
 //!
 //! **Invariant: a slot's route changes only while its shard is locked.** So a command that holds the shard and finds
 //! that the slot is this node's own can rely on that until it releases the shard.
@@ -8,9 +8,9 @@
 //! | [`guard`] | keeps a node that was frozen from serving slots that it may have lost |
 //! | [`read_routes`] | which replicas serve reads |
 
-pub mod awaited;
-pub mod guard;
-pub mod read_routes;
+pub(crate) mod awaited;
+pub(crate) mod guard;
+pub(crate) mod read_routes;
 
 use std::{
     net::SocketAddr,
@@ -68,7 +68,7 @@ const REPLICA: u32 = 1 << 31;
 #[derive(Debug)]
 pub struct Routing {
     words: Box<[AtomicU32]>,
-    /// Written only by the control plane.
+    /// Written only by the cluster layer.
     peers: RwLock<Arc<Vec<Peer>>>,
     peers_version: AtomicU64,
     /// The peers at which a script runs for too long. Lock order: before `peers`.
@@ -138,7 +138,7 @@ impl Routing {
     }
 
     /// Records that this node has no complete replica of the slot any more. The caller holds the slot's shard.
-    pub fn forget_replica(&self, slot: u16) {
+    pub(crate) fn forget_replica(&self, slot: u16) {
         self.words[usize::from(slot)].fetch_and(!REPLICA, Ordering::Relaxed);
     }
 
@@ -146,12 +146,12 @@ impl Routing {
     /// quorum.
     #[inline]
     #[must_use]
-    pub fn refuses(&self) -> bool {
+    pub(crate) fn refuses(&self) -> bool {
         self.refuses.load(Ordering::Relaxed)
     }
 
     /// Sets [`Routing::refuses`], and wakes requests that wait for dead owners if it has changed.
-    pub fn set_refuses(&self, refuses: bool) {
+    pub(crate) fn set_refuses(&self, refuses: bool) {
         if self.refuses.swap(refuses, Ordering::Relaxed) != refuses {
             self.publish();
         }
@@ -170,7 +170,7 @@ impl Routing {
     }
 
     /// Waits for a change after `seen`, which [`Routing::changes`] returned.
-    pub async fn wait_beyond(&self, seen: u64) {
+    pub(crate) async fn wait_beyond(&self, seen: u64) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
@@ -186,7 +186,7 @@ impl Routing {
     /// use several slots only if it can be split.
     #[inline]
     #[must_use]
-    pub fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         self.is_clustered.load(Ordering::Relaxed)
     }
 
@@ -220,7 +220,7 @@ impl Routing {
 
     /// Where the live peers except one listen for nodes.
     #[must_use]
-    pub fn bus_addrs_but(&self, left_out: &Identity) -> Vec<SocketAddr> {
+    pub(crate) fn bus_addrs_but(&self, left_out: &Identity) -> Vec<SocketAddr> {
         let peers = self.peers.read();
         let others = peers.iter().filter(|peer| !peer.is_dead && peer.identity != *left_out);
         others.map(|peer| peer.addrs.bus).collect()
@@ -228,19 +228,19 @@ impl Routing {
 
     /// Whether any other node is alive.
     #[must_use]
-    pub fn has_others(&self) -> bool {
+    pub(crate) fn has_others(&self) -> bool {
         self.peers.read().iter().any(|peer| !peer.is_dead)
     }
 
     /// Counts the changes of [`Routing::peers`].
     #[must_use]
-    pub fn peers_version(&self) -> u64 {
+    pub(crate) fn peers_version(&self) -> u64 {
         self.peers_version.load(Ordering::Acquire)
     }
 
     /// The index of a node in one of its generations, if it is known.
     #[must_use]
-    pub fn index_of(&self, identity: &Identity) -> Option<PeerIndex> {
+    pub(crate) fn index_of(&self, identity: &Identity) -> Option<PeerIndex> {
         let found = self.peers.read().iter().position(|peer| peer.identity == *identity)?;
         u16::try_from(found).ok().map(PeerIndex)
     }

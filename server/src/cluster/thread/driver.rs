@@ -330,7 +330,7 @@ impl Driver {
     }
 
     /// Handles the copy of a datagram that has come over a connection.
-    fn on_copy(&mut self, datagram: &[u8]) {
+    fn on_replica(&mut self, datagram: &[u8]) {
         // The original has usually arrived already.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
@@ -387,7 +387,7 @@ impl Driver {
                     self.membership.on_exchange(self.now_ms(), from, message);
                 }
             }
-            Inbound::Control(_, Control::Datagram(datagram)) => self.on_copy(&datagram),
+            Inbound::Control(_, Control::Datagram(datagram)) => self.on_replica(&datagram),
             Inbound::Control(_, Control::Doubt(doubted)) => self.reach.check(doubted.id),
             Inbound::Control(_, Control::Yield(winner)) => _ = self.ends.merges.try_send(Merge::Yield(*winner)),
             Inbound::Control(_, Control::DatagramKeys(keys)) => self.learn_keys(&keys),
@@ -425,7 +425,7 @@ impl Driver {
             Question::Join(..) => Answer::NoCluster,
             Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
             Question::Outdate(outdated) => return drop(self.ends.merges.try_send(Merge::Outdate(outdated, answer))),
-            Question::Datagram(datagram) => return self.on_copy(&datagram),
+            Question::Datagram(datagram) => return self.on_replica(&datagram),
         };
         let _ = answer.send(reply);
     }

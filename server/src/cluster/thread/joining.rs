@@ -9,7 +9,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rondache_cluster::{
     member::{MemberInfo, View},
-    membership::{exchange::Entry, seal::DatagramKey},
+    membership::{exchange::MemberRecord, seal::DatagramKey},
 };
 use rondache_protocol::{
     bus::{
@@ -59,7 +59,7 @@ pub(super) struct Welcome {
     pub(super) datagram_key: DatagramKey,
     /// The keys of members that started the same cluster again separately.
     pub(super) other_keys: Vec<DatagramKey>,
-    pub(super) members: Vec<Entry>,
+    pub(super) members: Vec<MemberRecord>,
     pub(super) role: JoinedAs,
 }
 
@@ -79,7 +79,7 @@ fn found(whole_databases: WholeDatabases) -> Welcome {
 /// node's claims stay provisional, until enough of them are back at their addresses.
 fn begin_again(saved: &SavedCluster) -> Welcome {
     let infos = saved.members.iter().map(|member| member.info.clone());
-    let members = infos.map(|info| Entry { info, renewal: 0, dead_for_ms: Some(0) }).collect();
+    let members = infos.map(|info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) }).collect();
     Welcome {
         facts: saved.facts,
         datagram_key: DatagramKey::random(),
@@ -91,13 +91,13 @@ fn begin_again(saved: &SavedCluster) -> Welcome {
 
 /// Where and how a node looks for its cluster.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub(crate) struct Search {
     /// `join`
     pub seeds: Vec<Seed>,
     /// The cluster that the node was in before, to which it returns.
-    pub saved: Option<SavedCluster>,
+    pub(crate) saved: Option<SavedCluster>,
     /// `expect-nodes`
-    pub nodes_expected: usize,
+    pub(crate) nodes_expected: usize,
     /// The whole databases of a cluster that this node starts.
     pub whole_databases: WholeDatabases,
 }

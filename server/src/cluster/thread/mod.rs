@@ -1,5 +1,5 @@
 //! The `cluster` thread: gossip, the bus port and the control links. It has a runtime of its own, so that no load on
-//! the data plane makes a node look dead.
+//! the storage makes a node look dead.
 //!
 //! ```text
 //!            UDP ─────► driver ◄───── commands (any thread)
@@ -17,11 +17,11 @@
 //! | [`seeds`] | where to look for the cluster, and which node starts it |
 
 mod driver;
-pub mod joining;
-pub mod net;
+pub(crate) mod joining;
+pub(crate) mod net;
 mod reach;
 mod resolve;
-pub mod seeds;
+pub(crate) mod seeds;
 #[cfg(test)]
 mod tests;
 
@@ -74,29 +74,29 @@ const UDP_BUFFER_LEN: usize = 1024 * 1024;
 const BACKLOG: i32 = 511;
 
 /// The parameters of the cluster thread.
-pub struct Options {
+pub(crate) struct Options {
     /// This node's own info. Names and zones that are too long are truncated.
     pub me: MemberInfo,
     /// The cluster's name.
-    pub cluster_name: String,
+    pub(crate) cluster_name: String,
     /// The secret of its members. May be empty.
     pub secret: String,
     /// Where to look for the cluster. Without any address this node starts one at once.
-    pub search: Search,
+    pub(crate) search: Search,
     /// The settings of failure detection.
-    pub tuning: Tuning,
+    pub(crate) tuning: Tuning,
     /// The bus port's sockets: see [`bind`].
     pub sockets: Sockets,
     /// Which nodes may be members.
-    pub admits: Admits,
+    pub(crate) admits: Admits,
     /// Takes forward links and replication streams.
-    pub on_stream: OnStream,
+    pub(crate) on_stream: OnStream,
     /// Is told of refused connections.
-    pub on_refusal: OnRefusal,
+    pub(crate) on_refusal: OnRefusal,
     /// The counters.
     pub stats: Arc<GossipStats>,
     /// Takes what is wrong with the network.
-    pub problems: Arc<Problems>,
+    pub(crate) problems: Arc<Problems>,
     /// Counts the thread's memory.
     pub memory: Arc<Memory>,
     /// Ends the thread when it is cancelled.
@@ -105,7 +105,7 @@ pub struct Options {
 
 /// The bus port: TCP and, on the same port, UDP.
 #[derive(Debug)]
-pub struct Sockets {
+pub(crate) struct Sockets {
     tcp: TcpListener,
     udp: UdpSocket,
 }
@@ -115,7 +115,7 @@ impl Sockets {
     ///
     /// # Errors
     /// The system's error.
-    pub fn addr(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn addr(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
     }
 }
@@ -124,7 +124,7 @@ impl Sockets {
 ///
 /// # Errors
 /// The address is in use or does not belong to this machine.
-pub fn bind(addr: SocketAddr) -> io::Result<Sockets> {
+pub(crate) fn bind(addr: SocketAddr) -> io::Result<Sockets> {
     // A free TCP port may be in use for UDP. Then another one is tried.
     let attempts = if addr.port() == 0 { 16 } else { 1 };
     let mut result = Err(io::ErrorKind::AddrInUse.into());
@@ -152,7 +152,7 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 
 /// The thread, and its channels.
 #[derive(Debug)]
-pub struct Started {
+pub(crate) struct Started {
     /// The part that other threads use.
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
@@ -160,8 +160,8 @@ pub struct Started {
     /// Those about scripts. They bypass the coordinator, which may wait for the shards of a script.
     pub scripts: mpsc::Receiver<(Identity, Control)>,
     /// The steps of a merge with another cluster.
-    pub merges: mpsc::Receiver<Merge>,
-    /// The thread's runtime, for other tasks of the control plane. It ends with the thread.
+    pub(crate) merges: mpsc::Receiver<Merge>,
+    /// The thread's runtime, for other tasks of the cluster layer. It ends with the thread.
     pub runtime: tokio::runtime::Handle,
     /// The thread.
     pub thread: thread::JoinHandle<()>,
@@ -171,7 +171,7 @@ pub struct Started {
 ///
 /// # Errors
 /// The system's error for a thread, a runtime or a socket.
-pub fn start(options: Options) -> io::Result<Started> {
+pub(crate) fn start(options: Options) -> io::Result<Started> {
     let Options {
         mut me,
         cluster_name,

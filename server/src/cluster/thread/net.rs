@@ -32,7 +32,7 @@ pub(super) enum Command {
 
 /// A step of a merge of two clusters.
 #[derive(Debug)]
-pub enum Merge {
+pub(crate) enum Merge {
     /// This node's cluster has to yield to that one.
     Yield(Introduction),
     /// A node of a cluster that yields to this one sends its changes, and waits for the answer.
@@ -41,7 +41,7 @@ pub enum Merge {
 
 /// How the other members currently see this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// There are no other members.
     Alone,
     /// At least one member sees it as alive, and no member that replied in time sees it as dead.
@@ -54,16 +54,16 @@ pub enum Standing {
 
 /// The cluster that the node is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Joined {
+pub(crate) struct Joined {
     /// The cluster's id and hash seed.
-    pub facts: ClusterFacts,
+    pub(crate) facts: ClusterFacts,
     /// How the node got into it.
-    pub role: JoinedAs,
+    pub(crate) role: JoinedAs,
 }
 
 /// How a node got into its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JoinedAs {
+pub(crate) enum JoinedAs {
     /// It joined other members.
     Member,
     /// It started the cluster.
@@ -74,15 +74,15 @@ pub enum JoinedAs {
 
 /// The cluster, as other threads use it. Cheap to clone.
 #[derive(Clone)]
-pub struct ClusterNet {
+pub(crate) struct ClusterNet {
     /// The latest view.
     pub view: watch::Receiver<Arc<View>>,
     /// The cluster, once the node has joined or started one.
-    pub joined: watch::Receiver<Option<Joined>>,
+    pub(crate) joined: watch::Receiver<Option<Joined>>,
     /// Sends control messages.
-    pub links: ControlLinks,
+    pub(crate) links: ControlLinks,
     /// This node's credentials, to open connections with.
-    pub credentials: Arc<Credentials>,
+    pub(crate) credentials: Arc<Credentials>,
     pub(super) commands: mpsc::Sender<Command>,
 }
 
@@ -95,24 +95,24 @@ impl std::fmt::Debug for ClusterNet {
 impl ClusterNet {
     /// The latest view.
     #[must_use]
-    pub fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
 
     /// Changes this node's own info (weight, addresses, whether it is leaving …) and sends it to the others.
-    pub async fn change(&self, change: impl FnOnce(&mut MemberInfo) + Send + 'static) {
+    pub(crate) async fn change(&self, change: impl FnOnce(&mut MemberInfo) + Send + 'static) {
         // Fails only when the thread has ended because the node shuts down.
         let _ = self.commands.send(Command::Change(Box::new(change))).await;
     }
 
     /// Stops counting a dead member, here and at the other members.
-    pub async fn forget(&self, member: NodeId) {
+    pub(crate) async fn forget(&self, member: NodeId) {
         let _ = self.commands.send(Command::Forget(member)).await;
     }
 
     /// Leaves the cluster, after the node has handed over its slots. Returns once the others have been notified. From
     /// then on the node ignores their messages.
-    pub async fn depart(&self) {
+    pub(crate) async fn depart(&self) {
         let (sender, told) = oneshot::channel();
         if self.commands.send(Command::Depart(sender)).await.is_ok() {
             let _ = told.await;
@@ -121,7 +121,7 @@ impl ClusterNet {
 
     /// Asks other members whether this node is still a member. The frozen-node guard needs to know. Takes at most 0.5
     /// s. Can be used on any thread with a runtime.
-    pub async fn confirm_membership(&self) -> Standing {
+    pub(crate) async fn confirm_membership(&self) -> Standing {
         let me = self.credentials.identity();
         let others: Vec<_> = {
             let view = self.view();

@@ -11,7 +11,7 @@ use rondache_protocol::bus::identity::Identity;
 use crate::config::ports::{BUS_OFFSET, Endpoint};
 
 /// The client port if none is given.
-pub const DEFAULT_PORT: u16 = 6379;
+pub(crate) const DEFAULT_PORT: u16 = 6379;
 /// In how many consecutive rounds the seeds must agree that there is no cluster. Together the rounds take about a
 /// second. In that time the seeds of a fleet that starts at once can find each other.
 const ROUNDS_TO_FOUND: u32 = 4;
@@ -29,9 +29,9 @@ pub struct Seed {
     /// A name or an address.
     pub host: String,
     /// The port for clients, as given.
-    pub client_port: u16,
+    pub(crate) client_port: u16,
     /// The port for nodes.
-    pub bus_port: u16,
+    pub(crate) bus_port: u16,
 }
 
 /// Why a text is not a seed.

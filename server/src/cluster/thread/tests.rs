@@ -1,4 +1,4 @@
-//! Whole control planes over real sockets.
+//! Whole cluster threads over real sockets.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},

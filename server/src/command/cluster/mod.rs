@@ -156,11 +156,11 @@ fn instead(name: &str) -> Option<&'static str> {
              '--join'"
         }
         "failover" => {
-            "there is nothing to fail over: when a node dies, copies in sync take over its slots by themselves; to move a node's \
+            "there is nothing to fail over: when a node dies, replicas in sync take over its slots by themselves; to move a node's \
              share to others, use 'rondache leave' or 'rondache weight'"
         }
         "replicate" => {
-            "no node is another's replica: each owns slots and copies others'; how many copies there are is 'CONFIG SET \
+            "no node is another's replica: each owns slots and replicas others'; how many replicas there are is 'CONFIG SET \
              replicas'"
         }
         "addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "setslot" | "flushslots" => {

@@ -29,8 +29,8 @@ pub(super) fn complete(status: &ClusterStatus) -> Vec<(u16, u16)> {
         let Some(owner) = range.owner else { continue };
         copied_by
             .entry(owner)
-            .and_modify(|places| places.retain(|place| range.copies.contains(place)))
-            .or_insert_with(|| range.copies.clone());
+            .and_modify(|places| places.retain(|place| range.replicas.contains(place)))
+            .or_insert_with(|| range.replicas.clone());
     }
     let count = status.members.len();
     let mut found: Vec<(u16, u16)> = Vec::new();
@@ -65,7 +65,7 @@ mod tests {
         let mut status = three();
         assert_eq!(complete(&status), [(0, 2), (1, 0), (2, 1)]);
         let mut half = status.ranges[0].clone();
-        (status.ranges[0].last, half.first, half.copies) = (99, 100, vec![2]);
+        (status.ranges[0].last, half.first, half.replicas) = (99, 100, vec![2]);
         status.ranges.insert(1, half);
         assert_eq!(complete(&status), [(0, 2), (2, 1)], "nobody has all of the first node's slots");
     }
@@ -73,9 +73,9 @@ mod tests {
     #[test]
     fn every_owner_has_a_replica_if_all_nodes_replicate_all_slots() {
         let mut status = three();
-        status.ranges[0].copies = vec![1, 2];
-        status.ranges[1].copies = vec![0, 2];
-        status.ranges[2].copies = vec![0, 1];
+        status.ranges[0].replicas = vec![1, 2];
+        status.ranges[1].replicas = vec![0, 2];
+        status.ranges[2].replicas = vec![0, 1];
         assert_eq!(complete(&status), [(0, 1), (1, 2), (2, 0)]);
     }
 

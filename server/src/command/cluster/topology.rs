@@ -24,7 +24,7 @@ pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let runs = runs(&status);
     ctx.reply.array(runs.len());
     for (run, owner) in runs {
-        let replicas: Vec<_> = run.copies.iter().filter_map(|place| Some((*place, status.member(*place)?))).collect();
+        let replicas: Vec<_> = run.replicas.iter().filter_map(|place| Some((*place, status.member(*place)?))).collect();
         ctx.reply.array(3 + replicas.len());
         ctx.reply.integer(i64::from(run.first));
         ctx.reply.integer(i64::from(run.last));
@@ -72,15 +72,15 @@ fn runs(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
     let mut runs: Vec<(SlotRange, u16)> = Vec::new();
     for range in &status.ranges {
         let Some(owner) = range.owner.filter(|owner| status.member(*owner).is_some()) else { continue };
-        let mut copies: Vec<u16> = range.copies.iter().copied().filter(lives).collect();
+        let mut replicas: Vec<u16> = range.replicas.iter().copied().filter(lives).collect();
         // Clients choose a replica themselves, so the order has no meaning. Sorting lets more neighbouring runs be
         // merged.
-        copies.sort_unstable();
+        replicas.sort_unstable();
         match runs.last_mut() {
-            Some((run, known)) if *known == owner && run.copies == copies && run.last + 1 == range.first => {
+            Some((run, known)) if *known == owner && run.replicas == replicas && run.last + 1 == range.first => {
                 run.last = range.last;
             }
-            _ => runs.push((SlotRange { copies, ..range.clone() }, owner)),
+            _ => runs.push((SlotRange { replicas, ..range.clone() }, owner)),
         }
     }
     runs
@@ -284,7 +284,7 @@ pub(in crate::command) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus> 
         .ranges
         .iter()
         .filter(|range| range.owner == Some(status.myself))
-        .flat_map(|range| range.copies.iter().copied())
+        .flat_map(|range| range.replicas.iter().copied())
         .collect();
     places.sort_unstable();
     places.dedup();
@@ -349,7 +349,7 @@ mod tests {
     fn replicas_on_dead_nodes_are_left_out() {
         let mut status = three();
         status.members[1].state = MemberState::Dead;
-        assert!(runs(&status).iter().all(|(run, _)| !run.copies.contains(&1)));
+        assert!(runs(&status).iter().all(|(run, _)| !run.replicas.contains(&1)));
     }
 
     #[test]
@@ -357,7 +357,7 @@ mod tests {
         let mut status = three();
         let mut rest = status.ranges[0].clone();
         (status.ranges[0].last, rest.first) = (99, 100);
-        (status.ranges[0].copies, rest.copies) = (vec![1, 2], vec![2, 1]);
+        (status.ranges[0].replicas, rest.replicas) = (vec![1, 2], vec![2, 1]);
         status.ranges.insert(1, rest);
         assert_eq!(runs(&status).len(), 3);
     }
@@ -410,7 +410,7 @@ mod tests {
         let mut harness = Harness::redirecting();
         let mut status = three();
         let mut rest = status.ranges[1].clone();
-        (status.ranges[1].last, rest.first, rest.copies) = (5999, 6000, vec![0, 2]);
+        (status.ranges[1].last, rest.first, rest.replicas) = (5999, 6000, vec![0, 2]);
         status.ranges.insert(2, rest);
         harness.node().cluster.status.publish(status);
         let text = harness.call("CLUSTER NODES");

@@ -57,7 +57,7 @@ pub(super) fn geosearchstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandR
 
 /// A member that was found.
 #[derive(Clone, Copy, Debug)]
-struct Place<'s> {
+struct Hit<'s> {
     member: &'s [u8],
     score: f64,
     position: Position,
@@ -80,7 +80,7 @@ fn run(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandResult {
 }
 
 /// The members within the shape, sorted and limited as requested.
-fn find<'s>(set: &'s ZSet, wanted: &SearchArgs) -> Vec<Place<'s>> {
+fn find<'s>(set: &'s ZSet, wanted: &SearchArgs) -> Vec<Hit<'s>> {
     match (&wanted.polygon, wanted.center.zip(wanted.shape)) {
         (Some(polygon), _) => find_in(set, wanted, &polygon.score_ranges(), |at| polygon.distance_if_inside(at)),
         (None, Some((center, shape))) => {
@@ -96,15 +96,15 @@ fn find_in<'s>(
     wanted: &SearchArgs,
     ranges: &[ScoreRange],
     distance_if_inside: impl Fn(Position) -> Option<f64>,
-) -> Vec<Place<'s>> {
+) -> Vec<Hit<'s>> {
     let enough = if wanted.any { wanted.count } else { usize::MAX };
-    let mut places: Vec<Place<'s>> = ranges
+    let mut places: Vec<Hit<'s>> = ranges
         .iter()
         .flat_map(|range| set.range(set.score_ranks(range), false))
         .filter_map(|(member, score)| {
             let position = Position::from_score(score);
             let distance_m = distance_if_inside(position)?;
-            Some(Place { member, score, position, distance_m })
+            Some(Hit { member, score, position, distance_m })
         })
         .take(enough)
         .collect();
@@ -119,8 +119,8 @@ fn find_in<'s>(
 }
 
 /// Moves the first `count` members of the order to the front, sorted.
-fn sort_first(places: &mut [Place<'_>], count: usize, order: Order) {
-    let compare = |a: &Place<'_>, b: &Place<'_>| -> Ordering {
+fn sort_first(places: &mut [Hit<'_>], count: usize, order: Order) {
+    let compare = |a: &Hit<'_>, b: &Hit<'_>| -> Ordering {
         let nearest_first = a.distance_m.total_cmp(&b.distance_m);
         if order == Order::Nearest { nearest_first } else { nearest_first.reverse() }
     };
@@ -132,7 +132,7 @@ fn sort_first(places: &mut [Place<'_>], count: usize, order: Order) {
     places[..count].sort_by(compare);
 }
 
-fn reply_places(reply: &mut ReplyWriter<'_>, places: &[Place<'_>], wanted: &SearchArgs) {
+fn reply_places(reply: &mut ReplyWriter<'_>, places: &[Hit<'_>], wanted: &SearchArgs) {
     let options = [wanted.with_distance, wanted.with_hash, wanted.with_position];
     let option_count = options.into_iter().filter(|&is_set| is_set).count();
     reply.array(places.len());
@@ -153,7 +153,7 @@ fn reply_places(reply: &mut ReplyWriter<'_>, places: &[Place<'_>], wanted: &Sear
     }
 }
 
-fn to_set(places: &[Place<'_>], wanted: &SearchArgs, limits: &EncodingLimits) -> ZSet {
+fn to_set(places: &[Hit<'_>], wanted: &SearchArgs, limits: &EncodingLimits) -> ZSet {
     let mut set = ZSet::new();
     for place in places {
         let score = if wanted.stores_distance { place.distance_m / wanted.unit.metres() } else { place.score };

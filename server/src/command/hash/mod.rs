@@ -100,7 +100,7 @@ fn remove_expired(
     earliest_ms: u64,
 ) {
     let now_ms = ks.now_ms();
-    if ks.circumstances().role == ExpiryRole::Copy || earliest_ms > now_ms {
+    if ks.circumstances().role == ExpiryRole::Replica || earliest_ms > now_ms {
         return;
     }
     ks.expire_fields(key, |hash| {

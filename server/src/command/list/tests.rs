@@ -40,10 +40,10 @@ fn move_records_one_effect_per_slot() {
     node.effects();
     node.call("RPOPLPUSH {t}a {t}b");
     assert_eq!(node.effects(), ["LMOVE {t}a {t}b RIGHT LEFT"]);
-    node.call("BLMOVE {t}b elsewhere LEFT RIGHT 0");
+    node.call("BLMOVE {t}b faraway LEFT RIGHT 0");
     let mut effects = node.effects();
     effects.sort_unstable();
-    assert_eq!(effects, ["lpop {t}b", "rpush elsewhere 2"]);
+    assert_eq!(effects, ["lpop {t}b", "rpush faraway 2"]);
 }
 
 #[test]

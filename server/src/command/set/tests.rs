@@ -72,14 +72,14 @@ fn stored_result_is_recorded_with_its_members() {
     let mut node = Harness::unjittered();
     node.call("SADD a 1 2");
     node.effects();
-    node.call("SUNIONSTORE elsewhere a");
-    assert_eq!(node.effects(), ["DEL elsewhere", "SADD elsewhere 1 2"]);
+    node.call("SUNIONSTORE faraway a");
+    assert_eq!(node.effects(), ["DEL faraway", "SADD faraway 1 2"]);
     node.call("SUNIONSTORE {a}b a");
     assert_eq!(node.effects(), ["SUNIONSTORE {a}b a"]);
-    node.call("SMOVE a elsewhere 1");
+    node.call("SMOVE a faraway 1");
     let mut effects = node.effects();
     effects.sort_unstable();
-    assert_eq!(effects, ["SADD elsewhere 1", "SREM a 1"]);
+    assert_eq!(effects, ["SADD faraway 1", "SREM a 1"]);
 }
 
 #[test]

@@ -202,7 +202,7 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
     harness.run("SET page:1 old EX 100");
     harness.run("SET page:lock 1 NX EX 100");
     let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
-    let mut copy = shielded("");
+    let mut replica = shielded("");
     harness.run("SET page:2 v EX 5");
     assert_eq!(
         harness.effects(),
@@ -216,11 +216,11 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
     harness.run("DEL page:3");
     harness.effects();
     harness.run("SET page:3 old EX 100");
-    harness.replicate_to(&mut copy);
-    copy.role = rondache_store::keyspace::ExpiryRole::Owner;
-    copy.run("EXPIRE page:3 100");
-    assert_eq!(ttl_ms(&mut copy, "page:3"), ttl_ms(&mut harness, "page:3"));
-    assert_eq!(copy.run("SET k v MARKS 1"), "-ERR syntax error|");
+    harness.replicate_to(&mut replica);
+    replica.role = rondache_store::keyspace::ExpiryRole::Owner;
+    replica.run("EXPIRE page:3 100");
+    assert_eq!(ttl_ms(&mut replica, "page:3"), ttl_ms(&mut harness, "page:3"));
+    assert_eq!(replica.run("SET k v MARKS 1"), "-ERR syntax error|");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::config::sizes;
 
 /// The form of a parameter's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// `yes` or `no`.
     Switch,
     /// A whole number within bounds.
@@ -37,7 +37,7 @@ pub enum Form {
 
 /// A parsed value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     /// The value of any form except texts.
     Number(i64),
     /// A text. The parameter itself must still validate it.
@@ -69,7 +69,7 @@ impl Form {
     ///
     /// # Errors
     /// The mistake, in Redis's words where it has some.
-    pub fn read<'a>(&self, text: &'a str) -> Result<Value<'a>, String> {
+    pub(crate) fn read<'a>(&self, text: &'a str) -> Result<Value<'a>, String> {
         let number = match self {
             Self::Switch => read_switch(text)?,
             Self::Integer { min, max } => {
@@ -94,7 +94,7 @@ impl Form {
 
     /// Prints a number as `CONFIG GET` returns it.
     #[must_use]
-    pub fn show(&self, number: i64) -> String {
+    pub(crate) fn show(&self, number: i64) -> String {
         match self {
             Self::Switch => if number != 0 { "yes" } else { "no" }.to_owned(),
             Self::SizeOrPercent if number < 0 => format!("{}%", number.unsigned_abs()),
@@ -107,7 +107,7 @@ impl Form {
 
     /// A short description of valid values, for `--help` and the documentation.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Switch => "yes or no".to_owned(),
             Self::Integer { min, max } => match *max {

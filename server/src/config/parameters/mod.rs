@@ -13,7 +13,7 @@ mod texts;
 mod tls;
 mod users;
 
-pub use form::{Form, Value};
+pub(crate) use form::{Form, Value};
 
 use super::settings::Settings;
 
@@ -23,17 +23,17 @@ pub struct Parameter {
     /// The name. It is Redis's name if Redis has the parameter.
     pub name: &'static str,
     /// An older name of the same parameter.
-    pub alias: Option<&'static str>,
+    pub(crate) alias: Option<&'static str>,
     /// The form of its values.
-    pub form: Form,
+    pub(crate) form: Form,
     /// Whether it cannot change while the node runs.
-    pub is_fixed: bool,
+    pub(crate) is_fixed: bool,
     /// Whether all nodes of a cluster share its value: see `cluster::catalog`.
-    pub is_of_cluster: bool,
+    pub(crate) is_of_cluster: bool,
     /// Whether its value must not appear in logs.
-    pub is_secret: bool,
+    pub(crate) is_secret: bool,
     /// Whether `CONFIG GET` hides it.
-    pub is_hidden: bool,
+    pub(crate) is_hidden: bool,
     /// Its effect, for the documentation and `--help`.
     pub doc: &'static str,
     access: Access,
@@ -126,19 +126,19 @@ impl Parameter {
 
     /// Whether its value lives in the cluster's catalog: as a shared setting, or as users.
     #[must_use]
-    pub fn is_in_catalog(&self) -> bool {
+    pub(crate) fn is_in_catalog(&self) -> bool {
         self.is_of_cluster || ["requirepass", "user"].contains(&self.name)
     }
 
     /// Whether the parameter has no effect, and is accepted only because clients set it.
     #[must_use]
-    pub fn is_accepted_only(&self) -> bool {
+    pub(crate) fn is_accepted_only(&self) -> bool {
         matches!(self.access, Access::Accepted { .. })
     }
 
     /// Whether the user has chosen a value for a parameter without effect, and may rely on it.
     #[must_use]
-    pub fn is_set_in_vain(&self, settings: &Settings) -> bool {
+    pub(crate) fn is_set_in_vain(&self, settings: &Settings) -> bool {
         match self.access {
             Access::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
             _ => false,
@@ -187,7 +187,7 @@ impl Parameter {
 }
 
 /// The lists of parameters, with their headings in the documentation.
-pub const SECTIONS: [(&str, &[Parameter]); 8] = [
+pub(crate) const SECTIONS: [(&str, &[Parameter]); 8] = [
     ("Network and process", network::PARAMETERS),
     ("TLS", tls::PARAMETERS),
     ("Users", users::PARAMETERS),
@@ -199,7 +199,7 @@ pub const SECTIONS: [(&str, &[Parameter]); 8] = [
 ];
 
 /// Every parameter.
-pub fn all() -> impl Iterator<Item = &'static Parameter> {
+pub(crate) fn all() -> impl Iterator<Item = &'static Parameter> {
     SECTIONS.iter().flat_map(|(_, parameters)| parameters.iter())
 }
 
@@ -210,7 +210,7 @@ pub fn lookup(name: &str) -> Option<&'static Parameter> {
 }
 
 /// Every name and alias.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     all().flat_map(Parameter::names)
 }
 

@@ -59,7 +59,7 @@ pub(super) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
     out.counters("bus_sent_bytes", "Bytes sent to other nodes by TCP, before encryption.", "to", zones.map(loaded))?;
     out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.refuted_deaths.load(Relaxed))?;
     let dropped = gossip.control_dropped.load(Relaxed);
-    out.counter("cluster_messages_dropped", "Messages dropped because the control plane was behind.", dropped)?;
+    out.counter("cluster_messages_dropped", "Messages dropped because the cluster layer was behind.", dropped)?;
     let fates = [
         ("begun", &copies.copies_begun),
         ("synced", &copies.copies_synced),

@@ -33,7 +33,7 @@ use crate::{
     config::settings::OutputLimit,
     node::Node,
     remote::{
-        entry::Entry,
+        entry::EntryNode,
         links::RemoteBatchKey,
         worker::{READ_BUF_LEN, Worker, with_worker},
     },
@@ -295,7 +295,7 @@ impl Connection {
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
         } else if self.node.cluster.guard.may_run(clock::boot_ms()) {
             let end;
-            (end, self.remote) = Entry::new(&self.node, &mut self.session, worker).collect(
+            (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).collect(
                 &mut self.parser,
                 buf,
                 from,
@@ -448,7 +448,7 @@ impl Drop for Connection {
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
         self.count_buffers(0);
-        self.session.client.end_wait_elsewhere();
+        self.session.client.end_remote_wait();
         self.session.client.mailbox.shut();
         standin::forget(&self.session.client);
         self.node.hub.forget(&mut self.session);

@@ -13,10 +13,10 @@ use crate::{
     acl::{call::Call, log::Context as Where},
     clients::transaction::forget_watch,
     command::registry,
-    node::{blocked::UNBLOCKED, withheld},
+    node::{blocked::UNBLOCKED, unacked},
     remote::{
         batch::Kind,
-        entry::{Entry, Progress},
+        entry::{EntryNode, Progress},
         links::RemoteBatchKey,
         socket::start_tasks,
         worker::{Worker, with_worker},
@@ -47,7 +47,7 @@ impl Connection {
         })
         .unwrap_or_default();
         if interruptions.is_blocking {
-            self.session.client.begin_wait_elsewhere();
+            self.session.client.begin_remote_wait();
         }
         loop {
             let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
@@ -58,10 +58,10 @@ impl Connection {
                 Some(Progress::Through) => {
                     return with_worker(|worker| self.finish_remote(worker, key)) && self.has_sent_last().await;
                 }
-                Some(Progress::Written(mut withheld)) => {
-                    withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
+                Some(Progress::Written(mut unacked)) => {
+                    unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
                     with_worker(|worker| {
-                        worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&withheld))
+                        worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&unacked))
                     });
                     true
                 }
@@ -105,7 +105,7 @@ impl Connection {
                 unblock(worker, key, id, true);
             }
         }
-        let mut entry = Entry::new(&self.node, &mut self.session, worker);
+        let mut entry = EntryNode::new(&self.node, &mut self.session, worker);
         let progress = entry.go_on(key, Instant::now());
         if let Some(blocked) = entry.came_home.take() {
             *end = BatchEnd::Blocked(blocked);
@@ -194,7 +194,7 @@ impl Connection {
         self.session.note_written(&remote.written);
         // Before the reply is sent. After it the client may block again, and a CLIENT UNBLOCK must then end that new
         // wait.
-        self.session.client.end_wait_elsewhere();
+        self.session.client.end_remote_wait();
         let is_sent = replies.is_empty() || !self.is_over_limit(worker, replies.len()) && self.send(worker, replies);
         if !is_sent {
             self.unsent.clear();

@@ -12,7 +12,7 @@ use crate::{
     net::transport::Transport,
     node::{
         blocked::{Answer, Blocked, Unblocked},
-        withheld,
+        unacked,
     },
     remote::batch::write_failure,
     remote::worker::with_worker,
@@ -63,11 +63,11 @@ impl Connection {
     }
 
     /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes.
-    async fn send_answer(&mut self, Answer { mut reply, mut withheld, written }: Answer, is_silent: bool) -> bool {
+    async fn send_answer(&mut self, Answer { mut reply, mut unacked, written }: Answer, is_silent: bool) -> bool {
         Client::add(&self.session.client.commands, 1);
         self.session.note_written(&written);
-        withheld::wait(&self.node, &mut withheld, withheld::patience(&self.node)).await;
-        if let Some(write) = withheld.first() {
+        unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
+        if let Some(write) = unacked.first() {
             reply.clear();
             write_failure(write.failure(), false, &mut reply);
         }

@@ -35,7 +35,7 @@ use self::{
 use super::merge::Gather;
 use crate::{
     cluster::routing::{PeerIndex, Route, Routing},
-    node::withheld::Withheld,
+    node::unacked::UnackedWrite,
     request::failure::ForwardFailure,
     session::batch::pause_after,
     system::clock,
@@ -58,7 +58,7 @@ pub(crate) struct RemoteBatch {
     pub(crate) unresolved: usize,
     /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is the index of an
     /// item.
-    pub(crate) withheld: Vec<Withheld>,
+    pub(crate) unacked: Vec<UnackedWrite>,
     /// The slots' positions after the items' writes.
     pub(crate) written: Vec<Written>,
     /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
@@ -176,7 +176,7 @@ impl RemoteBatch {
     pub(crate) fn push(&mut self, new_request: NewRequest, gather: Option<u16>, write: impl FnOnce(&mut Vec<u8>)) {
         let from = self.requests.len();
         write(&mut self.requests);
-        let NewRequest { slot, target, manner, is_write, is_blocking, is_silent, lacks_copies, at } = new_request;
+        let NewRequest { slot, target, manner, is_write, is_blocking, is_silent, lacks_replicas, at } = new_request;
         self.unresolved += 1;
         self.items.push(RemoteRequest {
             request: from..self.requests.len(),
@@ -191,7 +191,7 @@ impl RemoteBatch {
             is_write,
             is_blocking,
             is_silent,
-            lacks_copies,
+            lacks_replicas,
             gather,
             at,
         });
@@ -286,16 +286,16 @@ impl RemoteBatch {
     /// Redirects a read to the slot's owner, because the replica cannot serve it.
     pub(crate) fn send_to_owner(&mut self, index: usize) {
         if let Some(item) = self.items.get_mut(index)
-            && matches!(item.target, Target::Copy(_))
+            && matches!(item.target, Target::Replica(_))
         {
-            (item.target, item.manner.reads_copy) = (Target::Owner, false);
+            (item.target, item.manner.reads_replica) = (Target::Owner, false);
         }
     }
 
     /// Records whether the item waits at its owner for missing replicas.
-    pub(crate) fn note_lacking(&mut self, index: usize, lacks_copies: bool) {
+    pub(crate) fn note_lacking(&mut self, index: usize, lacks_replicas: bool) {
         if let Some(item) = self.items.get_mut(index) {
-            item.lacks_copies = lacks_copies;
+            item.lacks_replicas = lacks_replicas;
         }
     }
 
@@ -315,7 +315,7 @@ impl RemoteBatch {
         self.items.clear();
         self.items.shrink_to(1024);
         self.gathers.clear();
-        self.withheld.clear();
+        self.unacked.clear();
         self.written.clear();
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
         self.schedule = Schedule::new(self.schedule.began, None);
@@ -331,7 +331,7 @@ pub(crate) enum Target {
     /// To the owner of its slot at the time of sending.
     Owner,
     /// To this replica of its slot. If it cannot serve the request: to the owner.
-    Copy(PeerIndex),
+    Replica(PeerIndex),
     /// To this node, as part of a command that runs on all nodes.
     Here,
     /// To one peer, as part of a command that runs on all nodes.
@@ -386,7 +386,7 @@ pub(crate) struct RemoteRequest {
     /// Whether the client wants no reply.
     pub(crate) is_silent: bool,
     /// Whether the slot's owner has too few replicas for it, so that it waits.
-    pub(crate) lacks_copies: bool,
+    pub(crate) lacks_replicas: bool,
     /// The index in [`RemoteBatch::gathers`] of the split command that it belongs to.
     pub(crate) gather: Option<u16>,
     /// The position in [`RemoteBatch::local`] where its reply belongs.
@@ -410,7 +410,7 @@ pub(crate) struct NewRequest {
     pub(crate) is_write: bool,
     pub(crate) is_blocking: bool,
     pub(crate) is_silent: bool,
-    pub(crate) lacks_copies: bool,
+    pub(crate) lacks_replicas: bool,
     /// As [`RemoteRequest::at`].
     pub(crate) at: usize,
 }
@@ -418,8 +418,8 @@ pub(crate) struct NewRequest {
 impl RemoteBatch {
     /// Fails the writes that wait for replicas, and the writes behind them on the same slots. Returns whether reads
     /// waited behind them, which can run now.
-    pub(crate) fn give_up_copies(&mut self) -> bool {
-        let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_copies;
+    pub(crate) fn give_up_replicas(&mut self) -> bool {
+        let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
         let mut is_freed = false;
         for index in 0..self.items.len() {
@@ -428,7 +428,7 @@ impl RemoteBatch {
                 continue;
             }
             match item.is_write {
-                true => self.fail_waiting(index, ForwardFailure::TooFewCopies),
+                true => self.fail_waiting(index, ForwardFailure::TooFewReplicas),
                 false => is_freed = true,
             }
         }
@@ -496,7 +496,7 @@ impl RemoteBatch {
 
     /// The replicas have not confirmed these writes of this node. Writes to slots that moved are sent to the new
     /// owners; the other replies become errors.
-    pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[Withheld]) {
+    pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[UnackedWrite]) {
         let mut lost = Vec::new();
         for write in unconfirmed {
             let Some((nth, item)) = write.nth.and_then(|nth| Some((nth, self.items.get_mut(nth)?))) else { continue };
@@ -529,7 +529,7 @@ impl RemoteBatch {
 
     /// Replaces the local replies of unconfirmed writes with errors: these writes have no id that another owner could
     /// check.
-    fn reject_unconfirmed_local(&mut self, unconfirmed: &[Withheld]) {
+    fn reject_unconfirmed_local(&mut self, unconfirmed: &[UnackedWrite]) {
         let local = unconfirmed.iter().filter(|write| write.nth.is_none() && !write.reply.is_empty());
         let mut ranges: Vec<_> = local.map(|write| (write.reply.clone(), write.failure())).collect();
         ranges.sort_unstable_by_key(|(range, _)| range.start);
@@ -571,7 +571,7 @@ impl RemoteBatch {
     /// The number of items at the beginning whose replies may be sent before the others have theirs.
     pub(crate) fn ready_len(&self) -> usize {
         let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
-        let open = self.items.iter().find(is_open).filter(|_| self.units().is_none() && self.withheld.is_empty());
+        let open = self.items.iter().find(is_open).filter(|_| self.units().is_none() && self.unacked.is_empty());
         let is_before = |item: &&RemoteRequest| {
             open.is_some_and(|open| !is_open(item) && (item.gather.is_none() || item.gather != open.gather))
         };

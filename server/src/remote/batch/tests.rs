@@ -16,7 +16,7 @@ fn new_request(at: usize) -> NewRequest {
         is_write: true,
         is_blocking: false,
         is_silent: false,
-        lacks_copies: false,
+        lacks_replicas: false,
         at,
     }
 }
@@ -75,14 +75,14 @@ fn new_owner_is_asked_in_place_of_a_dead_node() {
 fn writes_without_enough_replicas_fail_and_later_reads_run() {
     let mut remote = RemoteBatch::default();
     let read = NewRequest { is_write: false, ..new_request(0) };
-    remote.push(NewRequest { lacks_copies: true, ..new_request(0) }, None, |_| {});
+    remote.push(NewRequest { lacks_replicas: true, ..new_request(0) }, None, |_| {});
     remote.push(new_request(0), None, |_| {});
     remote.push(read, None, |_| {});
     remote.push(NewRequest { slot: 2, ..read }, None, |_| {});
-    assert!(remote.give_up_copies());
-    let refused = Err(ForwardFailure::TooFewCopies);
+    assert!(remote.give_up_replicas());
+    let refused = Err(ForwardFailure::TooFewReplicas);
     assert_eq!((remote.reply(0), remote.reply(1), remote.unresolved), (refused, refused, 2));
-    assert!(!remote.give_up_copies());
+    assert!(!remote.give_up_replicas());
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
     let unknown = format!("-{}\r\n", ForwardFailure::OutcomeUnknown);
     let not_run: [Part<'_>; 4] = [
         Err(ForwardFailure::BetweenOwners),
-        Err(ForwardFailure::TooFewCopies),
+        Err(ForwardFailure::TooFewReplicas),
         Err(ForwardFailure::TooLong),
         Ok(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
     ];
@@ -211,9 +211,9 @@ fn split_read_returns_the_error_of_a_failed_part() {
 }
 
 /// An unconfirmed write of an item, or of the local reply at that range.
-fn unconfirmed(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> Withheld {
+fn unconfirmed(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> UnackedWrite {
     let written = Written { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
-    Withheld { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }
+    UnackedWrite { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }
 }
 
 #[test]

@@ -326,7 +326,7 @@ mod tests {
             is_write: true,
             is_blocking: false,
             is_silent: false,
-            lacks_copies: false,
+            lacks_replicas: false,
             at: 0,
         };
         let mut units = Units::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));

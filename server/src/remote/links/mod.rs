@@ -43,7 +43,7 @@ pub(crate) struct Links {
     /// No request with a lower count is sent again, except those of batches that may wait without an end.
     settled: u64,
     links: Vec<Link>,
-    places: Vec<Place>,
+    places: Vec<BatchCell>,
     free: Vec<u32>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are what is reused")]
     spare: Vec<Box<RemoteBatch>>,
@@ -317,7 +317,7 @@ impl RemoteBatchKey {
 
 /// An entry for a waiting batch. The generation distinguishes it from batches that used the entry before.
 #[derive(Debug, Default)]
-struct Place {
+struct BatchCell {
     generation: u32,
     remote: Option<Box<RemoteBatch>>,
     /// No request of the batch has a lower count. `None` if the batch may wait without an end: it must not keep the
@@ -349,7 +349,7 @@ impl Links {
     /// Registers a waiting batch, so that replies find it.
     pub(crate) fn insert(&mut self, remote: Box<RemoteBatch>) -> RemoteBatchKey {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.places.push(Place::default());
+            self.places.push(BatchCell::default());
             (self.places.len() - 1) as u32
         });
         let place = &mut self.places[index as usize];
@@ -489,7 +489,7 @@ impl Links {
                 _ if remote.items[index].has_seen_two_deaths(routing) => {
                     remote.fail_waiting(index, ForwardFailure::TwoDeaths);
                 }
-                // SCRIPT KILL goes through the control plane, too. Its request gets a reply once the script has ended.
+                // SCRIPT KILL goes through the cluster layer, too. Its request gets a reply once the script has ended.
                 Decision::Peer(peer)
                     if self.is_held_up(peer, routing, now)
                         && !remote.gathers.iter().any(|gather| gather.merge == Merge::AnyOk) =>
@@ -527,7 +527,7 @@ impl Links {
         match (item.target, self.decided.get(item.slot)) {
             (Target::Here, _) => return Decision::Here,
             (Target::Node(peer), _) => return self.decide_peer(key, peer, now),
-            (Target::Copy(peer), None) => {
+            (Target::Replica(peer), None) => {
                 let decision = self.decide_peer(key, peer, now);
                 if decision == Decision::Hold {
                     return Decision::Unreachable;
@@ -536,7 +536,7 @@ impl Links {
                 return decision;
             }
             // An earlier item of the slot went to another node. Its reply must arrive first.
-            (Target::Copy(peer), Some(decision)) => {
+            (Target::Replica(peer), Some(decision)) => {
                 return if is_for(decision, peer) { decision } else { Decision::Hold };
             }
             (Target::Owner, Some(decision @ Decision::Peer(peer))) => {
@@ -664,7 +664,7 @@ struct Answered {
     has_progress: bool,
     /// An item must be sent to another owner.
     is_refused: bool,
-    lacks_copies: bool,
+    lacks_replicas: bool,
 }
 
 /// Assigns a frame's replies to the items that were sent in it. `None`: the batch has no such items any more.
@@ -706,13 +706,13 @@ fn take_items(
             }
             Status::NotMine | Status::Moved => {
                 answered.is_refused = true;
-                item.lacks_copies = false;
+                item.lacks_replicas = false;
                 remote.send_to_owner(index);
                 remote.resolve(index, State::Waiting);
             }
-            Status::TooFewCopies => {
-                answered.lacks_copies = true;
-                item.lacks_copies = true;
+            Status::TooFewReplicas => {
+                answered.lacks_replicas = true;
+                item.lacks_replicas = true;
                 remote.resolve(index, State::Waiting);
             }
             Status::Later => remote.resolve(index, State::Waiting),
@@ -743,8 +743,8 @@ impl Links {
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
         let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
-        let Answered { has_progress, is_refused, lacks_copies } = answered;
-        if lacks_copies {
+        let Answered { has_progress, is_refused, lacks_replicas } = answered;
+        if lacks_replicas {
             // This may take as long as a full copy of the slot. So the batch's bytes are counted as waiting.
             self.pause(key, now);
             self.remote(key).into_iter().for_each(RemoteBatch::wake);

@@ -28,7 +28,7 @@ fn remote(links: &mut Links, slots: &[u16]) -> RemoteBatchKey {
             is_write: true,
             is_blocking: false,
             is_silent: false,
-            lacks_copies: false,
+            lacks_replicas: false,
             at: 0,
         };
         remote.push(new_request, None, |requests| requests.extend_from_slice(format!("{slot};").as_bytes()));

@@ -23,9 +23,9 @@ fn routes_follow_the_orders() {
     assert_eq!((route(&world, 0), route(&world, 1)), (Route::Mine, peer(&world, 1, 0)));
     world.replicate(slot(), 0, 1);
     assert!(world.0[1].node.cluster.routing.is_replica(slot()));
-    world.0[0].plane.order(slot(), Order::Park);
+    world.0[0].storage.order(slot(), Order::Park);
     assert_eq!(route(&world, 0), Route::Parked);
-    world.0[0].plane.order(slot(), Order::Unpark);
+    world.0[0].storage.order(slot(), Order::Unpark);
     assert_eq!(route(&world, 0), Route::Mine);
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((route(&world, 0), route(&world, 1)), (peer(&world, 0, 1), Route::Mine));
@@ -81,7 +81,7 @@ fn a_giver_that_is_told_to_forward_drops_what_it_held() {
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
     let (owner, giver) = (world.id(1), world.id(0));
-    world.0[1].plane.order(slot(), Order::Stop(giver));
+    world.0[1].storage.order(slot(), Order::Stop(giver));
     world.0[0].forward(slot(), 2, Some(owner));
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[1].content(slot()).len(), 1);
@@ -93,12 +93,12 @@ fn a_replica_that_is_not_listed_yet_survives_news_of_an_older_row() {
     world.begin(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     let (owner, replica) = (world.id(0), world.id(1));
-    world.0[0].plane.order(slot(), Order::Fill(replica));
+    world.0[0].storage.order(slot(), Order::Fill(replica));
     world.0[0].move_all();
     world.pump_all();
-    world.0[1].plane.order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
+    world.0[1].storage.order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
     assert_eq!(world.0[1].content(slot()).len(), 1);
-    world.0[0].plane.order(slot(), Order::Stop(replica));
+    world.0[0].storage.order(slot(), Order::Stop(replica));
     world.pump_all();
     assert!(world.0[1].is_behind(slot()), "its owner says when it is none any more");
 }
@@ -132,14 +132,14 @@ fn a_failover_goes_on_where_the_replica_stands() {
     let (taker, behind) = (world.id(1), world.id(2));
     let dead = world.id(0);
     assert!(world.0[1].position(slot()) > world.0[2].position(slot()));
-    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: vec![behind] });
-    world.0[2].plane.order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
+    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: vec![behind] });
+    world.0[2].storage.order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
     world.0[1].replication.close_peer(&dead);
     assert_eq!(world.0[1].run(&format!("INCR {SLOT_KEY}")), ":7|");
     world.pump(1, 2);
     assert_eq!(world.0[1].events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);
-    assert!(world.0[2].is_behind(slot()), "a copy that stands elsewhere is none");
-    world.0[2].plane.order(slot(), Order::Discard);
+    assert!(world.0[2].is_behind(slot()), "a replica that stands at another position is none");
+    world.0[2].storage.order(slot(), Order::Discard);
     world.replicate(slot(), 1, 2);
     world.assert_same(slot(), 1, 2, "after it was made anew");
 }
@@ -149,7 +149,7 @@ fn a_cold_start_drops_what_was_there() {
     let mut world = World::new(1, 1);
     world.begin(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    world.0[0].plane.order(slot(), Order::Own { epoch: 5, start: Start::Empty, replicas: Vec::new() });
+    world.0[0].storage.order(slot(), Order::Own { epoch: 5, start: Start::Empty, replicas: Vec::new() });
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[0].position(slot()).epoch, 5);
 }
@@ -160,11 +160,11 @@ fn routes_that_changed_together_are_published_once() {
     let node = world.0[0].node.clone();
     let routing = &node.cluster.routing;
     let before = routing.changes();
-    world.0[0].plane.order(slot(), Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    world.0[0].plane.order(slot() + 1, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    world.0[0].storage.order(slot(), Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    world.0[0].storage.order(slot() + 1, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
     assert_eq!(routing.changes(), before);
-    world.0[0].plane.publish_routes();
-    world.0[0].plane.publish_routes();
+    world.0[0].storage.publish_routes();
+    world.0[0].storage.publish_routes();
     assert_eq!(routing.changes(), before + 1);
 }
 
@@ -174,12 +174,12 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     let (locked, free) = (slot(), (slot() + 1) % SLOTS);
     let node = world.0[0].node.clone();
     let guard = node.store.lock(usize::from(locked) % SHARDS);
-    let plane = &mut world.0[0].plane;
-    plane.order(locked, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    plane.order(free, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    assert_eq!(plane.held(locked), None);
-    assert_eq!(plane.held(free).map(|held| held.data), Some(Data::Own));
+    let storage = &mut world.0[0].storage;
+    storage.order(locked, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    storage.order(free, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+    assert_eq!(storage.held(locked), None);
+    assert_eq!(storage.held(free).map(|held| held.data), Some(Data::Own));
     drop(guard);
-    plane.carry_out_late();
-    assert_eq!(plane.held(locked).map(|held| held.data), Some(Data::Own));
+    storage.carry_out_late();
+    assert_eq!(storage.held(locked).map(|held| held.data), Some(Data::Own));
 }

@@ -48,14 +48,14 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     (0..KEYS).for_each(|key| assert_eq!(steps.time(|| world.0[0].run(&format!("SET key:{key} value"))), "+OK|"));
     let mut is_fast = steps.report("SET with resizes");
 
-    world.0[0].plane.order(slot, Order::Fill(replica));
+    world.0[0].storage.order(slot, Order::Fill(replica));
     while steps.time(|| world.0[0].mover.step(0, NOW_MS)) != Step::Idle {
         world.pump(0, 1);
     }
     is_fast &= steps.report("copy");
     world.pump_all();
     assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
-    world.0[0].plane.order(slot, Order::List(replica));
+    world.0[0].storage.order(slot, Order::List(replica));
 
     for _ in 0..100 {
         steps.time(|| world.0[0].replication.compare(slot..=slot, NOW_MS));
@@ -86,7 +86,7 @@ async fn worker_serves_others_while_it_receives_a_large_slot() {
     let (owner, replica) = (world.id(0), world.id(1));
     world.begin(slot);
     (0..30_000).for_each(|key| drop(world.0[0].run(&format!("SET {{t}}{key} value"))));
-    world.0[0].plane.order(slot, Order::Fill(replica));
+    world.0[0].storage.order(slot, Order::Fill(replica));
     world.0[0].move_all();
     let (stream, mut frames, mut bytes) = (world.0[0].replication.outgoing(replica, slot), Vec::new(), Vec::new());
     stream.take_frames(&mut frames, usize::MAX);

@@ -46,7 +46,7 @@ async fn a_stream_survives_connections_that_break() {
     world.begin(slot);
     world.0[0].run("SET {t}a 1");
     let replica = world.id(1);
-    world.0[0].plane.order(slot, Order::Fill(replica));
+    world.0[0].storage.order(slot, Order::Fill(replica));
     world.0[0].move_all();
     let connections = connect(&world, |before| MORE_BYTES * (1 + before));
     // Time is virtual here: it advances only while all tasks are idle.
@@ -71,7 +71,7 @@ fn slots() -> [u16; 2] {
 /// never listed in the slot table.
 fn begin_replicas(world: &mut World, slots: &[u16]) {
     let replica = world.id(1);
-    slots.iter().for_each(|slot| world.0[0].plane.order(*slot, Order::Fill(replica)));
+    slots.iter().for_each(|slot| world.0[0].storage.order(*slot, Order::Fill(replica)));
     world.0[0].move_all();
     connect(world, |_| u64::MAX);
 }
@@ -139,11 +139,11 @@ async fn a_replica_that_no_row_names_is_none_a_while_after_its_owner_lost_sight_
 async fn a_replica_that_a_row_names_stays_without_its_owner() {
     let mut world = with_unlisted_replicas().await;
     let owner = world.id(0);
-    world.0[1].plane.order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
+    world.0[1].storage.order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
     lose_sight(&world).await;
     seconds(&world, 3 * ABANDONED_CHECKS).await;
     assert_eq!(held(&world), [1, 0]);
-    world.0[1].plane.order(slots()[0], Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
+    world.0[1].storage.order(slots()[0], Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     assert_eq!(world.0[1].run(&format!("GET {}", KEYS[0])), "$1|1|");
 }
 
@@ -165,7 +165,7 @@ async fn a_replica_that_no_row_names_is_none_a_while_after_its_stream_overflowed
     world.0[0].replication.streams().iter().for_each(|stream| stream.break_off());
     assert_eq!(world.0[0].events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
     let replica = world.id(1);
-    world.0[0].plane.order(slots()[0], Order::Fill(replica));
+    world.0[0].storage.order(slots()[0], Order::Fill(replica));
     world.0[0].move_all();
     seconds(&world, ABANDONED_CHECKS - 1).await;
     assert_eq!(held(&world), [1, 1]);

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use rondache_cluster::{
     member::Addrs,
-    plane::{Data, DataPlane, Event, Order, Start},
+    storage::{Data, Event, Order, Start, Storage},
 };
 use rondache_protocol::{
     bus::{
@@ -34,7 +34,7 @@ use super::{
     Outlets, Replication,
     apply::Applier,
     mover::{Mover, Step},
-    plane::Plane,
+    storage::NodeStorage,
 };
 use crate::{
     clients::session::Session,
@@ -56,7 +56,7 @@ const WHOLE_DB: usize = 8;
 struct TestNode {
     node: Arc<Node>,
     replication: Arc<Replication>,
-    plane: Plane,
+    storage: NodeStorage,
     mover: Mover,
     outlets: Outlets,
     session: Session,
@@ -75,7 +75,7 @@ impl TestNode {
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
         Self {
-            plane: Plane::with_clock(replication.clone(), || NOW_MS),
+            storage: NodeStorage::with_clock(replication.clone(), || NOW_MS),
             mover: Mover::new(replication.clone(), NOW_MS),
             node,
             replication,
@@ -108,17 +108,17 @@ impl TestNode {
     }
 
     fn position(&self, slot: u16) -> SlotPosition {
-        self.plane.held(slot).expect("no lock is held").at
+        self.storage.held(slot).expect("no lock is held").at
     }
 
     fn is_behind(&self, slot: u16) -> bool {
-        self.plane.held(slot).is_some_and(|held| held.data == Data::Behind)
+        self.storage.held(slot).is_some_and(|held| held.data == Data::Behind)
     }
 
     /// Follows an owner without any data.
     fn forward(&mut self, slot: u16, epoch: u64, owner: Option<Identity>) {
-        self.plane.order(slot, Order::Follow { epoch, owner, is_replica: false });
-        self.plane.order(slot, Order::Discard);
+        self.storage.order(slot, Order::Follow { epoch, owner, is_replica: false });
+        self.storage.order(slot, Order::Discard);
     }
 
     fn events(&mut self) -> Vec<(u16, Event)> {
@@ -158,7 +158,7 @@ impl World {
     /// Makes the first node the owner of a slot. The others follow it without a replica.
     fn begin(&mut self, slot: u16) {
         let owner = self.id(0);
-        self.0[0].plane.order(slot, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+        self.0[0].storage.order(slot, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
         for node in &mut self.0[1..] {
             node.forward(slot, 1, Some(owner));
         }
@@ -233,7 +233,7 @@ impl World {
     /// Makes a complete replica of a slot on node `to`, and lists it.
     fn replicate(&mut self, slot: u16, from: usize, to: usize) {
         let replica = self.id(to);
-        self.0[from].plane.order(slot, Order::Fill(replica));
+        self.0[from].storage.order(slot, Order::Fill(replica));
         self.0[from].move_all();
         self.pump_all();
         let events = self.0[from].events();
@@ -243,23 +243,23 @@ impl World {
         );
         let owner = self.id(from);
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].plane.order(slot, Order::List(replica));
-        self.0[to].plane.order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
+        self.0[from].storage.order(slot, Order::List(replica));
+        self.0[to].storage.order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
     }
 
     /// Hands a slot off to a replica. The former owner and the nodes in `others` are its replicas afterwards.
     fn hand_off(&mut self, slot: u16, from: usize, to: usize, others: &[usize]) {
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].plane.order(slot, Order::Park);
+        self.0[from].storage.order(slot, Order::Park);
         self.pump_all();
         let taker = self.id(to);
         let events = self.0[from].events();
         assert!(events.contains(&(slot, Event::CaughtUp { epoch, to: taker })), "{events:?}");
         let replicas = std::iter::once(from).chain(others.iter().copied()).map(|at| self.id(at)).collect();
         let epoch = epoch + 1;
-        self.0[to].plane.order(slot, Order::Own { epoch, start: Start::Continued, replicas });
+        self.0[to].storage.order(slot, Order::Own { epoch, start: Start::Continued, replicas });
         for at in std::iter::once(from).chain(others.iter().copied()) {
-            self.0[at].plane.order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
+            self.0[at].storage.order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
         }
         self.pump_all();
         assert_eq!(self.0[to].events(), []);
@@ -269,8 +269,8 @@ impl World {
     fn assert_same(&self, slot: u16, a: usize, b: usize, context: &str) {
         let (a, b) = (self.0[a].content(slot), self.0[b].content(slot));
         for (key, value) in &a {
-            assert_eq!(b.get(key), Some(value), "{context}: {key:?} of the owner differs in the copy");
+            assert_eq!(b.get(key), Some(value), "{context}: {key:?} of the owner differs in the replica");
         }
-        assert_eq!(a.len(), b.len(), "{context}: the copy holds keys that the owner does not");
+        assert_eq!(a.len(), b.len(), "{context}: the replica holds keys that the owner does not");
     }
 }

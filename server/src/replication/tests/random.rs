@@ -97,7 +97,7 @@ fn copy_under_load(seed: u64) {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
     }
     let replica = world.id(1);
-    world.0[0].plane.order(slot, Order::Fill(replica));
+    world.0[0].storage.order(slot, Order::Fill(replica));
     loop {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
         match rng.u8(..4) {
@@ -112,8 +112,8 @@ fn copy_under_load(seed: u64) {
     }
     world.pump_all();
     let synced = (slot, Event::Synced { epoch: 1, to: replica });
-    assert_eq!(world.0[0].events(), [synced], "seed {seed}: the copy is made, and nothing else");
-    world.assert_same(slot, 0, 1, &format!("seed {seed}, after the copy"));
+    assert_eq!(world.0[0].events(), [synced], "seed {seed}: the replica is made, and nothing else");
+    world.assert_same(slot, 0, 1, &format!("seed {seed}, after the replica"));
     for _ in 0..20 {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
         if rng.bool() {
@@ -174,7 +174,7 @@ fn a_flush_reaches_the_replicas_also_while_they_are_made() {
     world.begin(slot);
     fill(&mut world.0[0]);
     let replica = world.id(1);
-    world.0[0].plane.order(slot, Order::Fill(replica));
+    world.0[0].storage.order(slot, Order::Fill(replica));
     for _ in 0..2 {
         assert_eq!(world.0[0].mover.step(0, NOW_MS), Step::Sent);
     }

@@ -36,7 +36,7 @@ fn a_refusal_whose_connection_broke_is_told_over_the_next_one() {
     assert!(!world.0[0].replication.streams().iter().any(is_confirmed), "what was refused is confirmed");
     world.replicate(slot(), 0, 1);
     world.reconnect(0, 1);
-    assert_eq!(world.0[0].events(), [], "the refusal of the copy before is told no more");
+    assert_eq!(world.0[0].events(), [], "the refusal of the replica before is told no more");
     world.assert_same(slot(), 0, 1, "made anew");
 }
 
@@ -70,8 +70,8 @@ fn refusal_of_an_earlier_replica_ends_the_next_one_if_their_frames_were_shared()
     let (owner, replica) = (world.id(0), world.id(1));
     world.0[1].forward(slot(), 3, Some(owner));
     for epoch in [2, 3] {
-        world.0[0].plane.order(slot(), Order::Own { epoch, start: Start::Continued, replicas: Vec::new() });
-        world.0[0].plane.order(slot(), Order::Fill(replica));
+        world.0[0].storage.order(slot(), Order::Own { epoch, start: Start::Continued, replicas: Vec::new() });
+        world.0[0].storage.order(slot(), Order::Fill(replica));
         world.0[0].move_all();
     }
     world.0[0].events();
@@ -89,9 +89,9 @@ fn late_effects_of_former_owner_do_not_harm_replica_of_new_owner() {
     world.0[0].run(&format!("SET {KEY} lost"));
     let (later, replica) = (world.id(2), world.id(1));
     world.0[1].forward(slot(), 2, Some(later));
-    world.0[2].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
+    world.0[2].storage.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     world.0[2].run(&format!("SET {KEY} kept"));
-    world.0[2].plane.order(slot(), Order::Fill(replica));
+    world.0[2].storage.order(slot(), Order::Fill(replica));
     world.0[2].move_all();
     world.pump(2, 1);
     world.pump_all();
@@ -109,7 +109,7 @@ fn a_gap_is_refused() {
     world.pump_all();
     assert_eq!(world.0[0].events(), [lost(&world)]);
     assert!(world.0[1].is_behind(slot()));
-    world.0[1].plane.order(slot(), Order::Discard);
+    world.0[1].storage.order(slot(), Order::Discard);
     world.replicate(slot(), 0, 1);
     world.assert_same(slot(), 0, 1, "after the gap");
 }
@@ -140,10 +140,10 @@ fn a_replica_that_differs_is_found_and_made_anew() {
 fn a_node_that_owns_the_slot_refuses_to_be_its_replica() {
     let mut world = World::new(2, 1);
     world.begin(slot());
-    world.0[1].plane.order(slot(), Order::Own { epoch: 7, start: Start::Continued, replicas: Vec::new() });
+    world.0[1].storage.order(slot(), Order::Own { epoch: 7, start: Start::Continued, replicas: Vec::new() });
     world.0[1].run(&format!("SET {KEY} mine"));
     let replica = world.id(1);
-    world.0[0].plane.order(slot(), Order::Fill(replica));
+    world.0[0].storage.order(slot(), Order::Fill(replica));
     world.0[0].move_all();
     world.pump_all();
     assert_eq!(world.0[0].events(), [lost(&world)]);
@@ -184,7 +184,7 @@ fn the_pace_of_replicas_is_bounded() {
         world.0[0].run(&format!("SET {{t}}{index} {}", "z".repeat(10_000)));
     }
     let replica = world.id(1);
-    world.0[0].plane.order(slot(), Order::Fill(replica));
+    world.0[0].storage.order(slot(), Order::Fill(replica));
     let mut now_ms = NOW_MS;
     let mut waited_ms = 0;
     loop {

@@ -17,18 +17,18 @@ fn parted(common: &[&str]) -> World {
     world.pump_all();
     let winner = world.id(1);
     world.0[0].replication.close_peer(&winner);
-    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Failover, replicas: Vec::new() });
+    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Failover, replicas: Vec::new() });
     world
 }
 
 /// Node 1 takes node 0 in. Returns the number of bytes that this has needed.
 fn heal(world: &mut World) -> usize {
     let (loser, winner) = (world.id(0), world.id(1));
-    world.0[0].plane.order(slot(), Order::Yield);
-    let theirs = Arc::new(world.0[0].plane.changes(slot(), 1_000).expect("no lock is held"));
+    world.0[0].storage.order(slot(), Order::Yield);
+    let theirs = Arc::new(world.0[0].storage.changes(slot(), 1_000).expect("no lock is held"));
     let row = Row { epoch: 2, learners: vec![loser], ..Row::first(slot(), winner, Claim::default()) };
-    world.0[1].plane.order(slot(), Order::Merge(theirs.clone()));
-    world.0[1].plane.order(slot(), Order::Admit { to: loser, theirs, row });
+    world.0[1].storage.order(slot(), Order::Merge(theirs.clone()));
+    world.0[1].storage.order(slot(), Order::Admit { to: loser, theirs, row });
     world.0[1].move_all();
     let bytes = world.0[1].replication.lag(NOW_MS).bytes;
     world.pump_all();
@@ -85,7 +85,7 @@ fn write_that_no_replica_has_confirmed_outdates_nothing() {
     world.0[0].node.store.changes().configure(1 << 20, true);
     world.0[0].run("SET {t}k 2");
     let written = Written { slot: slot(), at: world.0[0].position(slot()) };
-    world.0[0].plane.order(slot(), Order::Yield);
+    world.0[0].storage.order(slot(), Order::Yield);
     assert!(!world.0[0].node.store.changes().confirm(written), "nor may it be confirmed later");
     heal(&mut world);
     assert_eq!(world.0[1].run("GET {t}k"), "$1|1|");
@@ -97,8 +97,8 @@ fn refusal_of_an_earlier_record_does_not_end_a_rejoin() {
     let mut world = parted(&["SET {t}old 1"]);
     let loser = world.id(0);
     // The loser still owns the slot, and refuses the start of this epoch.
-    world.0[1].plane.order(slot(), Order::Own { epoch: 3, start: Start::Continued, replicas: vec![loser] });
-    world.0[1].plane.order(slot(), Order::Stop(loser));
+    world.0[1].storage.order(slot(), Order::Own { epoch: 3, start: Start::Continued, replicas: vec![loser] });
+    world.0[1].storage.order(slot(), Order::Stop(loser));
     heal(&mut world);
     let events = world.0[1].events();
     assert!(matches!(events[..], [(_, Event::Synced { .. })]), "{events:?}");

@@ -6,7 +6,7 @@ use rondache_protocol::resp::request::{RequestLimits, RequestParser};
 
 use super::*;
 use crate::{
-    remote::{entry::Entry, worker::Worker},
+    remote::{entry::EntryNode, worker::Worker},
     request::encode::write_request,
 };
 
@@ -30,12 +30,12 @@ fn unconfirmed(lines: &[&str]) -> String {
         write_request(words.into_iter(), &mut requests);
     }
     let mut parser = RequestParser::new(RequestLimits::default());
-    let mut entry = Entry::new(&node, &mut world.0[0].session, &mut worker);
+    let mut entry = EntryNode::new(&node, &mut world.0[0].session, &mut worker);
     let (_, remote) = entry.collect(&mut parser, &requests, &mut 0, &mut out, Instant::now);
-    let mut remote = worker.links.remove(remote.expect("its writes wait for the copy")).unwrap();
+    let mut remote = worker.links.remove(remote.expect("its writes wait for the replica")).unwrap();
     remote.local = out;
-    let withheld = std::mem::take(&mut remote.withheld);
-    remote.reject_unconfirmed(&withheld);
+    let unacked = std::mem::take(&mut remote.unacked);
+    remote.reject_unconfirmed(&unacked);
     let mut replies = Vec::new();
     remote.assemble(&mut replies);
     world.pump_all();

@@ -7,7 +7,7 @@ use rondache_store::replicate::recent::{Retention, Retried};
 
 use super::*;
 use crate::{
-    node::withheld::{self, Withheld},
+    node::unacked::{self, UnackedWrite},
     system::clock,
 };
 
@@ -53,8 +53,8 @@ impl TestNode {
 }
 
 /// A write that waits for one replica, while there is none.
-fn withheld_of(written: Written) -> Withheld {
-    Withheld {
+fn unacked_of(written: Written) -> UnackedWrite {
+    UnackedWrite {
         written,
         others: vec![],
         replicas: vec![],
@@ -72,7 +72,7 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     world.begin(slot());
     world.0[0].forwarded(1, &format!("INCR {KEY}"));
     let replica = world.id(1);
-    world.0[0].plane.order(slot(), Order::Fill(replica));
+    world.0[0].storage.order(slot(), Order::Fill(replica));
     // The replica is not complete yet, and does not have this key.
     world.0[0].mover.step(0, NOW_MS);
     world.0[0].forwarded(2, &format!("INCR {KEY}"));
@@ -134,9 +134,9 @@ fn replicas_count_for_nothing_while_their_owners_claim_is_in_doubt() {
         (waited_for, world.0[0].confirmed(&world.0[0].written))
     };
     assert_eq!(counted(&world), (1, 1));
-    world.0[0].plane.order(slot(), Order::Doubt(true));
+    world.0[0].storage.order(slot(), Order::Doubt(true));
     assert_eq!(counted(&world), (0, 0));
-    world.0[0].plane.order(slot(), Order::Doubt(false));
+    world.0[0].storage.order(slot(), Order::Doubt(false));
     assert_eq!(counted(&world), (1, 1));
 }
 
@@ -152,7 +152,7 @@ fn a_write_that_was_lost_with_its_owner_counts_no_replicas() {
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].note_position();
     let lost = world.0[0].written.clone();
-    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
+    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
     world.replicate(slot(), 1, 2);
     for _ in 0..3 {
         world.0[1].run(&format!("INCR {KEY}"));
@@ -168,15 +168,15 @@ async fn a_write_that_waits_for_a_replica_is_confirmed_once_its_slot_is_handed_o
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].note_position();
     let written = world.0[0].written[0];
-    let withheld = || vec![withheld_of(written)];
-    let mut before = withheld();
-    withheld::wait(&world.0[0].node, &mut before, PATIENCE).await;
-    assert_eq!(before.len(), 1, "there is no copy");
+    let unacked = || vec![unacked_of(written)];
+    let mut before = unacked();
+    unacked::wait(&world.0[0].node, &mut before, PATIENCE).await;
+    assert_eq!(before.len(), 1, "there is no replica");
     // The replica is made and becomes the owner between two checks, so this node never sees it as a replica.
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
-    let mut after = withheld();
-    withheld::wait(&world.0[0].node, &mut after, PATIENCE).await;
+    let mut after = unacked();
+    unacked::wait(&world.0[0].node, &mut after, PATIENCE).await;
     assert!(after.is_empty(), "{after:?}");
 }
 
@@ -186,12 +186,12 @@ async fn a_write_that_waits_for_a_replica_waits_no_more_once_its_slot_was_taken_
     world.begin(slot());
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].note_position();
-    let mut withheld = vec![withheld_of(world.0[0].written[0])];
+    let mut unacked = vec![unacked_of(world.0[0].written[0])];
     let other = world.id(1);
     world.0[0].forward(slot(), 2, Some(other));
     let began = tokio::time::Instant::now();
-    withheld::wait(&world.0[0].node, &mut withheld, PATIENCE).await;
-    assert!(matches!(withheld.as_slice(), [Withheld { is_lost: true, .. }]), "{withheld:?}");
+    unacked::wait(&world.0[0].node, &mut unacked, PATIENCE).await;
+    assert!(matches!(unacked.as_slice(), [UnackedWrite { is_lost: true, .. }]), "{unacked:?}");
     assert!(began.elapsed() < PATIENCE);
 }
 
@@ -207,16 +207,16 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     let lost = world.0[0].written[0];
     world.0[0].run(&format!("INCR {KEPT_KEY}"));
     let at = world.0[0].node.store.control(kept, |control| control.position());
-    let mut withheld = vec![withheld_of(lost), withheld_of(Written { slot: kept, at })];
+    let mut unacked = vec![unacked_of(lost), unacked_of(Written { slot: kept, at })];
     let other = world.id(1);
     world.0[0].forward(slot(), 2, Some(other));
     let node = world.0[0].node.clone();
-    let (mut waits, began) = (Box::pin(withheld::wait(&node, &mut withheld, PATIENCE)), tokio::time::Instant::now());
+    let (mut waits, began) = (Box::pin(unacked::wait(&node, &mut unacked, PATIENCE)), tokio::time::Instant::now());
     let early = tokio::time::timeout(PATIENCE / 2, &mut waits).await;
     assert!(early.is_err(), "one may still be confirmed");
     world.replicate(kept, 0, 1);
     waits.await;
-    assert!(matches!(withheld.as_slice(), [Withheld { is_lost: true, .. }]), "{withheld:?}");
+    assert!(matches!(unacked.as_slice(), [UnackedWrite { is_lost: true, .. }]), "{unacked:?}");
     assert!(began.elapsed() < PATIENCE);
 }
 
@@ -227,7 +227,7 @@ fn former_owner_forgets_its_writes_when_it_becomes_a_replica_again() {
     world.0[0].forwarded(1, &format!("INCR {KEY}"));
     let other = world.id(1);
     world.0[0].forward(slot(), 2, Some(other));
-    world.0[1].plane.order(slot(), Order::Own { epoch: 2, start: Start::Empty, replicas: Vec::new() });
+    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Empty, replicas: Vec::new() });
     world.0[1].forwarded(2, &format!("INCR {KEY}"));
     world.replicate(slot(), 1, 0);
     assert_eq!(world.0[0].retried(1), Retried::NotExecuted);
@@ -264,7 +264,7 @@ fn a_read_that_finds_a_key_expired_deletes_it_in_the_replica_and_is_no_effect_it
     }
     world.0[0].run_at(NOW_MS + 1001, "EXISTS {t}goes");
     world.pump_all();
-    assert_eq!(world.0[0].events(), [], "the copy is whole");
+    assert_eq!(world.0[0].events(), [], "the replica is whole");
     world.assert_same(slot, 0, 1, "after the reads");
     assert_eq!(world.0[1].content(slot).len(), 1);
 }

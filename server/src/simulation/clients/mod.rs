@@ -31,11 +31,11 @@ use crate::{
     clients::session::Session,
     node::{
         blocked::Blocked,
-        withheld::{self, Withheld},
+        unacked::{self, UnackedWrite},
     },
     remote::{
         batch::write_failure,
-        entry::{Entry, Progress},
+        entry::{EntryNode, Progress},
         links::RemoteBatchKey,
     },
     session::batch::BatchEnd,
@@ -45,7 +45,7 @@ use crate::{
 /// The pause between two commands of a client.
 const PAUSE_MS: u64 = 20;
 
-type Confirming = Pin<Box<dyn Future<Output = Vec<Withheld>>>>;
+type Confirming = Pin<Box<dyn Future<Output = Vec<UnackedWrite>>>>;
 
 /// Decides what clients send, and checks or records the replies.
 pub(super) trait Application {
@@ -181,7 +181,7 @@ impl Client {
                 }
                 if let Ok(answer) = blocked.reply.try_recv() {
                     blocked.leave(&node.node);
-                    State::Unblocked(call, answer.reply, confirming(node, answer.withheld))
+                    State::Unblocked(call, answer.reply, confirming(node, answer.unacked))
                 } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
                     State::Held(call)
                 } else {
@@ -232,7 +232,7 @@ impl Client {
         }
         let mut out = Vec::new();
         let mut parser = RequestParser::new(RequestLimits::default());
-        let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
+        let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
         let (end, remote) = entry.collect(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
         assert!(!matches!(end, BatchEnd::Close), "a command has panicked");
         if let BatchEnd::Blocked(blocked) = end {
@@ -263,12 +263,12 @@ impl Client {
         application: &mut dyn Application,
         now: Now,
     ) -> State {
-        let mut entry = Entry::new(&node.node, &mut connection.session, &mut node.worker);
+        let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
         let (progress, came_home) = (entry.go_on(key, now.instant), entry.came_home);
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Partial => unreachable!("simulated values are short"),
-            Progress::Written(withheld) => State::Confirming(call, key, confirming(node, withheld)),
+            Progress::Written(unacked) => State::Confirming(call, key, confirming(node, unacked)),
             Progress::Through => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
@@ -285,10 +285,10 @@ impl Client {
 }
 
 /// Waits for the replicas. Returns the writes that they have not confirmed.
-fn confirming(node: &SimNode, mut withheld: Vec<Withheld>) -> Confirming {
+fn confirming(node: &SimNode, mut unacked: Vec<UnackedWrite>) -> Confirming {
     let node = Arc::clone(&node.node);
     Box::pin(async move {
-        withheld::wait(&node, &mut withheld, withheld::patience(&node)).await;
-        withheld
+        unacked::wait(&node, &mut unacked, unacked::patience(&node)).await;
+        unacked
     })
 }

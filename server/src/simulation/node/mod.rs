@@ -19,10 +19,10 @@ use rondache_cluster::{
     member::{Addrs, MemberInfo, View, WEIGHT_ONE},
     membership::{
         Membership, Output, Tuning,
-        exchange::{Entry, Exchange},
+        exchange::{Exchange, MemberRecord},
     },
-    plane::Event,
     simulation::{Favourites, shows_steps},
+    storage::Event,
     table::Row,
 };
 use rondache_protocol::{
@@ -58,8 +58,8 @@ use crate::{
         socket::{self, take_frames},
         worker::Worker,
     },
-    replication::{Outlets, Replication, mover::Mover, plane::Plane},
-    runtime::cluster::coordination,
+    replication::{Outlets, Replication, mover::Mover, storage::NodeStorage},
+    runtime::member::coordination,
     session::{execute::Tools, harness::run_on},
     system::clock,
 };
@@ -68,7 +68,7 @@ use crate::{
 const HASH_SEED: u64 = 7;
 /// The number of streams to each peer: one per worker.
 const STREAMS: u16 = 2;
-/// As in `runtime/cluster/coordination.rs` …
+/// As in `runtime/member/coordination.rs` …
 const COORDINATOR_TICK_MS: u64 = 20;
 const STREAMS_MS: u64 = 100;
 const BEAT_MS: u64 = 1_000;
@@ -120,7 +120,7 @@ pub(super) struct SimNode {
     whole: WholeDatabases,
     guarding: Guarding,
     reads_chosen_by: ChosenBy,
-    plane: Plane,
+    storage: NodeStorage,
     mover: Mover,
     outlets: Outlets,
     /// When it started. Its regular work is due at fixed times after that.
@@ -203,7 +203,7 @@ impl SimNode {
             whole: WholeDatabases::from_bits(options.is_whole.into()),
             guarding: Guarding::default(),
             reads_chosen_by: ChosenBy::default(),
-            plane: Plane::new(replication.clone()),
+            storage: NodeStorage::new(replication.clone()),
             mover: Mover::new(replication.clone(), clock::unix_ms()),
             outlets,
             born_ms: now.ms,
@@ -225,18 +225,21 @@ impl SimNode {
     pub(super) fn found_again(&mut self, now: Now, saved: Vec<MemberInfo>) {
         self.mark_joined(true);
         self.drive(now, |coordinator, io| coordinator.found_again(io));
-        self.enter(now, saved.into_iter().map(|info| Entry { info, renewal: 0, dead_for_ms: Some(0) }).collect());
+        self.enter(
+            now,
+            saved.into_iter().map(|info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) }).collect(),
+        );
     }
 
     /// Starts as a node that looks for its cluster.
     pub(super) fn seek(&mut self, now: Now) {
         self.node.cluster.routing.set_clustered(true);
         self.drive(now, |coordinator, io| coordinator.join(io));
-        self.plane.publish_routes();
+        self.storage.publish_routes();
     }
 
     /// The node has joined a cluster with these members.
-    pub(super) fn enter(&mut self, now: Now, members: Vec<Entry>) {
+    pub(super) fn enter(&mut self, now: Now, members: Vec<MemberRecord>) {
         if !self.is_joined {
             self.mark_joined(false);
         } else if self.founding.is_none() {
@@ -252,7 +255,7 @@ impl SimNode {
         self.node.cluster.catalog.enter(ClusterId(1), is_founder, &self.node.settings);
     }
 
-    pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<Entry> {
+    pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<MemberRecord> {
         self.membership.on_joiner(now.ms, info);
         self.after_gossip(now);
         self.membership.entries()
@@ -335,7 +338,7 @@ impl SimNode {
     /// Calls the coordinator, and takes the messages that it wants to send.
     fn drive(&mut self, now: Now, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let mut out = Vec::new();
-        let io = &mut Io { now_ms: now.ms, plane: &mut self.plane, out: &mut out };
+        let io = &mut Io { now_ms: now.ms, storage: &mut self.storage, out: &mut out };
         if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
             self.coordinator.thaw(io);
         }
@@ -394,7 +397,7 @@ impl SimNode {
         let awaited = self.node.cluster.awaited.slots();
         self.drive(now, |coordinator, io| coordinator.replicate_first(io, &awaited));
         self.drive(now, Coordinator::tick);
-        self.plane.tend_changes(self.coordinator.is_calm());
+        self.storage.tend_changes(self.coordinator.is_calm());
         self.tell_workers();
         let read_from = self.node.settings.load().cluster.read_from;
         self.reads_chosen_by.look(&self.node.cluster, (self.coordinator.table(), self.view.as_ref()), read_from);
@@ -408,7 +411,7 @@ impl SimNode {
         }
     }
 
-    /// Passes the data plane's events to the coordinator, and then updates other nodes and the routes.
+    /// Passes the storage's events to the coordinator, and then updates other nodes and the routes.
     pub(super) fn take_events(&mut self, now: Now) {
         while let Ok((slot, event)) = self.outlets.events.try_recv() {
             self.on_event(now, slot, event);
@@ -416,7 +419,7 @@ impl SimNode {
         if self.coordinator.has_urgent_news() {
             self.drive(now, Coordinator::flush);
         }
-        self.plane.publish_routes();
+        self.storage.publish_routes();
         self.end_fence();
     }
 
@@ -424,7 +427,7 @@ impl SimNode {
         if shows_steps() {
             eprintln!("{} {:?} {slot} {event:?}", now.ms, self.identity);
         }
-        self.drive(now, |coordinator, io| coordinator.plane_event(io, slot, event));
+        self.drive(now, |coordinator, io| coordinator.storage_event(io, slot, event));
     }
 
     /// The work that the node has not finished.
@@ -553,7 +556,7 @@ impl SimNode {
 /// As in `thread/net.rs` …
 const WITNESSES: usize = 3;
 const WITNESS_DEADLINE_MS: u64 = 500;
-/// … and in `runtime/cluster/coordination.rs`.
+/// … and in `runtime/member/coordination.rs`.
 const FENCE_DEADLINE_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]

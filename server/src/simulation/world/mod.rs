@@ -14,7 +14,7 @@ use std::{
 
 use rondache_cluster::{
     member::MemberInfo,
-    membership::{Tuning, exchange::Entry},
+    membership::{Tuning, exchange::MemberRecord},
     simulation::{Network, shows_steps},
 };
 use rondache_protocol::bus::{codec, identity::Identity};
@@ -136,7 +136,7 @@ pub(super) enum What {
     Control(Identity, Control),
     /// Another node asks to join.
     Join(Box<MemberInfo>),
-    Welcome(Vec<Entry>),
+    Welcome(Vec<MemberRecord>),
     /// Another node asks whether this node sees it as a member. The number identifies its round of questions.
     AskAlive(Identity, u64),
     Alive(u64, bool),

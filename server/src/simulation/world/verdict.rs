@@ -224,7 +224,7 @@ impl World {
                 return Some(format!("slot {slot} of {:?}: host {host} executes it or not", row.owner));
             }
             if routing.is_replica(slot) != row.replicas.contains(&node.identity) {
-                return Some(format!("slot {slot}: host {host} holds it as a copy or not: {row:?}"));
+                return Some(format!("slot {slot}: host {host} holds it as a replica or not: {row:?}"));
             }
         }
         None
@@ -253,7 +253,7 @@ impl World {
         self.run_while(ABANDONED_MAX_MS, |world| world.leftover().is_some());
         if let Some((slot, host)) = self.leftover() {
             let held = self.hosts[host].node.as_ref().map(|node| node.standing(slot));
-            self.fail(&format!("slot {slot}: host {host} holds something of it and is no copy: {held:?}"));
+            self.fail(&format!("slot {slot}: host {host} holds something of it and is no replica: {held:?}"));
         }
         // Owners evict even without clients, so the streams must be quiet at the moment of the comparison.
         self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.has_quiet_streams()));

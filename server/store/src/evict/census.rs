@@ -11,7 +11,7 @@ use crate::{
     keyspace::Keyspace,
     replicate::ShardSlots,
     shard::{Db, Shard},
-    table::Place,
+    table::Location,
 };
 
 /// A census is reused for this long.
@@ -104,15 +104,15 @@ impl Filter {
         }
     }
 
-    pub(super) fn accepts(self, content: &Db, place: Place) -> bool {
+    pub(super) fn accepts(self, content: &Db, place: Location) -> bool {
         let entry = content.table.entry(place);
         (self.scope == Scope::All || entry.deadline_ms().is_some()) && self.slots.has_key(content.database, entry.key())
     }
 
     /// The candidates in some buckets of a database.
-    pub(super) fn places(self, content: &Db, buckets: impl Iterator<Item = usize>) -> impl Iterator<Item = Place> {
+    pub(super) fn places(self, content: &Db, buckets: impl Iterator<Item = usize>) -> impl Iterator<Item = Location> {
         buckets
-            .flat_map(|bucket| content.table.bucket(bucket).occupied().map(move |lane| Place { bucket, lane }))
+            .flat_map(|bucket| content.table.bucket(bucket).occupied().map(move |lane| Location { bucket, lane }))
             .filter(move |&place| self.accepts(content, place))
     }
 
@@ -159,7 +159,7 @@ impl Keyspace<'_> {
     }
 
     /// Evicts the victim of a locked shard. Returns whether there is one.
-    pub(super) fn evict_and_release(&mut self, shard: usize, victim: Option<(usize, Place)>) -> bool {
+    pub(super) fn evict_and_release(&mut self, shard: usize, victim: Option<(usize, Location)>) -> bool {
         if let Some((db, place)) = victim {
             self.evict_at(shard, db, place);
         }
@@ -168,7 +168,7 @@ impl Keyspace<'_> {
     }
 
     /// Searches a shard in steps, between which its lock is released. The shard is locked afterwards.
-    fn find_candidate(&mut self, shard: usize, candidates: Candidates) -> Option<(usize, Place)> {
+    fn find_candidate(&mut self, shard: usize, candidates: Candidates) -> Option<(usize, Location)> {
         self.hold_one(shard);
         for db in 0..self.shard(shard).db_count() {
             let mut from = 0;

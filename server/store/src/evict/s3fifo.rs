@@ -11,7 +11,7 @@ use crate::{
     bucket::{META_FREQUENCY, META_SMALL},
     keyspace::Keyspace,
     shard::{Db, Hand, Shard},
-    table::Place,
+    table::Location,
 };
 
 /// After this many entries of main, the hand stops searching for frequency zero and evicts the least used one of its
@@ -106,7 +106,7 @@ impl Keyspace<'_> {
 impl Shard {
     /// Moves the shard's hand by one step, or up to a key to evict. After the last bucket it is at the start again.
     /// `seen` counts the candidates that were spared.
-    fn move_hand(&mut self, candidates: Candidates, seen: &mut usize) -> Option<(usize, Place)> {
+    fn move_hand(&mut self, candidates: Candidates, seen: &mut usize) -> Option<(usize, Location)> {
         let filter = Filter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
             let Some(content) = self.db(db) else { continue };
@@ -125,8 +125,8 @@ impl Shard {
 }
 
 /// Decrements the frequencies of keys in main, up to the key to evict.
-fn age(content: &Db, places: impl Iterator<Item = Place>, seen: &mut usize) -> Option<Place> {
-    let mut least: Option<(u8, Place)> = None;
+fn age(content: &Db, places: impl Iterator<Item = Location>, seen: &mut usize) -> Option<Location> {
+    let mut least: Option<(u8, Location)> = None;
     for place in places {
         let bucket = content.table.bucket(place.bucket);
         let meta = bucket.meta(place.lane);

@@ -9,7 +9,7 @@ use crate::{
     keyspace::Keyspace,
     lfu,
     shard::Shard,
-    table::Place,
+    table::Location,
 };
 
 /// The criterion for the worst key of a sample.
@@ -57,7 +57,7 @@ fn sample<'s>(
     filter: Filter,
     len: usize,
     rng: &mut fastrand::Rng,
-) -> impl Iterator<Item = (usize, Place, EntryRef<'s>)> {
+) -> impl Iterator<Item = (usize, Location, EntryRef<'s>)> {
     let databases = (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?)));
     let total = databases.clone().map(|(_, content)| filter.count(content)).sum::<usize>().max(1);
     databases.flat_map(move |(db, content)| {

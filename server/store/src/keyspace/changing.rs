@@ -5,7 +5,7 @@ use super::*;
 impl<'s> Keyspace<'s> {
     /// Finds a key for a change. Deletes it first if it has expired.
     #[inline]
-    pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Place> {
+    pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Location> {
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
@@ -19,7 +19,7 @@ impl<'s> Keyspace<'s> {
 
     /// Like [`Keyspace::locate`], and counts as an access.
     #[inline]
-    pub(crate) fn locate_and_touch(&mut self, key: &Key<'_>) -> Option<Place> {
+    pub(crate) fn locate_and_touch(&mut self, key: &Key<'_>) -> Option<Location> {
         let place = self.locate(key)?;
         if let Some(db) = self.db(key) {
             self.note_access(db.table.entry(place));

@@ -42,7 +42,7 @@ use crate::{
     shard::{Db, Shard, ShardGuard},
     shield::rules::Rules,
     string::{LongString, SharedString, StringRef},
-    table::Place,
+    table::Location,
     waiters,
 };
 
@@ -73,7 +73,7 @@ pub enum ExpiryRole {
     /// This node: it deletes an expired key when a command accesses it.
     Owner,
     /// The slot's owner: this node only hides an expired key, and deletes it when the owner's effect arrives.
-    Copy,
+    Replica,
 }
 
 /// The record that an access leaves for eviction.
@@ -324,7 +324,7 @@ impl<'s> Keyspace<'s> {
         self.insert_at(key, entry);
     }
 
-    fn insert_at(&mut self, key: &Key<'_>, entry: EntryBox) -> Place {
+    fn insert_at(&mut self, key: &Key<'_>, entry: EntryBox) -> Location {
         let db = self.db_mut(key);
         db.count_deadline(None, entry.as_ref().deadline_ms());
         *db.slot_count_mut(key.slot) += 1;
@@ -336,13 +336,13 @@ impl<'s> Keyspace<'s> {
         place
     }
 
-    fn take_at(&mut self, key: &Key<'_>, place: Place) -> EntryBox {
+    fn take_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
         let entry = self.unlink_at(key, place);
         self.db_mut(key).table.shrink_if_sparse();
         entry
     }
 
-    fn unlink_at(&mut self, key: &Key<'_>, place: Place) -> EntryBox {
+    fn unlink_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
         let db = self.db_mut(key);
         let entry = db.table.remove(key.hash, place);
         db.count_deadline(entry.as_ref().deadline_ms(), None);
@@ -356,7 +356,7 @@ impl<'s> Keyspace<'s> {
 
     /// Evicts the entry at a position of a locked shard. Replicas and clients are notified as for a deletion. Returns
     /// the key's hash.
-    pub(crate) fn evict_at(&mut self, shard: usize, db: usize, place: Place) -> u64 {
+    pub(crate) fn evict_at(&mut self, shard: usize, db: usize, place: Location) -> u64 {
         let bytes: Box<[u8]> = match self.shard(shard).db(db) {
             Some(content) => content.table.entry(place).key().into(),
             None => return 0,
@@ -374,7 +374,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Deletes an expired key. Does not shrink the table: the sweep does that once, at its end.
-    pub(super) fn expire_at(&mut self, key: &Key<'_>, place: Place) {
+    pub(super) fn expire_at(&mut self, key: &Key<'_>, place: Location) {
         let entry = self.unlink_at(key, place);
         self.discard(entry);
         self.counts.expired += 1;
@@ -601,7 +601,7 @@ impl<'s> Keyspace<'s> {
     /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
     /// `keeps_stale`: the command is no write, so the shield's stale values stay.
     pub fn expire_met(&mut self, keys: &[Key<'_>], keeps_stale: bool) -> bool {
-        if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Copy {
+        if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
             return false;
         }
         for key in keys {

@@ -12,7 +12,7 @@ use rondache_protocol::bus::forward::Patience;
 use super::*;
 use crate::shield::{
     load::{Fill, Found, Lease, Load, Moment, Reader, Token, Verdict},
-    loads::{Loads, name_of},
+    records::{Records, name_of},
     rules::{self, Rule, Rules, Times},
     tally::{HITS_SAMPLED, LoadEnd, Wait},
 };
@@ -137,7 +137,7 @@ impl<'s> Keyspace<'s> {
         Moment::at(self.circumstances.now_ms)
     }
 
-    fn loads_mut(&mut self, key: &Key<'_>) -> &mut Loads {
+    fn loads_mut(&mut self, key: &Key<'_>) -> &mut Records {
         let store = self.store;
         let loads = self.shard_mut(key.shard()).loads.get_or_insert_default();
         loads.widen_if_full(&store.wide_shards);

@@ -1,6 +1,6 @@
 //! Stores strings, in place if the entry's block has room.
 
-use super::{EntryBox, Key, Keyspace, Marks, Payload, Place, Ttl, WrongType};
+use super::{EntryBox, Key, Keyspace, Location, Marks, Payload, Ttl, WrongType};
 
 impl Keyspace<'_> {
     /// Stores a string, and replaces any old value.
@@ -45,7 +45,7 @@ impl Keyspace<'_> {
     }
 
     #[inline]
-    fn overwrite(&mut self, key: &Key<'_>, place: Place, value: &[u8], ttl: Ttl) {
+    fn overwrite(&mut self, key: &Key<'_>, place: Location, value: &[u8], ttl: Ttl) {
         let db = self.db_mut(key);
         let mut entry = db.table.entry_mut(place);
         let view = entry.as_ref();

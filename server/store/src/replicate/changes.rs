@@ -54,7 +54,7 @@ pub struct ChangeLimits {
     waits_for_replicas: AtomicBool,
     /// Whether a change that outdates other values was ever dropped from a list: here, or at a member that is gone.
     has_dropped_here: AtomicBool,
-    has_dropped_elsewhere: AtomicBool,
+    has_dropped_remotely: AtomicBool,
 }
 
 impl Default for ChangeLimits {
@@ -67,7 +67,7 @@ impl Default for ChangeLimits {
             confirmed: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
             waits_for_replicas: false.into(),
             has_dropped_here: false.into(),
-            has_dropped_elsewhere: false.into(),
+            has_dropped_remotely: false.into(),
         }
     }
 }
@@ -101,12 +101,12 @@ impl ChangeLimits {
 
     /// Whether only this node knows that some slots had changes which no list shows any more.
     pub fn has_dropped(&self) -> bool {
-        self.has_dropped_here.load(Relaxed) || self.has_dropped_elsewhere.load(Relaxed)
+        self.has_dropped_here.load(Relaxed) || self.has_dropped_remotely.load(Relaxed)
     }
 
     /// Records that a member is gone for which that was so. Any slot may have had such changes.
-    pub fn note_dropped_elsewhere(&self) {
-        self.has_dropped_elsewhere.store(true, Relaxed);
+    pub fn note_dropped_remotely(&self) {
+        self.has_dropped_remotely.store(true, Relaxed);
     }
 
     pub(crate) fn now_ms(&self) -> u32 {
@@ -345,7 +345,7 @@ impl SlotControl<'_> {
         let mut changes = self.changes(SENT_CHANGES_MAX, now_boot_ms).changes;
         changes.retain(|change| change.kind.outdates());
         let slot = self.slot;
-        if self.limits().has_dropped_elsewhere.load(Relaxed) || self.slots().state_mut(slot).has_dropped_changes {
+        if self.limits().has_dropped_remotely.load(Relaxed) || self.slots().state_mut(slot).has_dropped_changes {
             changes.push(Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush });
         }
         changes

@@ -84,7 +84,7 @@ impl Db {
     pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         (0..self.table.bucket_count()).flat_map(move |bucket| {
             let occupied = self.table.bucket(bucket).occupied();
-            occupied.map(move |lane| self.table.entry(crate::table::Place { bucket, lane }))
+            occupied.map(move |lane| self.table.entry(crate::table::Location { bucket, lane }))
         })
     }
 

@@ -8,7 +8,7 @@
 use rondache_protocol::{
     bus::{
         changes::ChangeList,
-        replicate::{EffectWords, Entry, SlotPosition, put_changes, put_entry, put_fill_end, put_wrote},
+        replicate::{EffectWords, KeyRecord, SlotPosition, put_changes, put_entry, put_fill_end, put_wrote},
     },
     command::{self, keys_of},
 };
@@ -189,7 +189,7 @@ impl Shard {
 pub(super) fn put_table_entry(buf: &mut Vec<u8>, (slot, epoch, db): (u16, u64, usize), entry: EntryRef<'_>) {
     let Some(payload) = rdb::dump(entry.value(), 0) else { return };
     let (key, deadline_ms, access) = (entry.key(), entry.deadline_ms(), entry.history());
-    put_entry(buf, &Entry { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
+    put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
 /// The keys that an effect uses, with their databases. Empty: it concerns the whole slot.

@@ -19,11 +19,11 @@ impl Shard {
         retention: Retention,
         write: Option<&Write<'_>>,
     ) -> Result<(), Refusal> {
-        let slots = self.slots.as_deref_mut().ok_or(Refusal::NoCopy)?;
+        let slots = self.slots.as_deref_mut().ok_or(Refusal::NoReplica)?;
         let state = slots.state_mut(slot);
         if at.epoch != state.at.epoch || at.epoch < state.epoch_min {
             let has_replica = !matches!(state.role, Role::Nothing | Role::Behind);
-            return Err(if has_replica { Refusal::Epoch } else { Refusal::NoCopy });
+            return Err(if has_replica { Refusal::Epoch } else { Refusal::NoReplica });
         }
         match state.role {
             Role::Replica if at.seq == state.at.seq + 1 => {}
@@ -32,7 +32,7 @@ impl Shard {
             Role::Filling if at.seq >= state.at.seq => {}
             Role::Replica | Role::Filling => return Err(Refusal::Gap),
             Role::Owner | Role::Parked => return Err(Refusal::Epoch),
-            Role::Nothing | Role::Behind => return Err(Refusal::NoCopy),
+            Role::Nothing | Role::Behind => return Err(Refusal::NoReplica),
         }
         state.at.seq = at.seq;
         if let Some(write) = write {
@@ -43,11 +43,11 @@ impl Shard {
 
     /// Checks that a key may be added to a replica that is being filled.
     pub fn accept_entry(&mut self, slot: u16, epoch: u64) -> Result<(), Refusal> {
-        let state = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)).ok_or(Refusal::NoCopy)?;
+        let state = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)).ok_or(Refusal::NoReplica)?;
         match state.role {
             Role::Filling if epoch == state.at.epoch => Ok(()),
             Role::Owner | Role::Parked => Err(Refusal::Epoch),
-            _ => Err(Refusal::NoCopy),
+            _ => Err(Refusal::NoReplica),
         }
     }
 }
@@ -88,7 +88,7 @@ impl SlotControl<'_> {
     pub fn fill_ends(&mut self, at: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Filling || state.at.epoch != at.epoch {
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         if at.seq < state.at.seq {
             return Err(Refusal::Gap);
@@ -103,7 +103,7 @@ impl SlotControl<'_> {
         let state = self.state();
         if state.role != Role::Replica {
             let is_owner = matches!(state.role, Role::Owner | Role::Parked);
-            return Err(if is_owner { Refusal::Epoch } else { Refusal::NoCopy });
+            return Err(if is_owner { Refusal::Epoch } else { Refusal::NoReplica });
         }
         if epoch <= state.at.epoch || epoch < state.epoch_min {
             return Err(Refusal::Epoch);
@@ -154,7 +154,7 @@ impl SlotControl<'_> {
     pub fn matches(&mut self, at: SlotPosition, digest: u128) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Replica || state.at.epoch != at.epoch {
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         if state.at.seq != at.seq {
             return Err(Refusal::Gap);

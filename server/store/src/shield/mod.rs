@@ -11,13 +11,13 @@
 //! | missing | nil, and the lease | wait for the SET, up to `WAIT`, then nil |
 //! | in doubt: its load may have begun before a change | as due, once all such loads have had their `LEASE` | as due |
 //!
-//! [`load`] is the state of one key, with all decisions. [`loads`] has the states of a shard's keys, [`tally`] the
+//! [`load`] is the state of one key, with all decisions. [`records`] has the states of a shard's keys, [`tally`] the
 //! leases and counters of a rule. `keyspace::shielded` connects them with the keys, and `keyspace::invalidation`
 //! deletes the keys of a prefix.
 
 pub mod load;
-pub mod loads;
 pub(crate) mod prefixes;
+pub mod records;
 pub mod rules;
 #[cfg(test)]
 mod simulation;

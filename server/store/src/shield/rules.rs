@@ -159,13 +159,6 @@ impl Rules {
         Self { rules, near_end_ms, fallback: before.fallback.clone() }
     }
 
-    /// Whether any rule protects keys. If not, the shield does nothing at all.
-    #[inline]
-    #[must_use]
-    pub fn are_in_force(&self) -> bool {
-        self.near_end_ms > 0
-    }
-
     /// A key that lives longer than this (ms) is not near its end under any rule.
     #[inline]
     #[must_use]
@@ -255,7 +248,7 @@ mod tests {
         let rules =
             Rules::new([(b"page:"[..].into(), Options::default()), (b"page:lock:"[..].into(), off)], &Rules::default());
         assert!(rules.protecting(b"page:1").is_some() && rules.protecting(b"page:lock:1").is_none());
-        assert!(!Rules::new([(b"x"[..].into(), off)], &rules).are_in_force());
+        assert_eq!(Rules::new([(b"x"[..].into(), off)], &rules).near_end_ms(), 0);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::{
 
 /// The position of an entry. Valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) bucket: usize,
     pub(crate) lane: usize,
 }
@@ -114,13 +114,13 @@ impl Array {
 
     /// The position of `key`, whose hash is `hash`.
     #[inline]
-    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
+    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Location> {
         let tag = Bucket::tag_of(hash);
         let mut at = home(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
             for lane in bucket.matches(tag) {
-                let place = Place { bucket: at, lane };
+                let place = Location { bucket: at, lane };
                 if self.entry(place).key() == key {
                     return Some(place);
                 }
@@ -134,12 +134,12 @@ impl Array {
     }
 
     /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
-    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Place> {
+    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Location> {
         let mut at = home(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
             if let Some(lane) = bucket.matches(Bucket::tag_of(hash)).find(|&lane| bucket.meta(lane) & mark == mark) {
-                return Some(Place { bucket: at, lane });
+                return Some(Location { bucket: at, lane });
             }
             if !bucket.overflowed() {
                 return None;
@@ -156,14 +156,14 @@ impl Array {
 
     /// The entry at an occupied position.
     #[inline]
-    pub(crate) fn entry(&self, place: Place) -> EntryRef<'_> {
+    pub(crate) fn entry(&self, place: Location) -> EntryRef<'_> {
         // SAFETY: an occupied lane holds the address of an entry that this table owns; it is freed or changed only
         // through `&mut self`, which the returned borrow excludes.
         unsafe { EntryRef::from_raw(self.block(place)) }
     }
 
     /// Changes the entry at an occupied position. `change` may return another entry with the same key.
-    pub(crate) fn update<R>(&mut self, place: Place, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
+    pub(crate) fn update<R>(&mut self, place: Location, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
         let block = self.block(place);
         let bucket = &self.buckets[place.bucket];
         let (tag, meta) = (bucket.tag(place.lane), bucket.meta(place.lane));
@@ -177,14 +177,14 @@ impl Array {
     }
 
     /// The entry at an occupied position, for changes in place.
-    pub(crate) fn entry_mut(&mut self, place: Place) -> EntryGuard<'_> {
+    pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
         // SAFETY: the guard borrows the table mutably, so the entry is reached by nothing else; it never drops it.
         let entry = std::mem::ManuallyDrop::new(unsafe { EntryBox::from_raw(self.block(place)) });
         EntryGuard { entry, table: std::marker::PhantomData }
     }
 
     /// Replaces the entry at an occupied position by another with the same key, and returns the old one.
-    pub(crate) fn replace(&mut self, place: Place, entry: EntryBox) -> EntryBox {
+    pub(crate) fn replace(&mut self, place: Location, entry: EntryBox) -> EntryBox {
         // SAFETY: the old entry leaves the table before the new address is stored.
         let old = unsafe { EntryBox::from_raw(self.block(place)) };
         self.buckets[place.bucket].set_address(place.lane, expose(entry.into_raw()));
@@ -192,7 +192,7 @@ impl Array {
     }
 
     /// Adds an entry whose key is not in the table. Grows the table if it is full.
-    pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Place {
+    pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Location {
         if self.len >= self.len_max {
             self.resize(SizeClass(self.size.0 + 1));
         }
@@ -202,7 +202,7 @@ impl Array {
             if let Some(lane) = bucket.empty_lane() {
                 bucket.set(lane, Bucket::tag_of(hash), expose(entry.into_raw()), meta);
                 self.len += 1;
-                return Place { bucket: at, lane };
+                return Location { bucket: at, lane };
             }
             bucket.count_overflow();
             at = self.next(at);
@@ -210,7 +210,7 @@ impl Array {
     }
 
     /// Removes the entry at an occupied position.
-    pub(crate) fn remove(&mut self, hash: u64, place: Place) -> EntryBox {
+    pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         // SAFETY: the lane is cleared at once, so the address is owned by the returned box alone.
         let owned = unsafe { EntryBox::from_raw(self.block(place)) };
         self.buckets[place.bucket].clear(place.lane);
@@ -227,7 +227,7 @@ impl Array {
     pub(super) fn drain(&mut self, mut take: impl FnMut(EntryBox, u8)) {
         for bucket in 0..self.buckets.len() {
             for lane in self.buckets[bucket].occupied() {
-                let (place, meta) = (Place { bucket, lane }, self.buckets[bucket].meta(lane));
+                let (place, meta) = (Location { bucket, lane }, self.buckets[bucket].meta(lane));
                 take(self.remove(self.hash(self.entry(place).key()), place), meta);
             }
         }
@@ -258,7 +258,7 @@ impl Array {
         for _ in 0..count {
             let bucket = &self.buckets[at];
             for lane in bucket.occupied() {
-                let entry = self.entry(Place { bucket: at, lane });
+                let entry = self.entry(Location { bucket: at, lane });
                 let hash = self.hash(entry.key());
                 if home(hash, count) == home_bucket && (hash >> 32) as u32 >= position {
                     visit(entry);
@@ -274,7 +274,7 @@ impl Array {
     }
 
     /// An entry that is chosen by a random number. All entries have nearly the same probability.
-    pub(crate) fn sample(&self, random: u64) -> Option<Place> {
+    pub(crate) fn sample(&self, random: u64) -> Option<Location> {
         if self.len == 0 {
             return None;
         }
@@ -284,7 +284,7 @@ impl Array {
             let count = occupied.count();
             if count > 0 {
                 let lane = occupied.into_iter().nth(random as u32 as usize % count)?;
-                return Some(Place { bucket: at, lane });
+                return Some(Location { bucket: at, lane });
             }
             at = self.next(at);
         }
@@ -300,7 +300,7 @@ impl Array {
         if at + 1 == self.buckets.len() { 0 } else { at + 1 }
     }
 
-    fn block(&self, place: Place) -> NonNull<u8> {
+    fn block(&self, place: Location) -> NonNull<u8> {
         let address = self.buckets[place.bucket].address(place.lane);
         NonNull::new(ptr::with_exposed_provenance_mut(address)).expect("an occupied lane")
     }
@@ -316,7 +316,7 @@ impl Array {
             }
             let bucket = &self.buckets[at];
             for lane in bucket.occupied() {
-                let place = Place { bucket: at, lane };
+                let place = Location { bucket: at, lane };
                 let hash = self.hash(self.entry(place).key());
                 // SAFETY: each entry moves once; the old array is emptied of ownership below without dropping entries.
                 let owned = unsafe { EntryBox::from_raw(self.block(place)) };
@@ -345,7 +345,7 @@ impl Drop for Array {
         for at in 0..self.buckets.len() {
             for lane in self.buckets[at].occupied() {
                 // SAFETY: the table owns the entries of its occupied lanes and is going away itself.
-                drop(unsafe { EntryBox::from_raw(self.block(Place { bucket: at, lane })) });
+                drop(unsafe { EntryBox::from_raw(self.block(Location { bucket: at, lane })) });
             }
         }
         if self.part_bits == 0 {

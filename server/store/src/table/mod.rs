@@ -10,7 +10,7 @@ mod array;
 use std::sync::LazyLock;
 
 use self::array::{Array, within_part};
-pub(crate) use self::array::{EntryGuard, Place, TableHint, hash_key};
+pub(crate) use self::array::{EntryGuard, Location, TableHint, hash_key};
 use super::{
     bucket::Bucket,
     entry::{EntryBox, EntryRef},
@@ -73,7 +73,7 @@ impl Table {
 
     /// The position of `key`, whose hash is `hash`.
     #[inline]
-    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
+    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Location> {
         match &self.parts {
             None => self.single.find(hash, key),
             Some(parts) => parts.search(hash, |part, hash| part.find(hash, key)),
@@ -81,7 +81,7 @@ impl Table {
     }
 
     /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
-    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Place> {
+    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Location> {
         match &self.parts {
             None => self.single.find_marked(hash, mark),
             Some(parts) => parts.search(hash, |part, hash| part.find_marked(hash, mark)),
@@ -90,38 +90,38 @@ impl Table {
 
     #[inline]
     pub(crate) fn bucket(&self, index: usize) -> &Bucket {
-        let (array, Place { bucket, .. }) = self.array(Place { bucket: index, lane: 0 });
+        let (array, Location { bucket, .. }) = self.array(Location { bucket: index, lane: 0 });
         if bucket < array.bucket_count() { array.bucket(bucket) } else { &NO_BUCKET }
     }
 
     /// The entry at an occupied position.
     #[inline]
-    pub(crate) fn entry(&self, place: Place) -> EntryRef<'_> {
+    pub(crate) fn entry(&self, place: Location) -> EntryRef<'_> {
         let (array, place) = self.array(place);
         array.entry(place)
     }
 
     /// The entry at an occupied position, for changes in place.
     #[inline]
-    pub(crate) fn entry_mut(&mut self, place: Place) -> EntryGuard<'_> {
+    pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
         let (array, place) = self.array_mut(place);
         array.entry_mut(place)
     }
 
     /// Changes the entry at an occupied position. `change` may return another entry with the same key.
-    pub(crate) fn update<R>(&mut self, place: Place, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
+    pub(crate) fn update<R>(&mut self, place: Location, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
         let (array, place) = self.array_mut(place);
         array.update(place, change)
     }
 
     /// Replaces the entry at an occupied position by another with the same key, and returns the old one.
-    pub(crate) fn replace(&mut self, place: Place, entry: EntryBox) -> EntryBox {
+    pub(crate) fn replace(&mut self, place: Location, entry: EntryBox) -> EntryBox {
         let (array, place) = self.array_mut(place);
         array.replace(place, entry)
     }
 
     /// Adds an entry whose key is not in the table.
-    pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Place {
+    pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Location {
         if self.single.len() >= self.undivided_len_max {
             self.divide();
         }
@@ -132,7 +132,7 @@ impl Table {
     }
 
     /// Removes the entry at an occupied position.
-    pub(crate) fn remove(&mut self, hash: u64, place: Place) -> EntryBox {
+    pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         match &mut self.parts {
             None => self.single.remove(hash, place),
             Some(parts) => parts.remove(hash, place),
@@ -174,7 +174,7 @@ impl Table {
     }
 
     /// An entry that is chosen by a random number. All entries have nearly the same probability.
-    pub(crate) fn sample(&self, random: u64) -> Option<Place> {
+    pub(crate) fn sample(&self, random: u64) -> Option<Location> {
         let Some(parts) = &self.parts else { return self.single.sample(random) };
         let mut in_each_part = (0..PARTS as u64).map(|step| random.wrapping_add(step << (u64::BITS - PART_BITS)));
         in_each_part.find_map(|random| parts.search(random, Array::sample))
@@ -188,14 +188,14 @@ impl Table {
 
     /// The array of a position, and the position within it.
     #[inline]
-    fn array(&self, place: Place) -> (&Array, Place) {
+    fn array(&self, place: Location) -> (&Array, Location) {
         let Some(parts) = &self.parts else { return (&self.single, place) };
         let (part, place) = parts.locate(place);
         (&parts.arrays[part], place)
     }
 
     #[inline]
-    fn array_mut(&mut self, place: Place) -> (&mut Array, Place) {
+    fn array_mut(&mut self, place: Location) -> (&mut Array, Location) {
         let Some(parts) = &mut self.parts else { return (&mut self.single, place) };
         let (part, place) = parts.locate(place);
         (&mut parts.arrays[part], place)
@@ -224,26 +224,26 @@ impl Table {
 
 impl Parts {
     /// The part of a position, and the position within it.
-    fn locate(&self, place: Place) -> (usize, Place) {
-        (place.bucket / self.stride, Place { bucket: place.bucket % self.stride, ..place })
+    fn locate(&self, place: Location) -> (usize, Location) {
+        (place.bucket / self.stride, Location { bucket: place.bucket % self.stride, ..place })
     }
 
     /// Calls `search` with the part of a hash, and converts its result to a position in the table.
     #[inline(never)]
-    fn search(&self, hash: u64, search: impl FnOnce(&Array, u64) -> Option<Place>) -> Option<Place> {
+    fn search(&self, hash: u64, search: impl FnOnce(&Array, u64) -> Option<Location>) -> Option<Location> {
         let place = search(&self.arrays[part_of(hash)], within_part(hash, PART_BITS))?;
-        Some(Place { bucket: part_of(hash) * self.stride + place.bucket, ..place })
+        Some(Location { bucket: part_of(hash) * self.stride + place.bucket, ..place })
     }
 
-    fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Place {
+    fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Location {
         let part = &mut self.arrays[part_of(hash)];
         let place = part.insert(within_part(hash, PART_BITS), entry, meta);
         self.stride = self.stride.max(part.bucket_count());
         self.len += 1;
-        Place { bucket: part_of(hash) * self.stride + place.bucket, ..place }
+        Location { bucket: part_of(hash) * self.stride + place.bucket, ..place }
     }
 
-    fn remove(&mut self, hash: u64, place: Place) -> EntryBox {
+    fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         let (part, place) = self.locate(place);
         let part = &mut self.arrays[part];
         let was_largest = part.bucket_count() == self.stride;

@@ -9,7 +9,7 @@
 //!
 //! `cargo test --release -p rondache-cluster --lib model -- --ignored --nocapture` checks larger bounds.
 
-mod plane;
+mod storage;
 mod world;
 
 use stateright::{Checker, Model, Property};
@@ -150,7 +150,7 @@ impl Config {
         }
         let mut world = world.clone();
         world.run_out(self);
-        if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].plane.is_serving()).count() > 1 {
+        if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].storage.is_serving()).count() > 1 {
             return Some(ONE_WRITER);
         }
         world.heal();
@@ -163,7 +163,7 @@ impl Config {
         if !world.is_settled(self) {
             return Some(PROGRESS);
         }
-        let data = &world.nodes[world.running().next()?].plane;
+        let data = &world.nodes[world.running().next()?].storage;
         // Whether an acknowledged write began after the one with this number had ended. 0 is the first value.
         let is_outdated = |number: u8| {
             let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };

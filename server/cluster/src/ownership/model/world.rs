@@ -9,12 +9,12 @@ use rondache_protocol::bus::{
 
 use super::{
     Config, Planted,
-    plane::{At, Plane, Record, Sent, Value},
+    storage::{At, ModelStorage, Record, Sent, Value},
 };
 use crate::{
     member::Standing,
     ownership::{Context, Input, Message, Output, PartitionPolicy, Slot, step},
-    plane::{Data, DataPlane, Event, Order},
+    storage::{Data, Event, Order, Storage},
     table::{Claim, Row, supersedes},
 };
 
@@ -40,7 +40,7 @@ pub(super) const fn has(nodes: Nodes, node: usize) -> bool {
 pub(super) struct Node {
     pub(super) slot: Slot,
     pub(super) row: Row,
-    pub(super) plane: Plane,
+    pub(super) storage: ModelStorage,
     /// The nodes that it takes for alive.
     sees: Nodes,
     has_thawed: bool,
@@ -107,15 +107,15 @@ impl World {
     /// A settled cluster.
     pub(super) fn new(config: &Config) -> Self {
         let row = Row::first(0, identity(0), Claim::firm(1));
-        let plane = Plane::new(config.write_acks);
+        let storage = ModelStorage::new(config.write_acks);
         let node =
-            Node { slot: Slot::default(), row: row.clone(), plane, sees: (1 << config.nodes) - 1, has_thawed: false };
+            Node { slot: Slot::default(), row: row.clone(), storage, sees: (1 << config.nodes) - 1, has_thawed: false };
         let (nodes, links) = (vec![node; config.nodes], BTreeMap::new());
         let mut world =
             Self { nodes, links, crashed: 0, forgotten: 0, frozen: 0, cut: 0, faulty: 0, writes: Vec::new() };
         let first = &mut world.nodes[0];
-        first.plane.order(first.slot.found(&row), 0, &mut Vec::new());
-        (first.plane.value, first.plane.has_old) = (Some(0), true);
+        first.storage.order(first.slot.found(&row), 0, &mut Vec::new());
+        (first.storage.value, first.storage.has_old) = (Some(0), true);
         world.run_out(&Config { planted: None, ..*config });
         world
     }
@@ -183,7 +183,7 @@ impl World {
             known_before: &others,
             is_heir: self.planned(config, at)[0] == me,
             is_whole_database: false,
-            held: At(&self.nodes[at].plane, now).held(0),
+            held: At(&self.nodes[at].storage, now).held(0),
         };
         let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
         let before = node.row.clone();
@@ -195,8 +195,8 @@ impl World {
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
         for output in outputs {
-            let Node { slot, row, plane, has_thawed, .. } = &mut self.nodes[at];
-            let report = |to| slot.report(row, to, &At(plane, now), |node| has(sees, index(*node))).expect("no lock");
+            let Node { slot, row, storage, has_thawed, .. } = &mut self.nodes[at];
+            let report = |to| slot.report(row, to, &At(storage, now), |node| has(sees, index(*node))).expect("no lock");
             let (to, message) = match output {
                 Output::Ask(to) => (to, Message::Ask(report(to))),
                 Output::Answer(to) => (to, Message::Answer(report(to))),
@@ -208,7 +208,7 @@ impl World {
                         .planted
                         .map_or(vec![order.clone()], |planted| planted.spoil(order))
                         .into_iter()
-                        .for_each(|order| plane.order(order, now, &mut sent));
+                        .for_each(|order| storage.order(order, now, &mut sent));
                     self.send_records(at, sent);
                     continue;
                 }
@@ -249,7 +249,7 @@ impl World {
     /// The moves that take no time, the most usual first.
     pub(super) fn prompt_moves(&self, config: &Config) -> Vec<Move> {
         let mut moves: Vec<Move> =
-            self.running().filter(|at| !self.nodes[*at].plane.events.is_empty()).map(Move::Event).collect();
+            self.running().filter(|at| !self.nodes[*at].storage.events.is_empty()).map(Move::Event).collect();
         moves.extend(self.links.keys().filter(|(_, from, to)| self.reaches(*from, *to)).copied().map(Move::Deliver));
         for (at, other) in self.running().flat_map(|at| (0..self.nodes.len()).map(move |other| (at, other))) {
             moves.extend(
@@ -263,9 +263,9 @@ impl World {
     /// The moves that wait for a clock.
     pub(super) fn timed_moves(&self, config: &Config) -> Vec<Move> {
         let has_timer = |at: &usize| {
-            let Node { slot, row, plane, .. } = &self.nodes[*at];
-            let is_stray = plane.data != Data::Nothing && !row.names(&identity(*at));
-            config.planted != Some(Planted::NoTimers) && (slot.is_open() || is_stray || plane.data == Data::Behind)
+            let Node { slot, row, storage, .. } = &self.nodes[*at];
+            let is_stray = storage.data != Data::Nothing && !row.names(&identity(*at));
+            config.planted != Some(Planted::NoTimers) && (slot.is_open() || is_stray || storage.data == Data::Behind)
         };
         let mut moves: Vec<Move> = self.running().filter(has_timer).map(Move::Timer).collect();
         for (from, to) in self.running().flat_map(|from| self.running().map(move |to| (from, to))) {
@@ -278,7 +278,7 @@ impl World {
     pub(super) fn make(&mut self, config: &Config, next: &Move) {
         match *next {
             Move::Event(at) => {
-                let event = self.nodes[at].plane.events.remove(0);
+                let event = self.nodes[at].storage.events.remove(0);
                 self.input(config, at, Input::Event(event));
             }
             Move::Deliver(link) => self.deliver(config, link),
@@ -316,20 +316,20 @@ impl World {
     fn deliver(&mut self, config: &Config, link: Link) {
         let ((_, from, to), now) = (link, self.now());
         let (sender, packet) = (identity(from), self.take(link));
-        let Node { slot, row, plane, sees, .. } = &mut self.nodes[to];
-        let is_fed = |epoch| plane.at().epoch == epoch && plane.links.iter().any(|link| link.0 == sender);
+        let Node { slot, row, storage, sees, .. } = &mut self.nodes[to];
+        let is_fed = |epoch| storage.at().epoch == epoch && storage.links.iter().any(|link| link.0 == sender);
         match packet {
             Packet::Row(_) | Packet::Message(_)
                 if config.planted == Some(Planted::OwnersAreDeaf) && slot.is_owner() && self.faulty != 0 => {}
             Packet::Row(row) => self.input(config, to, Input::Row(sender, row)),
             Packet::Message(message) => {
-                let mine = message.changes().and_then(|_| At(plane, now).changes(0, usize::MAX));
+                let mine = message.changes().and_then(|_| At(storage, now).changes(0, usize::MAX));
                 self.input(config, to, Input::Message(sender, message, mine));
             }
             Packet::Record(Record::Applied { at, event }) if is_fed(at.epoch) => {
-                let counts = plane.links.contains(&(sender, true)) && !plane.is_in_doubt && !plane.is_sealed;
-                plane.events.extend(event);
-                if let Some(confirmed) = plane.confirmed.as_mut().filter(|_| counts) {
+                let counts = storage.links.contains(&(sender, true)) && !storage.is_in_doubt && !storage.is_sealed;
+                storage.events.extend(event);
+                if let Some(confirmed) = storage.confirmed.as_mut().filter(|_| counts) {
                     *confirmed = at.seq.max(*confirmed);
                     for write in self.writes.iter_mut().filter(|write| write.executor == to && write.at == at) {
                         (write.acknowledged, write.witnesses) = (Some(now as u8), write.witnesses | 1 << from);
@@ -337,14 +337,14 @@ impl World {
                 }
             }
             Packet::Record(Record::Refused { epoch }) if is_fed(epoch) => {
-                plane.links.retain(|link| link.0 != sender);
-                plane.events.push(Event::Lost { epoch, to: sender });
+                storage.links.retain(|link| link.0 != sender);
+                storage.events.push(Event::Lost { epoch, to: sender });
                 self.send(to, sender, Packet::Record(Record::Drop { epoch }));
             }
             Packet::Record(Record::Applied { .. } | Record::Refused { .. }) => {}
             Packet::Record(record) => {
                 let is_owners = row.owner == sender && has(*sees, from);
-                if let Some(reply) = plane.apply(record, identity(to), is_owners, now) {
+                if let Some(reply) = storage.apply(record, identity(to), is_owners, now) {
                     self.links.entry((false, to, from)).or_default().push_back(Packet::Record(reply));
                 }
             }
@@ -352,21 +352,21 @@ impl World {
     }
 
     pub(super) fn may_write(&self, config: &Config, at: usize) -> bool {
-        let plane = &self.nodes[at].plane;
-        let has_replica = !plane.is_in_doubt && plane.links.iter().any(|link| link.1);
+        let storage = &self.nodes[at].storage;
+        let has_replica = !storage.is_in_doubt && storage.links.iter().any(|link| link.1);
         let is_allowed = config.policy == PartitionPolicy::Available || self.has_quorum(at);
-        plane.is_serving() && is_allowed && (config.write_acks == 0 || has_replica)
+        storage.is_serving() && is_allowed && (config.write_acks == 0 || has_replica)
     }
 
     pub(super) fn write(&mut self, config: &Config, executor: usize, is_set: bool) {
         let (number, mut sent) = (self.now() as u8 + 1, Vec::new());
         let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
-        self.nodes[executor].plane.write(value, number.into(), &mut sent);
+        self.nodes[executor].storage.write(value, number.into(), &mut sent);
         let is_heir = |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
         self.writes.push(Write {
             value,
             executor,
-            at: self.nodes[executor].plane.at(),
+            at: self.nodes[executor].storage.at(),
             firm: row.claim.firm,
             heirs: (0..self.nodes.len()).filter(is_heir).fold(0, |nodes, node| nodes | 1 << node),
             witnesses: 1 << executor,
@@ -383,7 +383,7 @@ impl World {
         let left = || (0..self.nodes.len()).filter(|node| !has(self.crashed, *node));
         for write in self.writes.iter_mut().filter(|write| write.witnesses & !self.crashed == 0) {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
-            let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].plane.data != Data::Nothing;
+            let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
             write.is_excused |= !is_known || left().any(may_go_on);
         }
     }
@@ -392,7 +392,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         for at in (0..self.nodes.len()).filter(|at| has(self.frozen, *at)) {
             let was_missed = self.nodes.iter().any(|node| !has(node.sees, at));
-            self.nodes[at].has_thawed |= was_missed && self.nodes[at].plane.data != Data::Nothing;
+            self.nodes[at].has_thawed |= was_missed && self.nodes[at].storage.data != Data::Nothing;
         }
         (self.cut, self.frozen) = (0, 0);
     }
@@ -419,15 +419,15 @@ impl World {
         let Some(first) = self.running().next() else { return true };
         let (owner, planned) = (&self.nodes[first], self.planned(config, first));
         let is_right = |at: usize| {
-            let Node { slot, row, plane, .. } = &self.nodes[at];
-            let has_same = (plane.value, plane.has_old) == (owner.plane.value, owner.plane.has_old);
+            let Node { slot, row, storage, .. } = &self.nodes[at];
+            let has_same = (storage.value, storage.has_old) == (owner.storage.value, owner.storage.has_old);
             let holds_right = match planned.contains(&identity(at)) {
-                true => has_same && plane.data == if at == first { Data::Own } else { Data::Whole },
-                false => plane.data == Data::Nothing,
+                true => has_same && storage.data == if at == first { Data::Own } else { Data::Whole },
+                false => storage.data == Data::Nothing,
             };
             *row == owner.row && !slot.is_open() && holds_right
         };
-        owner.plane.is_serving() && owner.row.holders().eq(&planned) && self.running().all(is_right)
+        owner.storage.is_serving() && owner.row.holders().eq(&planned) && self.running().all(is_right)
     }
 }
 

@@ -31,7 +31,7 @@ use parking_lot::{Mutex, RwLock};
 use rondache_protocol::bus::forward::Invalidation;
 use tokio::sync::Notify;
 
-pub use self::tracker::{Options, Tracker};
+pub(crate) use self::tracker::{Options, Tracker};
 use self::{broadcast::Broadcast, table::Table, tracker::Stale};
 use super::{Live, late::Late};
 use crate::clients::{client::Client, session::Session};
@@ -44,19 +44,19 @@ const TRIM_PER_TICK: usize = 50_000;
 
 /// A connection's state for CLIENT TRACKING.
 #[derive(Debug)]
-pub struct TrackingState {
+pub(crate) struct TrackingState {
     /// The part that other threads can access.
-    pub tracker: Arc<Tracker>,
+    pub(crate) tracker: Arc<Tracker>,
     /// Whether CLIENT CACHING applies to the next command.
-    pub caching: bool,
+    pub(crate) caching: bool,
     /// The prefixes of BCAST.
-    pub prefixes: BTreeSet<Box<[u8]>>,
+    pub(crate) prefixes: BTreeSet<Box<[u8]>>,
 }
 
 impl TrackingState {
     /// Whether keys that are read now must be recorded.
     #[must_use]
-    pub fn remembers(&self) -> bool {
+    pub(crate) fn remembers(&self) -> bool {
         let options = &self.tracker.options;
         !options.broadcast && if options.optin { self.caching } else { !(options.optout && self.caching) }
     }
@@ -73,7 +73,7 @@ struct Change {
 
 /// All tracking clients, and the keys that they may have cached.
 #[derive(Debug)]
-pub struct Tracking {
+pub(crate) struct Tracking {
     trackers: DashMap<u64, Arc<Tracker>>,
     /// Guards the number of trackers, and the bit that changes test.
     trackers_len: Mutex<usize>,
@@ -109,7 +109,7 @@ impl Tracking {
     }
 
     /// Starts tracking for a connection, or changes its options. `prefixes` are added to the existing ones.
-    pub fn enable<'a>(
+    pub(crate) fn enable<'a>(
         &self,
         session: &mut Session,
         options: Options,
@@ -143,7 +143,7 @@ impl Tracking {
 
     /// Ends tracking for a connection. [`Tracking::tidy`] removes its ids from the table later. Until then changes must
     /// still be checked: if the client starts again, its old records must not be outdated.
-    pub fn disable(&self, session: &mut Session) {
+    pub(crate) fn disable(&self, session: &mut Session) {
         let Some(state) = session.pushes.tracking.take() else { return };
         session.refresh_mode();
         let client = &session.client;
@@ -157,7 +157,7 @@ impl Tracking {
     }
 
     /// Records the keys that a client has read. Their shards must be locked.
-    pub fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
         keys.for_each(|key| self.table.insert(key, client_id));
         self.trim(TRIM_PER_READ);
     }
@@ -196,7 +196,7 @@ impl Tracking {
     }
 
     /// Sends invalidations to this node's clients for a key that was changed at another node.
-    pub(crate) fn invalidate_elsewhere(&self, writer: Option<Writer>, key: &[u8]) {
+    pub(crate) fn invalidate_for_peer(&self, writer: Option<Writer>, key: &[u8]) {
         let origin = writer.map_or(0, |writer| self.writers.own_client(writer));
         self.invalidate_for(Change { origin, is_here: false }, key);
     }
@@ -223,7 +223,7 @@ impl Tracking {
 
     /// Sends the collected invalidations of broadcast mode. Called at the end of a batch.
     #[inline]
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if self.broadcast.has_pending() {
             self.broadcast.flush(&self.live.push_limit());
         }
@@ -237,7 +237,7 @@ impl Tracking {
     }
 
     /// Tells this node's clients to drop all cached keys, because another node has removed its keys.
-    pub(crate) fn invalidate_all_elsewhere(&self) {
+    pub(crate) fn invalidate_all_for_peer(&self) {
         self.invalidate_clients(|tracker| !tracker.gets_local_changes_only);
     }
 
@@ -252,7 +252,7 @@ impl Tracking {
     /// Tells clients with cached keys to drop them, because changes at other nodes may have been missed.
     pub(crate) fn invalidate_after_gap(&self) {
         if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.keys() > 0 || self.broadcast.len() > 0 {
-            self.invalidate_all_elsewhere();
+            self.invalidate_all_for_peer();
         }
     }
 
@@ -293,7 +293,7 @@ impl Tracking {
     }
 
     /// Housekeeping: removes keys beyond the limit, and the ids of clients that have left.
-    pub fn tidy(&self) {
+    pub(crate) fn tidy(&self) {
         self.flush();
         self.trim(TRIM_PER_TICK);
         if self.has_leftovers.swap(false, Ordering::Relaxed) {
@@ -323,25 +323,25 @@ impl Tracking {
 
     /// The number of tracking clients.
     #[must_use]
-    pub fn clients(&self) -> usize {
+    pub(crate) fn clients(&self) -> usize {
         *self.trackers_len.lock()
     }
 
     /// The number of recorded keys.
     #[must_use]
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.table.keys()
     }
 
     /// The number of recorded pairs of a key and a client.
     #[must_use]
-    pub fn items(&self) -> usize {
+    pub(crate) fn items(&self) -> usize {
         self.table.items()
     }
 
     /// The number of prefixes.
     #[must_use]
-    pub fn prefixes(&self) -> usize {
+    pub(crate) fn prefixes(&self) -> usize {
         self.broadcast.len()
     }
 }

@@ -14,20 +14,20 @@ const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// The options of CLIENT TRACKING.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// Send invalidations for all keys with some prefixes, instead of the keys that were read.
-    pub broadcast: bool,
+    pub(crate) broadcast: bool,
     /// Record only keys that are read after CLIENT CACHING YES.
-    pub optin: bool,
+    pub(crate) optin: bool,
     /// Do not record keys that are read after CLIENT CACHING NO.
-    pub optout: bool,
+    pub(crate) optout: bool,
     /// Send no invalidations for the client's own writes.
-    pub noloop: bool,
+    pub(crate) noloop: bool,
 }
 
 /// A tracking client.
 #[derive(Debug)]
-pub struct Tracker {
+pub(crate) struct Tracker {
     /// The client.
     pub client: Arc<Client>,
     /// The client that gets the invalidations instead (REDIRECT).

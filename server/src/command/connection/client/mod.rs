@@ -193,7 +193,7 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .node
             .clients
             .get(id)
-            .filter(|client| client.unblock_elsewhere(with_error))
+            .filter(|client| client.unblock_remotely(with_error))
             .inspect(|client| ending.add(client))
             .is_some();
     ending.reply(ctx, TimeoutReply::Count(is_unblocked.into()));
@@ -217,7 +217,7 @@ impl EndingWaits {
     }
 
     fn add(&self, client: &Client) {
-        client.hold_while_waiting_elsewhere(&self.guard);
+        client.hold_during_remote_wait(&self.guard);
     }
 
     fn reply(self, ctx: &mut Ctx<'_, '_>, on_timeout: TimeoutReply) {

@@ -12,7 +12,7 @@ use super::Upserted;
 use super::compact::Compact;
 use super::iter::entries_from;
 use super::range::ScoreRange;
-use super::tree::{ByScore, Entry, Tree};
+use super::tree::{ByScore, Scored, Tree};
 use crate::types::{bytestr::ByteStr, hashing::MemberHash};
 
 /// Up to this many slots the vector doubles. Beyond it grows by a quarter, to leave less memory unused.
@@ -159,7 +159,7 @@ impl Indexed {
         let slots = &self.slots;
         let member = slots[id as usize].member.as_bytes();
         let before = ByScore { score, ties: |other: u32| slots[other as usize].member.as_bytes() < member };
-        self.tree.insert(Entry { score, id }, &before);
+        self.tree.insert(Scored { score, id }, &before);
     }
 
     fn unlink(&mut self, id: u32, score: f64) {
@@ -204,7 +204,7 @@ impl Indexed {
     ///
     /// The remaining entries keep their order and only move to lower slots, so that a scan misses none of them.
     pub(super) fn remove_many(&mut self, ranks: Range<usize>, mut removed: impl FnMut(&[u8], f64)) {
-        let mut entries: Vec<Entry> = entries_from(self, 0).collect();
+        let mut entries: Vec<Scored> = entries_from(self, 0).collect();
         let mut new_ids = vec![0; self.slots.len()];
         for entry in entries.drain(ranks) {
             new_ids[entry.id as usize] = GONE;

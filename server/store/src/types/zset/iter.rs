@@ -2,7 +2,7 @@
 
 use super::compact::CompactIter;
 use super::indexed::Indexed;
-use super::tree::{Entry, Inner, Leaf, Node};
+use super::tree::{Inner, Leaf, Node, Scored};
 
 /// Entries of a sorted set as (member, score).
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl<'a> Iterator for Iter<'a> {
 impl ExactSizeIterator for Iter<'_> {}
 
 /// The entries of an indexed set from `rank` on, ascending.
-pub(super) fn entries_from(set: &Indexed, rank: usize) -> impl Iterator<Item = Entry> {
+pub(super) fn entries_from(set: &Indexed, rank: usize) -> impl Iterator<Item = Scored> {
     let mut walk = TreeWalk::new(set, rank, false);
     std::iter::from_fn(move || walk.next_entry())
 }
@@ -109,7 +109,7 @@ impl<'a> TreeWalk<'a> {
         Some((self.set.member(entry.id), entry.score))
     }
 
-    fn next_entry(&mut self) -> Option<Entry> {
+    fn next_entry(&mut self) -> Option<Scored> {
         let leaf = self.leaf?;
         let entry = leaf.get(self.at);
         if self.descending {

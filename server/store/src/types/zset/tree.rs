@@ -1,7 +1,7 @@
 //! An order-statistic B+tree over (score, member id).
 //!
 //! The tree stores scores and ids only. It cannot order entries with equal scores, because it does not know their
-//! members. So every operation takes a [`Place`], which decides for each entry whether it is before that place in the
+//! members. So every operation takes a [`Location`], which decides for each entry whether it is before that place in the
 //! order.
 //!
 //! A leaf fills one allocation class. An inner node stores the first entry and the size of each child, so that a search
@@ -17,13 +17,13 @@ const BUILT_LEAF_LEN: usize = 48;
 
 /// A score and the id of the member that has it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Entry {
+pub(super) struct Scored {
     pub(super) score: f64,
     pub(super) id: u32,
 }
 
 /// A position between two entries of the order.
-pub(super) trait Place {
+pub(super) trait Location {
     /// Whether an entry is before the place.
     fn is_behind(&self, score: f64, id: u32) -> bool;
 
@@ -34,7 +34,7 @@ pub(super) trait Place {
 }
 
 /// Any predicate that holds for a prefix of the order is a place.
-impl<F: Fn(f64, u32) -> bool> Place for F {
+impl<F: Fn(f64, u32) -> bool> Location for F {
     fn is_behind(&self, score: f64, id: u32) -> bool {
         self(score, id)
     }
@@ -46,7 +46,7 @@ pub(super) struct ByScore<F> {
     pub(super) ties: F,
 }
 
-impl<F: Fn(u32) -> bool> Place for ByScore<F> {
+impl<F: Fn(u32) -> bool> Location for ByScore<F> {
     fn is_behind(&self, score: f64, id: u32) -> bool {
         score < self.score || (score == self.score && (self.ties)(id))
     }
@@ -119,7 +119,7 @@ impl Tree {
     }
 
     /// Builds a tree from sorted entries.
-    pub(super) fn from_sorted(entries: &[Entry]) -> Self {
+    pub(super) fn from_sorted(entries: &[Scored]) -> Self {
         let mut level: Vec<Node> = groups(entries.len(), BUILT_LEAF_LEN)
             .map(|group| {
                 let mut leaf = Leaf::empty();
@@ -142,7 +142,7 @@ impl Tree {
     }
 
     /// Adds an entry after those for which `before` holds.
-    pub(super) fn insert(&mut self, entry: Entry, before: &impl Place) {
+    pub(super) fn insert(&mut self, entry: Scored, before: &impl Location) {
         if let Some(right) = self.root.insert(entry, before) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Box::default()));
             if let Node::Inner(root) = &mut self.root {
@@ -153,7 +153,7 @@ impl Tree {
     }
 
     /// Removes the last entry for which `upto` holds. The predicate must include the entry itself.
-    pub(super) fn remove(&mut self, upto: &impl Place) {
+    pub(super) fn remove(&mut self, upto: &impl Location) {
         self.root.remove(upto);
         while let Node::Inner(root) = &mut self.root
             && root.children.len() == 1
@@ -164,12 +164,12 @@ impl Tree {
     }
 
     /// Replaces the id of the last entry for which `upto` holds.
-    pub(super) fn renumber(&mut self, upto: &impl Place, id: u32) {
+    pub(super) fn renumber(&mut self, upto: &impl Location, id: u32) {
         self.root.renumber(upto, id);
     }
 
     /// The number of entries for which `before` holds.
-    pub(super) fn partition_point(&self, before: &impl Place) -> usize {
+    pub(super) fn partition_point(&self, before: &impl Location) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -213,29 +213,29 @@ impl Node {
         }
     }
 
-    fn first(&self) -> Entry {
+    fn first(&self) -> Scored {
         match self {
             Self::Leaf(leaf) => leaf.get(0),
-            Self::Inner(inner) => Entry { score: inner.scores[0], id: inner.ids[0] },
+            Self::Inner(inner) => Scored { score: inner.scores[0], id: inner.ids[0] },
         }
     }
 
     /// Returns the new right sibling if the node was split.
-    fn insert(&mut self, entry: Entry, before: &impl Place) -> Option<Self> {
+    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Self> {
         match self {
             Self::Leaf(leaf) => leaf.insert(entry, before).map(Self::Leaf),
             Self::Inner(inner) => inner.insert(entry, before).map(Self::Inner),
         }
     }
 
-    fn remove(&mut self, upto: &impl Place) {
+    fn remove(&mut self, upto: &impl Location) {
         match self {
             Self::Leaf(leaf) => leaf.remove(upto),
             Self::Inner(inner) => inner.remove(upto),
         }
     }
 
-    fn renumber(&mut self, upto: &impl Place, id: u32) {
+    fn renumber(&mut self, upto: &impl Location, id: u32) {
         match self {
             Self::Leaf(leaf) => {
                 let at = leaf.partition_point(upto).saturating_sub(1);
@@ -275,7 +275,7 @@ impl Node {
         match self {
             Self::Leaf(_) => size_of::<Leaf>(),
             Self::Inner(inner) => {
-                let per_child = size_of::<Entry>() + size_of::<u32>() + size_of::<Self>();
+                let per_child = size_of::<Scored>() + size_of::<u32>() + size_of::<Self>();
                 let below: usize = inner.children.iter().map(Self::allocated_bytes).sum();
                 size_of::<Inner>() + inner.children.capacity() * per_child + below
             }
@@ -292,16 +292,16 @@ impl Leaf {
         self.len as usize
     }
 
-    pub(super) fn get(&self, at: usize) -> Entry {
-        Entry { score: self.scores[at], id: self.ids[at] }
+    pub(super) fn get(&self, at: usize) -> Scored {
+        Scored { score: self.scores[at], id: self.ids[at] }
     }
 
-    fn partition_point(&self, before: &impl Place) -> usize {
+    fn partition_point(&self, before: &impl Location) -> usize {
         let len = self.len();
         before.search(&self.scores[..len], &self.ids[..len])
     }
 
-    fn insert(&mut self, entry: Entry, before: &impl Place) -> Option<Box<Self>> {
+    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Box<Self>> {
         let at = self.partition_point(before);
         if self.len() < LEAF_CAPACITY {
             self.insert_at(at, entry);
@@ -318,7 +318,7 @@ impl Leaf {
         Some(right)
     }
 
-    fn insert_at(&mut self, at: usize, entry: Entry) {
+    fn insert_at(&mut self, at: usize, entry: Scored) {
         let len = self.len();
         self.scores.copy_within(at..len, at + 1);
         self.ids.copy_within(at..len, at + 1);
@@ -344,7 +344,7 @@ impl Leaf {
         self.len += right.len;
     }
 
-    fn remove(&mut self, upto: &impl Place) {
+    fn remove(&mut self, upto: &impl Location) {
         let len = self.len();
         let found = self.partition_point(upto).checked_sub(1);
         debug_assert!(found.is_some(), "only entries that exist are removed");
@@ -382,12 +382,12 @@ impl Inner {
     }
 
     /// The child to search or insert in: the last one whose first entry is before the place.
-    fn child_for(&self, before: &impl Place) -> usize {
+    fn child_for(&self, before: &impl Location) -> usize {
         before.search(&self.scores, &self.ids).saturating_sub(1)
     }
 
     /// The child that holds the last entry for which `upto` holds. The entry must exist.
-    fn holder_of(&self, upto: &impl Place) -> usize {
+    fn holder_of(&self, upto: &impl Location) -> usize {
         self.child_for(upto)
     }
 
@@ -427,7 +427,7 @@ impl Inner {
         self.children.remove(at)
     }
 
-    fn insert(&mut self, entry: Entry, before: &impl Place) -> Option<Box<Self>> {
+    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Box<Self>> {
         let index = self.child_for(before);
         let split = self.children[index].insert(entry, before);
         self.sizes[index] += 1;
@@ -456,7 +456,7 @@ impl Inner {
         right
     }
 
-    fn remove(&mut self, upto: &impl Place) {
+    fn remove(&mut self, upto: &impl Location) {
         let index = self.holder_of(upto);
         self.children[index].remove(upto);
         self.sizes[index] -= 1;

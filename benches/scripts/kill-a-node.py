@@ -3,7 +3,7 @@
 
 Everything shown is real: the commands run against nodes that this script starts on free ports of loopback.
 
-    cargo build --release && pip install rich && python3 docs/kill-a-node.py
+    cargo build --release && pip install rich && python3 benches/scripts/kill-a-node.py
 
 It needs redis-cli. RONDACHE names another binary than target/release/rondache.
 """
@@ -21,8 +21,8 @@ import time
 from rich.console import Console
 from rich.text import Text
 
-HERE = pathlib.Path(__file__).resolve().parent
-RONDACHE = os.environ.get("RONDACHE", HERE.parent / "target/release/rondache")
+DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
+RONDACHE = os.environ.get("RONDACHE", DOCS.parent / "target/release/rondache")
 WIDTH = 126
 # One port decides about four more: 1000, 2000, 3000 and 10000 above.
 OFFSETS = (0, 1000, 2000, 3000, 10000)
@@ -131,7 +131,7 @@ def main():
     drawing = console.export_svg(title="Rondache: kill a node, no client notices")
     # The reader's own monospaced font will do: no picture should load anything from elsewhere.
     drawing = re.sub(r"@font-face \{.*?\}\s*", "", drawing, flags=re.DOTALL)
-    (HERE / "kill-a-node.svg").write_text(drawing)
+    (DOCS / "kill-a-node.svg").write_text(drawing)
 
 
 if __name__ == "__main__":

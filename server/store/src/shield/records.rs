@@ -68,7 +68,7 @@ pub(crate) fn name_of(db: usize, key: &Key<'_>) -> u64 {
 ///
 /// Bound: `KEYS_MAX` keys, or `WIDE_KEYS_MAX`.
 #[derive(Debug, Default)]
-pub struct Loads {
+pub struct Records {
     by_key: HashMap<u64, Load, Hashed>,
     /// The longest `LEASE` of the keys (ms). After this time no load can be under way that a state knows of.
     lease_ms: u32,
@@ -82,7 +82,7 @@ pub struct Loads {
     wide: Option<WideShards>,
 }
 
-impl Loads {
+impl Records {
     fn keys_max(&self) -> usize {
         if self.wide.is_some() { WIDE_KEYS_MAX } else { KEYS_MAX }
     }
@@ -134,7 +134,7 @@ impl Loads {
         self.by_key.values_mut().for_each(|load| load.note_change(self.lease_ms, now));
     }
 
-    /// As [`Loads::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
+    /// As [`Records::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
     /// [`Moment`] repeats after some weeks.
     pub fn clean_sometimes(&mut self, now: Moment) -> bool {
         !self.cleaned.is_within(self.lease_ms, now) && self.clean(now)
@@ -162,15 +162,15 @@ impl Loads {
 mod tests {
     use super::{super::rules::Rules, *};
 
-    fn add<'l>(loads: &'l mut Loads, name: &str, ms: u64) -> Option<&'l mut Load> {
+    fn add<'l>(loads: &'l mut Records, name: &str, ms: u64) -> Option<&'l mut Load> {
         let name = name_of(0, &Key::new(Default::default(), name.as_bytes(), 7));
         loads.get_or_add(name, Rules::default().of_fetched(b""), Load::default, Moment::at(ms))
     }
 
     #[test]
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
-        let mut loads = Loads::default();
-        let add = |loads: &mut Loads, name: String, ms| {
+        let mut loads = Records::default();
+        let add = |loads: &mut Records, name: String, ms| {
             add(loads, &name, ms)?.note_nil(Moment::at(ms), Moment::at(ms));
             Some(())
         };
@@ -185,8 +185,8 @@ mod tests {
     }
 
     /// As many keys as fit, which are known to be absent for an hour.
-    fn full_of_absent_keys() -> Loads {
-        let mut loads = Loads::default();
+    fn full_of_absent_keys() -> Records {
+        let mut loads = Records::default();
         for index in 0..KEYS_MAX {
             add(&mut loads, &index.to_string(), 1000).unwrap().note_absent(Moment::at(3_600_000));
         }
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn only_a_few_shards_are_wide_at_a_time() {
         let shards = WideShards::default();
-        let mut all: Vec<Loads> = (0..=WIDE_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
+        let mut all: Vec<Records> = (0..=WIDE_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
         all.iter_mut().for_each(|loads| loads.widen_if_full(&shards));
         assert_eq!(all.iter().position(|loads| loads.keys_max() == KEYS_MAX), Some(WIDE_SHARDS_MAX));
         all[0].clean(Moment::at(4_000_000));

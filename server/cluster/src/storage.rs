@@ -1,5 +1,5 @@
-//! The interface between the coordinator and the data plane. The coordinator decides which node owns and which nodes
-//! replicate a slot. The data plane holds the slot's keys, runs its commands and streams its effects.
+//! The interface between the coordinator and the storage. The coordinator decides which node owns and which nodes
+//! replicate a slot. The storage holds the slot's keys, runs its commands and streams its effects.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ pub enum Order {
     Yield,
 }
 
-/// An event of the data plane for one slot.
+/// An event of the storage for one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A node that was being filled has everything.
@@ -123,8 +123,8 @@ pub enum Event {
     Admitted(Row),
 }
 
-/// The data plane. No call waits for a shard's lock.
-pub trait DataPlane {
+/// The storage. No call waits for a shard's lock.
+pub trait Storage {
     /// Carries out an order. If another thread holds the slot's shard, that happens later, but before any further order
     /// for the slot.
     fn order(&mut self, slot: u16, order: Order);
@@ -132,7 +132,7 @@ pub trait DataPlane {
     /// This node's data of the slot. `None`: another thread holds its shard, or orders wait for it.
     fn held(&self, slot: u16) -> Option<Held>;
 
-    /// This node's latest changes of the slot, at most `len_max`. `None`: as for [`DataPlane::held`].
+    /// This node's latest changes of the slot, at most `len_max`. `None`: as for [`Storage::held`].
     fn changes(&self, slot: u16, len_max: usize) -> Option<ChangeList>;
 
     /// Members that have acknowledged nothing for some seconds.

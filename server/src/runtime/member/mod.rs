@@ -4,7 +4,7 @@
 //! ```text
 //! cluster thread ── views, control messages ──► coordinator thread ── orders ──► store, routes, streams
 //!       ▲ heartbeats for the guard                │      ▲
-//!       └──────────── control messages ◄──────────┘      └── plane events ◄── streams on the workers
+//!       └──────────── control messages ◄──────────┘      └── storage events ◄── streams on the workers
 //! ```
 //!
 //! | module | holds |
@@ -17,10 +17,10 @@
 //! | `streams` | replication streams and forward links on the workers |
 //! | `whole_sizes` | the bytes of whole databases, for the placement |
 
-pub mod coordination;
+pub(crate) mod coordination;
 mod departure;
 mod merge;
-pub mod reports;
+pub(crate) mod reports;
 pub(crate) mod saved_catalog;
 mod scripts;
 mod snapshot;

@@ -270,19 +270,19 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
     let places: Vec<Option<u16>> = survey.nodes().iter().map(|node| places.get(node).copied()).collect();
     let place_of = |node: u32| places.get(node as usize).copied().flatten();
     let mut ranges: Vec<SlotRange> = Vec::new();
-    let mut copies: Vec<u16> = Vec::new();
+    let mut replicas: Vec<u16> = Vec::new();
     for slot in 0..SLOTS {
         let mut nodes = survey.holders(slot);
         let owner = nodes.next().and_then(place_of);
-        copies.clear();
-        copies.extend(nodes.filter_map(place_of));
+        replicas.clear();
+        replicas.extend(nodes.filter_map(place_of));
         if let Some(owner) = owner {
             shares[usize::from(owner)].owned += 1;
         }
-        copies.iter().for_each(|copy| shares[usize::from(*copy)].copied += 1);
+        replicas.iter().for_each(|copy| shares[usize::from(*copy)].copied += 1);
         match ranges.last_mut() {
-            Some(range) if range.owner == owner && range.copies == copies => range.last = slot,
-            _ => ranges.push(SlotRange { first: slot, last: slot, owner, copies: copies.clone() }),
+            Some(range) if range.owner == owner && range.replicas == replicas => range.last = slot,
+            _ => ranges.push(SlotRange { first: slot, last: slot, owner, replicas: replicas.clone() }),
         }
         let planned = survey.planned(slot).chain(survey.holders(slot)).next();
         if let Some(place) = planned.and_then(place_of) {

@@ -1,4 +1,4 @@
-//! A model of the data plane, with the store's rules for roles and streams. The slot has two keys: one that clients
+//! A model of the storage, with the store's rules for roles and streams. The slot has two keys: one that clients
 //! replace and delete, and an old one that no client touches.
 
 use rondache_protocol::bus::{
@@ -8,7 +8,7 @@ use rondache_protocol::bus::{
 };
 
 use crate::{
-    plane::{Data, DataPlane, Event, Held, Order, Start},
+    storage::{Data, Event, Held, Order, Start, Storage},
     table::Row,
 };
 
@@ -60,7 +60,7 @@ pub(super) enum Record {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Plane {
+pub(super) struct ModelStorage {
     pub(super) data: Data,
     pub(super) value: Value,
     pub(super) has_old: bool,
@@ -78,12 +78,12 @@ pub(super) struct Plane {
     pub(super) events: Vec<Event>,
 }
 
-/// A data plane at a time.
-pub(super) struct At<'a>(pub(super) &'a Plane, pub(super) u32);
+/// A storage at a time.
+pub(super) struct At<'a>(pub(super) &'a ModelStorage, pub(super) u32);
 
-impl DataPlane for At<'_> {
+impl Storage for At<'_> {
     fn order(&mut self, _: u16, _: Order) {
-        unreachable!("orders go to Plane::order");
+        unreachable!("orders go to ModelStorage::order");
     }
 
     fn held(&self, _: u16) -> Option<Held> {
@@ -95,8 +95,8 @@ impl DataPlane for At<'_> {
     }
 
     fn changes(&self, _: u16, _: usize) -> Option<ChangeList> {
-        let (Self(plane, now), mut list) = (self, self.0.list.clone());
-        let is_open = |change: &Change| plane.is_sealed && plane.confirmed.is_some_and(|seq| change.seq > seq);
+        let (Self(storage, now), mut list) = (self, self.0.list.clone());
+        let is_open = |change: &Change| storage.is_sealed && storage.confirmed.is_some_and(|seq| change.seq > seq);
         list.changes.retain(|change| !is_open(change) || change.kind != Kind::Absent);
         for change in &mut list.changes {
             change.kind = if is_open(change) { change.kind.min(Kind::Touch) } else { change.kind };
@@ -113,7 +113,7 @@ impl DataPlane for At<'_> {
 /// Records to be sent.
 pub(super) type Sent = Vec<(Identity, Record)>;
 
-impl Plane {
+impl ModelStorage {
     pub(super) fn new(write_acks: usize) -> Self {
         Self { confirmed: (write_acks > 0).then_some(0), ..Self::default() }
     }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::plane::{Data, DataPlane, Event, Held, Order, Start};
+use rondache_cluster::storage::{Data, Event, Held, Order, Start, Storage};
 use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
 use rondache_store::{
     observer::Observer,
@@ -29,8 +29,8 @@ const CHANGES_SHARE: u64 = 32;
 /// … or this many bytes if there is no limit.
 const CHANGES_BYTES_WITHOUT_LIMIT: u64 = 64 * 1024 * 1024;
 
-/// The data plane on the node's store.
-pub struct Plane {
+/// The storage on the node's store.
+pub struct NodeStorage {
     replication: Arc<Replication>,
     /// The clock (unix ms).
     now_ms: fn() -> u64,
@@ -38,7 +38,7 @@ pub struct Plane {
     has_new_routes: bool,
     /// Whether a slot's content has changed since then other than by a command.
     has_other_content: bool,
-    /// For [`Plane::tend_changes`]: its last call, the end of the last trouble, and the oldest change that is needed.
+    /// For [`NodeStorage::tend_changes`]: its last call, the end of the last trouble, and the oldest change that is needed.
     tended_ms: u64,
     calm_since_ms: u64,
     kept_from_ms: u64,
@@ -47,8 +47,8 @@ pub struct Plane {
     late: BTreeMap<u16, VecDeque<Order>>,
 }
 
-impl Plane {
-    /// The data plane of a node.
+impl NodeStorage {
+    /// The storage of a node.
     #[must_use]
     pub fn new(replication: Arc<Replication>) -> Self {
         Self::with_clock(replication, clock::unix_ms)
@@ -56,7 +56,7 @@ impl Plane {
 
     /// The same with another clock.
     #[must_use]
-    pub fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
+    pub(crate) fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
         Self {
             replication,
             now_ms,
@@ -71,7 +71,7 @@ impl Plane {
 
     /// Wakes the requests that wait for changed routes, and invalidates the caches of clients if they may be wrong now.
     /// Call it after each batch of orders. Both are too expensive for each single slot.
-    pub fn publish_routes(&mut self) {
+    pub(crate) fn publish_routes(&mut self) {
         if std::mem::take(&mut self.has_new_routes) {
             self.replication.node.cluster.routing.publish();
         }
@@ -82,7 +82,7 @@ impl Plane {
     }
 
     /// Carries out late orders whose shards are free now. Call it at least with every tick.
-    pub fn carry_out_late(&mut self) {
+    pub(crate) fn carry_out_late(&mut self) {
         for (slot, mut orders) in std::mem::take(&mut self.late) {
             while let Some(order) = orders.front() {
                 if !self.carry_out(slot, order) {
@@ -179,7 +179,7 @@ impl Plane {
     }
 
     /// Sets the clock and the limits of the change lists. Call it with every tick.
-    pub fn tend_changes(&mut self, is_calm: bool) {
+    pub(crate) fn tend_changes(&mut self, is_calm: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
         // After a freeze the view is old, and seems calm.
         if !is_calm || now_ms > self.tended_ms + CHANGES_KEPT_MS {
@@ -209,7 +209,7 @@ impl Plane {
     }
 }
 
-impl DataPlane for Plane {
+impl Storage for NodeStorage {
     fn order(&mut self, slot: u16, order: Order) {
         let node = &self.replication.node;
         if node.cluster.routing.is_clustered() {

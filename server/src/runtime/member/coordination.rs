@@ -14,7 +14,7 @@ use rondache_cluster::{
     },
     member::{Capacity, Member, Standing as MemberStanding, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
-    plane::Event as PlaneEvent,
+    storage::Event as PlaneEvent,
 };
 use rondache_protocol::bus::identity::Identity;
 use rondache_store::DATABASES;
@@ -35,7 +35,7 @@ use crate::{
     },
     config::{cluster as config, settings::Settings as NodeSettings},
     node::{Node, progress::StallWatch},
-    replication::{Replication, plane::Plane},
+    replication::{Replication, storage::NodeStorage},
     report::audit::Event,
     runtime::limits,
     system::clock,
@@ -79,7 +79,7 @@ pub(crate) struct Coordination {
     pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ChosenBy,
-    plane: Plane,
+    storage: NodeStorage,
     out: Vec<Outgoing>,
     /// The zero of the coordinator's clock.
     started: Instant,
@@ -108,7 +108,7 @@ impl Coordination {
             whole_sizes: WholeSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ChosenBy::default(),
-            plane: Plane::new(replication.clone()),
+            storage: NodeStorage::new(replication.clone()),
             node,
             net,
             replication,
@@ -128,7 +128,7 @@ impl Coordination {
             None => {
                 this.node.cluster.routing.set_clustered(true);
                 this.drive(|coordinator, io| coordinator.join(io));
-                this.plane.publish_routes();
+                this.storage.publish_routes();
                 this.publish();
             }
         }
@@ -163,7 +163,7 @@ impl Coordination {
             JoinedAs::FounderAgain => self.drive(|coordinator, io| coordinator.found_again(io)),
         }
         self.view_changed();
-        self.plane.publish_routes();
+        self.storage.publish_routes();
     }
 
     /// Runs until the node shuts down.
@@ -192,10 +192,10 @@ impl Coordination {
                 () = shutdown.cancelled() => return,
                 Ok(()) = self.net.view.changed() => self.view_changed(),
                 Some(event) = ends.events.recv() => {
-                    self.plane_event(event);
+                    self.storage_event(event);
                     for _ in 1..TAKEN_AT_ONCE {
                         let Ok(event) = ends.events.try_recv() else { break };
-                        self.plane_event(event);
+                        self.storage_event(event);
                     }
                 }
                 Some((from, message)) = ends.control.recv() => {
@@ -213,8 +213,8 @@ impl Coordination {
                 () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
                 _ = tick.tick() => self.tick().await,
             }
-            self.plane.carry_out_late();
-            self.plane.publish_routes();
+            self.storage.carry_out_late();
+            self.storage.publish_routes();
             if self.coordinator.has_urgent_news() {
                 // Requests wait for this message, so it is sent before the next tick.
                 self.drive(|coordinator, io| coordinator.flush(io));
@@ -229,7 +229,7 @@ impl Coordination {
     /// Calls the coordinator, and sends the messages that it produces.
     pub(super) fn drive(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        let io = &mut Io { now_ms, plane: &mut self.plane, out: &mut self.out };
+        let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut self.out };
         if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
             self.coordinator.thaw(io);
         }
@@ -281,8 +281,8 @@ impl Coordination {
         self.node.cluster.awaited.set_possible(self.coordinator.replicas_possible());
     }
 
-    fn plane_event(&mut self, (slot, event): (u16, PlaneEvent)) {
-        self.drive(|coordinator, io| coordinator.plane_event(io, slot, event));
+    fn storage_event(&mut self, (slot, event): (u16, PlaneEvent)) {
+        self.drive(|coordinator, io| coordinator.storage_event(io, slot, event));
     }
 
     async fn message(&mut self, from: Identity, message: Control) {
@@ -370,7 +370,7 @@ impl Coordination {
         self.drive(|coordinator, io| coordinator.tick(io));
         // A node that has found nobody at its seeds may be wrong, and another cluster then needs all its changes.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
-        self.plane.tend_changes(self.coordinator.is_calm() && !may_merge);
+        self.storage.tend_changes(self.coordinator.is_calm() && !may_merge);
         if self.ticks.is_multiple_of(STREAMS_TICKS) {
             self.replication.tick();
         }
@@ -509,7 +509,7 @@ async fn check_standing(net: &ClusterNet, fences: &mpsc::Sender<Fence>) -> Stand
     standing
 }
 
-/// Updates the data plane for a new view. Called before the coordinator gets the view, because its orders refer to
+/// Updates the storage for a new view. Called before the coordinator gets the view, because its orders refer to
 /// peers.
 pub(crate) fn take_in(view: &View, replication: &Replication) {
     let node = &replication.node;

@@ -29,9 +29,9 @@ const OPTIONAL_PATIENCE: Duration = Duration::from_secs(1);
 /// write.
 type Replicas = Vec<(Arc<Outgoing>, u64)>;
 
-/// A write whose reply is withheld.
+/// A write whose reply is delayed.
 #[derive(Debug)]
-pub(crate) struct Withheld {
+pub(crate) struct UnackedWrite {
     /// The slot, and its position after the write.
     pub(crate) written: Written,
     /// Other slots that the same command wrote to and that have the same replicas (FLUSHALL).
@@ -50,7 +50,7 @@ pub(crate) struct Withheld {
     pub(crate) is_optional: bool,
 }
 
-impl Withheld {
+impl UnackedWrite {
     /// The error for the client if the write stays unconfirmed.
     pub(crate) fn failure(&self) -> ForwardFailure {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
@@ -141,37 +141,37 @@ impl Withheld {
 }
 
 /// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
-/// `withheld` contains the writes that were not confirmed.
-pub(crate) async fn wait(node: &Node, withheld: &mut Vec<Withheld>, patience: Duration) {
-    withheld.retain(|write| !write.confirm(node));
-    if withheld.is_empty() {
+/// `unacked` contains the writes that were not confirmed.
+pub(crate) async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
+    unacked.retain(|write| !write.confirm(node));
+    if unacked.is_empty() {
         return;
     }
-    let is_optional = withheld.iter().all(|write| write.is_optional);
+    let is_optional = unacked.iter().all(|write| write.is_optional);
     let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_PATIENCE) } else { patience };
     let mut lost = Vec::new();
     loop {
         let until = deadline.min(Instant::now() + LOOK_INTERVAL);
-        let confirmed = timeout_at(until, poll_fn(|cx| poll(node, withheld, cx))).await;
+        let confirmed = timeout_at(until, poll_fn(|cx| poll(node, unacked, cx))).await;
         if confirmed.is_ok() || Instant::now() >= deadline {
             break;
         }
-        *withheld = std::mem::take(withheld).into_iter().flat_map(|write| write.look_again(node)).collect();
-        lost.extend(withheld.extract_if(.., |write| write.is_lost));
+        *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.look_again(node)).collect();
+        lost.extend(unacked.extract_if(.., |write| write.is_lost));
     }
-    withheld.append(&mut lost);
-    withheld.retain(|write| !write.is_optional);
+    unacked.append(&mut lost);
+    unacked.retain(|write| !write.is_optional);
 }
 
 /// Removes confirmed writes. Ready when none is left.
-fn poll(node: &Node, withheld: &mut Vec<Withheld>, cx: &Context<'_>) -> Poll<()> {
-    withheld.retain(|write| !write.confirm(node));
-    for (outgoing, position) in withheld.iter().flat_map(|write| &write.replicas) {
+fn poll(node: &Node, unacked: &mut Vec<UnackedWrite>, cx: &Context<'_>) -> Poll<()> {
+    unacked.retain(|write| !write.confirm(node));
+    for (outgoing, position) in unacked.iter().flat_map(|write| &write.replicas) {
         let _ = outgoing.poll_acked(*position, cx);
     }
     // An acknowledgement may have arrived before its waker was registered.
-    withheld.retain(|write| !write.confirm(node));
-    if withheld.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    unacked.retain(|write| !write.confirm(node));
+    if unacked.is_empty() { Poll::Ready(()) } else { Poll::Pending }
 }
 
 /// How long a node waits for the replicas of a write that it executed. This is shorter than the request's deadline, so

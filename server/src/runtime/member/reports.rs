@@ -53,7 +53,7 @@ impl Reports {
         self.made = Some(Instant::now());
         for (_, (report, _)) in self.latest.extract_if(|identity, _| !view.is_alive(identity)) {
             if report.has_dropped_changes {
-                node.store.changes().note_dropped_elsewhere();
+                node.store.changes().note_dropped_remotely();
             }
         }
         let report = own_report(node, replication);

@@ -2,7 +2,7 @@
 """Draws the README's chart from one run of the benchmark:
 
     target/dist/rondache-bench compare --server valkey=/path/to/valkey-server --rounds 3 \\
-        --cells get:1,get:16,set:16,memory --output csv | docs/against-others.py > docs/against-others.svg
+        --cells get:1,get:16,set:16,memory --output csv | benches/scripts/against-others.py > docs/against-others.svg
 """
 
 import csv
