@@ -1,6 +1,6 @@
 //! `rondache doctor`: checks a cluster, and prints each problem with its remedy.
 //!
-//! Three kinds of checks: what each member has found itself ([`crate::cluster::problems`]), whether the members'
+//! Three kinds of checks: what each member has found itself (`crate::cluster::problems`), whether the members'
 //! ports can be reached from here, and what follows from comparing the members' statuses.
 
 use std::{

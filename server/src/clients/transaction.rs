@@ -34,7 +34,7 @@ impl Transaction {
     /// # Errors
     /// The queue would exceed `bytes_max`.
     pub(crate) fn queue(&mut self, index: u16, args: &Args<'_>, bytes_max: usize) -> CommandResult {
-        let args = args.to_owned();
+        let args = args.to_owned_args();
         if self.bytes + args.memory_usage() > bytes_max {
             self.is_broken = true;
             return Err(CommandError::err("transaction is larger than client-query-buffer-limit"));

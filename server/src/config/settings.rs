@@ -149,7 +149,7 @@ pub struct Settings {
     pub dir: String,
     /// `log-format`
     pub log_format: LogFormat,
-    /// `loglevel`: an index into [`LOG_LEVELS`].
+    /// `loglevel`: an index into `LOG_LEVELS`.
     pub log_level: usize,
     /// `tcp-backlog`: connections that the kernel queues before they are accepted.
     pub tcp_backlog: i32,

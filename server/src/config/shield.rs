@@ -215,7 +215,7 @@ pub(crate) fn show_prefix(prefix: &[u8]) -> String {
     let mut shown = String::new();
     for (index, byte) in prefix.iter().enumerate() {
         match byte {
-            b'!'..=b'~' if !b"\\*".contains(byte) && !(is_ambiguous && index == 0) => shown.push(char::from(*byte)),
+            b'!'..=b'~' if !(b"\\*".contains(byte) || is_ambiguous && index == 0) => shown.push(char::from(*byte)),
             _ => shown.push_str(&format!("\\x{byte:02x}")),
         }
     }

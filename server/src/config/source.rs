@@ -114,10 +114,10 @@ impl Settings {
         Self::from_sources_in(&std::env::current_dir().unwrap_or_default(), args, environment)
     }
 
-    /// As [`Settings::from_sources`], for a program that was started in the directory `base`.
+    /// As `Settings::from_sources`, for a program that was started in the directory `base`.
     ///
     /// # Errors
-    /// As [`Settings::from_sources`].
+    /// As `Settings::from_sources`.
     pub fn from_sources_in(
         base: &Path,
         args: impl IntoIterator<Item = OsString>,

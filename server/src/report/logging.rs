@@ -20,7 +20,7 @@ use crate::{
 /// The level in force. Global, because the process has only one subscriber.
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Writes log lines to standard error. `level` is an index into [`LOG_LEVELS`](crate::config::settings::LOG_LEVELS).
+/// Writes log lines to standard error. `level` is an index into `LOG_LEVELS`.
 /// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
 pub fn install(format: LogFormat, level: usize) {
     let (filter, handle) = reload::Layer::new(filter_of(level));

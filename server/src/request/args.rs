@@ -63,7 +63,6 @@ impl<'a> Args<'a> {
     /// The number of arguments, including the name.
     #[inline]
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "a command has at least its name")]
     pub const fn len(&self) -> usize {
         self.ranges.len()
     }
@@ -164,7 +163,7 @@ impl<'a> Args<'a> {
 
     /// Copies the arguments into one buffer.
     #[must_use]
-    pub fn to_owned(&self) -> OwnedArgs {
+    pub fn to_owned_args(self) -> OwnedArgs {
         let mut buf = Vec::with_capacity(self.from(0).map(<[u8]>::len).sum());
         let ranges = self
             .from(0)

@@ -82,7 +82,7 @@ pub enum StartError {
     /// `expect-nodes` is set, and `join` is not.
     #[error("--expect-nodes needs --join, by which the nodes find each other")]
     NoSeeds,
-    /// The node could never join: see [`Settings::admits_node`].
+    /// The node could never join: see `Settings::admits_node`.
     #[error("cannot join: {0} (RONDACHE_CLUSTER_SECRET); 'rondache secret' makes one")]
     JoinWithoutSecret(Refusal),
     /// The host name in `advertise` has no address.

@@ -62,7 +62,7 @@ pub(super) fn enroll(
         tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
         command,
         is_resolved: spec.resolved.is_some(),
-        args: spec.resolved.unwrap_or_else(|| args.to_owned()),
+        args: spec.resolved.unwrap_or_else(|| args.to_owned_args()),
         keys: spec.keys,
         needs_keys: spec.needs_keys,
         on_timeout: spec.on_timeout,

@@ -32,7 +32,6 @@ impl Monitors {
     /// The number of clients.
     #[inline]
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "see Hub::has_monitors")]
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }

@@ -34,7 +34,7 @@ pub enum Route {
     Peer(PeerIndex),
     /// None at the moment: the slot is changing its owner. Requests wait.
     Parked,
-    /// None for a long time: the slot's owner is dead, and no failover is allowed ([`Routing::refuses`]). Requests
+    /// None for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses`). Requests
     /// fail.
     Down,
 }

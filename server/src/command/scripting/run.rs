@@ -676,7 +676,7 @@ impl Run<'_, '_, '_> {
             let overdue = Arc::new(Overdue {
                 kind: self.kind,
                 name: (self.name)(),
-                command: self.args.to_owned(),
+                command: self.args.to_owned_args(),
                 began: self.began,
                 holds_all: ks.holds_all(),
                 has_written: self.has_written.into(),

@@ -38,7 +38,7 @@ pub(crate) struct FirstReady {
 impl FirstReady {
     pub(crate) fn new(db: Database, args: &Args<'_>, timeout: Option<Duration>, new_request: NewRequest) -> Self {
         let new_request = NewRequest { manner: Manner { is_unit: true, ..new_request.manner }, ..new_request };
-        Self { db, args: args.to_owned(), key: 1, since: None, timeout, stopped_with: None, new_request }
+        Self { db, args: args.to_owned_args(), key: 1, since: None, timeout, stopped_with: None, new_request }
     }
 
     /// The command as the client has sent it.
