@@ -256,7 +256,9 @@ fn rooms_of_the_server_import_only_those_below_them() {
     let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("  ")?.split('/').next()).collect();
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
-    let imports = imports("server/src/");
+    let mut imports = imports("server/src/");
+    // The crate's root stands above all rooms.
+    imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
     assert!(pairs.len() > 1000, "only {} imports were found", pairs.len());
     let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));

@@ -160,7 +160,7 @@ fn instead(name: &str) -> Option<&'static str> {
              share to others, use 'rondache leave' or 'rondache weight'"
         }
         "replicate" => {
-            "no node is another's replica: each owns slots and replicas others'; how many replicas there are is 'CONFIG SET \
+            "no node is another's replica: each owns slots and replicates others'; how many replicas there are is 'CONFIG SET \
              replicas'"
         }
         "addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "setslot" | "flushslots" => {

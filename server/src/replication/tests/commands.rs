@@ -41,7 +41,7 @@ const FAMILIES: [&str; 6] = [
 ];
 
 const ON_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, pexpireat K A, expire K N, expireat K N, \
-                           persist K, replica K K replace, replica K K, rename K K, renamenx K K, unlink K K, del K";
+                           persist K, copy K K replace, copy K K, rename K K, renamenx K K, unlink K K, del K";
 
 /// Writes that need a token, a payload or another database.
 const LEFT_OUT: [&str; 8] = ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
