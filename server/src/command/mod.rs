@@ -1,7 +1,8 @@
 //! The commands, with one module per family.
 //!
-//! A handler takes a [`Ctx`](ctx::Ctx) and its [`Args`](args::Args), reads or changes the keyspace, and writes its
-//! reply. Before it runs, the arity was checked, and the shards of all keys that the command table names were locked.
+//! A handler takes a [`Ctx`](ctx::Ctx) and its [`Args`](crate::request::args::Args), reads or changes the keyspace, and
+//! writes its reply. Before it runs, the arity was checked, and the shards of all keys that the command table names were
+//! locked.
 //!
 //! **Rules for handlers**
 //!

@@ -6,7 +6,7 @@
 //! ```text
 //! share = excess / used memory − the share that the owners have not deleted yet
 //!    ├─► this node evicts that share of its own keys
-//!    └─► Ack::Shed on every incoming stream ─► each owner evicts that share ─► DEL effects arrive
+//!    └─► Ack::Shed on every incoming stream ─► each owner evicts that share ─► UNLINK effects arrive
 //! ```
 //!
 //! Keys then live equally long on every owner. The margin below the limit takes the writes that arrive meanwhile.

@@ -7,7 +7,7 @@
 //! | [`limits`] | fits the node to its open files and to its container's memory |
 //! | [`reload`] | applies a configuration that was read again |
 //! | [`systemd`] | reports the node's state to systemd |
-//! | [`cluster`] | connects the cluster's state machines with store and sockets |
+//! | [`member`] | connects the cluster's state machines with store and sockets |
 //! | [`expiring`], `evicting` | remove keys in the background |
 //! | [`topology_push`] | notifies clients of new routes |
 //! | [`periodic`] | samples rates, and checks the certificates' files |

@@ -5,7 +5,8 @@
 //!              └ TableHint: read without the lock, for prefetching only
 //! Keyspace: the shards that one command has locked, and all access to keys
 //! ```
-//! The store does no I/O. Callers pass time and random numbers as arguments, so that tests and simulations control both.
+//! The store's only I/O is to read a large value from a socket into its final place. Callers pass time and random
+//! numbers as arguments, so that tests and simulations control both.
 //!
 //! All keys of a slot are in one shard. So a shard's lock orders the writes to a slot, and their effects.
 //!
