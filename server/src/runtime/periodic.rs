@@ -18,7 +18,7 @@ pub(crate) async fn watch_certificates(node: Arc<Node>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while node.settings.load().needs_certificate() {
         ticks.tick().await;
-        node.tls.refresh(&node.settings.load());
+        node.tls.refresh(|| node.settings.load());
     }
 }
 

@@ -87,22 +87,57 @@ impl CurrentTls {
 
     /// Loads the configuration again if the settings or the files have changed. If they cannot be used, the previous
     /// configuration stays until the next change.
-    pub(crate) fn refresh(&self, settings: &Settings) {
+    ///
+    /// `CONFIG SET` may set a newer configuration meanwhile, which must stay. So the settings are read after the
+    /// configuration in force, and only that one is replaced.
+    pub(crate) fn refresh(&self, settings: impl FnOnce() -> Arc<Settings>) {
+        let Some(seen) = self.config() else { return };
+        let is_seen = |loaded: &Loaded| Arc::ptr_eq(&loaded.config, &seen);
+        let settings = settings();
         let source = Source::look(&settings.tls);
         if self.0.lock().as_ref().is_none_or(|loaded| loaded.source == source) {
             return;
         }
-        match Loaded::load(settings) {
-            Ok(loaded) => {
-                self.set(loaded);
+        let new = Loaded::load(&settings);
+        let mut current = self.0.lock();
+        let Some(loaded) = current.as_mut().filter(|loaded| is_seen(loaded)) else { return };
+        match new {
+            Ok(new) => {
+                *current = new;
+                drop(current);
                 tracing::info!("the files for TLS have changed: new connections use them");
             }
             Err(error) => {
+                loaded.source = source;
+                drop(current);
                 tracing::warn!("the changed files for TLS cannot be used, so the previous ones stay in force: {error}");
-                if let Some(loaded) = &mut *self.0.lock() {
-                    loaded.source = source;
-                }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_of_the_files_does_not_undo_a_newer_setting() {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
+        let path = file.path().display().to_string();
+        let mut old = Settings::default();
+        old.tls.is_for_admin = true;
+        (old.tls.cert_file, old.tls.key_file, old.tls.ca_cert_file) = (path.clone(), path.clone(), path);
+        let mut new = old.clone();
+        new.tls.prefers_own_ciphers = true;
+
+        let current = CurrentTls::default();
+        current.set(Loaded::load(&old).unwrap());
+        current.refresh(|| {
+            current.set(Loaded::load(&new).unwrap());
+            Arc::new(old)
+        });
+        assert!(current.config().unwrap().ignore_client_order);
     }
 }
