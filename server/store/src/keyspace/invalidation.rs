@@ -6,8 +6,8 @@
 use super::*;
 use crate::replicate::changes::Listed;
 
-/// The work of one step, in visited entries. It takes about 100 µs.
-const STEP_ENTRIES: usize = 1024;
+/// The work of one step, in visited entries. It takes about 100 µs if none of them is in a cache.
+const STEP_ENTRIES: usize = 384;
 
 /// A deletion, and the visit of a shard, cost as much as this many visited entries.
 const ENTRIES_PER_DELETION: usize = 12;
