@@ -14,6 +14,14 @@ class Settings:
     redis_settings = RedisSettings.from_dsn(URL)
 
 
+async def result_of(job):
+    """`result` reads the result and the queue in one transaction, which is atomic only in a whole database."""
+    async with asyncio.timeout(PATIENCE_S):
+        while Settings.redis_settings.database == 0 and not await job.result_info():
+            await asyncio.sleep(0.02)
+        return await job.result(poll_delay=0.02)
+
+
 if __name__ == "__main__":
     run = asyncio.new_event_loop().run_until_complete
     queue = run(create_pool(Settings.redis_settings))
@@ -22,6 +30,6 @@ if __name__ == "__main__":
         assert run(queue.enqueue_job("double", 0, _job_id="once")) is None
         run_jobs(
             lambda number: run(queue.enqueue_job("double", number)),
-            lambda job: run(job.result(PATIENCE_S, poll_delay=0.02)),
+            lambda job: run(result_of(job)),
         )
-        assert run(later.result(PATIENCE_S)) == 42
+        assert run(result_of(later)) == 42
