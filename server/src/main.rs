@@ -3,12 +3,17 @@
 use std::{
     env,
     error::Error,
+    fs,
     io::{self, Write as _},
     os::unix::process::CommandExt,
     path::PathBuf,
-    process::{Command, ExitCode},
+    process::{Command, ExitCode, Stdio},
     ptr,
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
 };
 
@@ -51,7 +56,15 @@ fn main() -> ExitCode {
         }
     };
     let ended = match invocation {
-        Invocation::Serve(settings) => serve(*settings),
+        Invocation::Serve(settings) => {
+            let has_log_file = !settings.process.log_file.is_empty();
+            serve(*settings).inspect_err(|error| {
+                if has_log_file {
+                    tracing::error!("{error}")
+                }
+            })
+        }
+        Invocation::Transfer(transfer) => run_transfer(&transfer),
         Invocation::Check(settings) => check(*settings),
         Invocation::Demo(demo) => run_demo(demo),
         Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
@@ -102,7 +115,10 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     // First of all, so that no signal gets the system's default handling once the node runs.
     let signals = Signals::new()?;
     let hangup = signals.listen(SignalKind::hangup())?;
-    logging::install(settings.log_format, settings.log_level);
+    if settings.process.is_daemon && detach(&settings)? {
+        return Ok(());
+    }
+    logging::install(&settings)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
@@ -117,7 +133,13 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     signals.runtime.spawn(reload_at(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();
     signals.end(move || stopped.stop())?;
+    let pid_file = Some(node.settings.load().process.pid_file.clone()).filter(|path| !path.is_empty());
+    if let Some(Err(error)) = pid_file.as_ref().map(|path| fs::write(path, format!("{}\n", std::process::id()))) {
+        tracing::warn!("cannot write the pidfile: {error}");
+    }
     running.wait();
+    // Nothing can be done if it stays.
+    let _ = pid_file.map(fs::remove_file);
     if finish_merge(&node)? {
         // The same process starts again, so that no supervisor has to.
         let mut args = env::args_os();
@@ -125,6 +147,26 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
     }
     node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
+}
+
+/// Starts the program again in a session of its own. Returns `false` in that process, and under systemd.
+fn detach(settings: &Settings) -> Result<bool, Box<dyn Error>> {
+    const MARK: &str = "IS_RONDACHE_DAEMON";
+    if env::var_os("NOTIFY_SOCKET").is_some() {
+        return Ok(false);
+    }
+    if env::var_os(MARK).is_some() {
+        // It fails if the process has started again for a merge, and leads its session already.
+        let _ = rustix::process::setsid();
+        return Ok(false);
+    }
+    let (mut args, mut daemon) = (env::args_os(), Command::new(env::current_exe()?));
+    daemon.arg0(args.next().unwrap_or_default()).args(args).env(MARK, "1").current_dir(env::current_dir()?);
+    // Mistakes are reported while there still is a terminal.
+    start::enter_dir(settings)?;
+    start::prepare(&mut settings.clone())?;
+    daemon.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    Ok(true)
 }
 
 /// Reads the configuration again at each signal. `configured` is the first reading.
@@ -154,6 +196,14 @@ fn check(mut settings: Settings) -> Result<(), Box<dyn Error>> {
 fn print_secret() -> Result<(), Box<dyn Error>> {
     writeln!(io::stdout(), "{}", cli::secret::new()?)?;
     Ok(())
+}
+
+/// The first signal ends a copy. One that follows its source catches up first.
+fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let stop = is_stopped.clone();
+    Signals::new()?.end(move || stop.store(true, Ordering::Relaxed))?;
+    Ok(cli::transfer::run(transfer, &is_stopped)?)
 }
 
 /// Runs a cluster in this process until a key or a signal ends it.

@@ -9,7 +9,7 @@ use super::request::ProtocolError;
 ///
 /// # Errors
 /// [`ProtocolError::UnbalancedQuotes`] if a quote isn't closed.
-pub(crate) fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
+pub fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {

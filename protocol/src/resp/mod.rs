@@ -10,7 +10,7 @@
 
 pub mod decoder;
 pub mod double;
-mod inline;
+pub mod inline;
 pub(crate) mod number;
 pub mod request;
 pub mod value;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -194,8 +194,18 @@ impl View {
     /// The standing of each member.
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<Belonging<'_>> = self.live().flat_map(|member| member.info.places()).collect();
+        // A member that was replaced stays so when its successor has left.
+        let mut left: HashMap<Belonging<'_>, u64> = HashMap::new();
+        for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
+            for place in info.places() {
+                let latest = left.entry(place).or_default();
+                *latest = info.identity.generation.max(*latest);
+            }
+        }
         self.members.values().map(move |member| {
-            let is_replaced = || member.info.places().any(|place| taken.contains(&place));
+            let is_later = |generation: &u64| *generation > member.info.identity.generation;
+            let is_replaced =
+                || member.info.places().any(|place| taken.contains(&place) || left.get(&place).is_some_and(is_later));
             let standing = match member.health {
                 Health::Alive | Health::Suspect => Standing::Alive,
                 _ if member.info.is_leaving || is_replaced() => Standing::Gone,

@@ -3,23 +3,18 @@
 
 use libfuzzer_sys::fuzz_target;
 use rondache_store::{
-    entry::Value,
     rdb::{Checks, Restored, dump, restore},
-    string::StringRef,
     types::limits::EncodingLimits,
     util::crc64,
 };
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// The version that allows every type.
-const VERSION: u16 = 80;
+/// The version that has the most types.
+const VERSION: u16 = 14;
 
-fn dump_of(restored: &Restored) -> Option<Vec<u8>> {
-    match restored {
-        Restored::String(string) => dump(Value::String(StringRef::Whole(string)), NOW_MS),
-        Restored::Object(object) => dump(Value::Object(object), NOW_MS),
-    }
+fn dump_of(restored: &Restored<'_>) -> Option<Vec<u8>> {
+    dump(restored.as_value(), NOW_MS)
 }
 
 fuzz_target!(|input: &[u8]| {

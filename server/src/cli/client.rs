@@ -1,4 +1,4 @@
-//! A small RESP client for the command-line tools: one connection, one request at a time.
+//! A small RESP client for the command-line tools: one blocking connection.
 
 use std::{
     fmt,
@@ -7,12 +7,14 @@ use std::{
     os::unix::net::UnixStream,
     path::Path,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use bytes::{Buf, BytesMut};
 use rondache_protocol::resp::{
     decoder::{DecodeError, ReplyDecoder},
     value::Value,
+    writer::{ReplyWriter, RespVersion},
 };
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned,
@@ -28,6 +30,44 @@ use crate::cluster::status::ClusterStatus;
 
 /// The timeout for connecting and for each reply.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of the socket. A call that has more patience tries again.
+const BRIEF: Duration = Duration::from_millis(50);
+/// The bytes that are read at once.
+const READ_LEN: usize = 64 * 1024;
+/// The longest line outside of replies.
+const LINE_LEN_MAX: usize = 1024;
+
+/// Whether the same request may succeed later, after this error.
+pub(crate) fn is_passing(error: &[u8]) -> bool {
+    let codes = ["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOMASTERLINK"];
+    codes.iter().any(|code| error.starts_with(code.as_bytes()))
+}
+
+/// Encoded requests.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+impl Requests {
+    pub(crate) fn of(words: &[&[u8]]) -> Self {
+        let mut requests = Self::default();
+        requests.push(words);
+        requests
+    }
+
+    pub(crate) fn push(&mut self, words: &[&[u8]]) {
+        let mut writer = ReplyWriter::new(&mut self.bytes, RespVersion::V2);
+        writer.array(words.len());
+        words.iter().for_each(|word| writer.bulk(word));
+        self.len += 1;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+}
 
 /// Why a request to a node failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +104,11 @@ impl ClientError {
     pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
+
+    /// Whether another attempt may succeed.
+    pub(crate) fn is_passing(&self) -> bool {
+        self.is_unreachable() || matches!(self, Self::Refused { refusal, .. } if is_passing(refusal.as_bytes()))
+    }
 }
 
 /// TCP, TLS, or a Unix socket.
@@ -76,7 +121,10 @@ pub struct Client {
     node: String,
     stream: Box<dyn Stream>,
     decoder: ReplyDecoder,
-    unread: Vec<u8>,
+    unread: BytesMut,
+    /// The bytes that the decoder has taken of the next value.
+    value_len: u64,
+    patience: Duration,
 }
 
 impl Client {
@@ -90,8 +138,14 @@ impl Client {
         if let Some(tls) = &target.tls {
             stream = Box::new(StreamOwned::new(begin_tls(&target.node, tls).map_err(unreachable)?, stream));
         }
-        let mut client =
-            Self { node: target.node.clone(), stream, decoder: ReplyDecoder::default(), unread: Vec::new() };
+        let mut client = Self {
+            node: target.node.clone(),
+            stream,
+            decoder: ReplyDecoder::default(),
+            unread: BytesMut::new(),
+            value_len: 0,
+            patience: PATIENCE,
+        };
         if let Some(password) = &target.password {
             match &target.user {
                 Some(user) => client.ask(&["AUTH", user, password])?,
@@ -119,29 +173,103 @@ impl Client {
     /// # Errors
     /// The connection broke, or the reply is an error.
     pub fn ask(&mut self, words: &[&str]) -> Result<Value, ClientError> {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            request.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        self.send(&Requests::of(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
+        match self.receive()? {
+            Value::Error(refusal) => Err(ClientError::Refused {
+                node: self.node.clone(),
+                refusal: String::from_utf8_lossy(&refusal).into_owned(),
+            }),
+            value => Ok(value),
         }
-        let node = self.node.clone();
-        let unreachable = |source| ClientError::Unreachable { node: node.clone(), source };
-        self.stream.write_all(&request).map_err(unreachable)?;
+    }
+
+    /// Sets how long the other side may be silent.
+    pub(crate) fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    pub(crate) fn unreachable(&self, source: io::Error) -> ClientError {
+        ClientError::Unreachable { node: self.node.clone(), source }
+    }
+
+    /// Repeats a call until it does not time out, or `patience` is over.
+    fn patiently<T>(
+        &mut self,
+        patience: Duration,
+        mut call: impl FnMut(&mut dyn Stream) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let began = Instant::now();
         loop {
-            let decoded = self.decoder.decode(&self.unread).map_err(|error: DecodeError| self.not_a_node(error))?;
-            self.unread.drain(..decoded.consumed);
-            match decoded.value {
-                Some(Value::Error(refusal)) => {
-                    return Err(ClientError::Refused { node, refusal: String::from_utf8_lossy(&refusal).into_owned() });
-                }
-                Some(value) => return Ok(value),
-                None => {}
+            match call(&mut *self.stream) {
+                Err(error) if [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind()) => {}
+                result => return result,
             }
-            let mut buf = [0; 16 * 1024];
-            match self.stream.read(&mut buf).map_err(unreachable)? {
-                0 => return Err(unreachable(io::ErrorKind::UnexpectedEof.into())),
-                len => self.unread.extend_from_slice(&buf[..len]),
+            if began.elapsed() >= patience {
+                return Err(io::ErrorKind::TimedOut.into());
             }
         }
+    }
+
+    pub(crate) fn send(&mut self, requests: &Requests) -> Result<(), ClientError> {
+        let mut rest = &requests.bytes[..];
+        while !rest.is_empty() {
+            let written = self.patiently(self.patience, |stream| stream.write(rest));
+            rest = &rest[written.map_err(|error| self.unreachable(error))?..];
+        }
+        self.patiently(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable(error))
+    }
+
+    fn fill(&mut self, patience: Duration) -> io::Result<()> {
+        let mut buf = [0; READ_LEN];
+        match self.patiently(patience, |stream| stream.read(&mut buf))? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            len => self.unread.extend_from_slice(&buf[..len]),
+        }
+        Ok(())
+    }
+
+    /// Reads what has arrived, or arrives within a moment.
+    pub(crate) fn wait_briefly(&mut self) -> Result<(), ClientError> {
+        match self.fill(Duration::ZERO) {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(self.unreachable(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The next value with its length in bytes, if it has arrived whole.
+    pub(crate) fn take_value(&mut self) -> Result<Option<(Value, u64)>, ClientError> {
+        let decoded = self.decoder.decode(&self.unread).map_err(|error: DecodeError| self.not_a_node(error))?;
+        self.unread.advance(decoded.consumed);
+        self.value_len += decoded.consumed as u64;
+        Ok(decoded.value.map(|value| (value, std::mem::take(&mut self.value_len))))
+    }
+
+    /// Waits for the next value, which may be an error.
+    pub(crate) fn receive(&mut self) -> Result<Value, ClientError> {
+        loop {
+            if let Some((value, _)) = self.take_value()? {
+                return Ok(value);
+            }
+            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+        }
+    }
+
+    /// Waits for a line, and returns it without its end.
+    pub(crate) fn line(&mut self) -> Result<String, ClientError> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.unread) {
+                return Ok(String::from_utf8_lossy(self.unread.split_to(end + 1).trim_ascii_end()).into_owned());
+            }
+            if self.unread.len() > LINE_LEN_MAX {
+                return Err(self.not_a_node("a line without an end"));
+            }
+            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+        }
+    }
+
+    /// Takes back bytes that were read by [`Read`].
+    pub(crate) fn put_back(&mut self, bytes: &[u8]) {
+        self.unread = BytesMut::from(&[bytes, &self.unread].concat()[..]);
     }
 
     /// The cluster's status as the node knows it.
@@ -156,6 +284,17 @@ impl Client {
 
     fn not_a_node(&self, problem: impl std::fmt::Display) -> ClientError {
         ClientError::NotANode { node: self.node.clone(), problem: problem.to_string() }
+    }
+}
+
+impl Read for Client {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() {
+            return self.patiently(self.patience, |stream| stream.read(buf));
+        }
+        let len = self.unread.len().min(buf.len());
+        self.unread.copy_to_slice(&mut buf[..len]);
+        Ok(len)
     }
 }
 
@@ -184,16 +323,17 @@ fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnection> {
 fn dial(node: &str) -> io::Result<Box<dyn Stream>> {
     if node.contains('/') {
         let stream = UnixStream::connect(node)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(BRIEF))?;
+        stream.set_write_timeout(Some(BRIEF))?;
         return Ok(Box::new(stream));
     }
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for addr in node.to_socket_addrs()? {
         match TcpStream::connect_timeout(&addr, PATIENCE) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(BRIEF))?;
+                stream.set_write_timeout(Some(BRIEF))?;
+                stream.set_nodelay(true)?;
                 return Ok(Box::new(stream));
             }
             Err(error) => last = error,

@@ -1,5 +1,5 @@
 //! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
-//! `status`, `doctor`, `leave`, `forget` and `weight` talk to a running node. `check` reads a configuration.
+//! `status`, `doctor`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
 //! `secret`, `completions` and `manual` print what their names say.
 
 pub mod client;
@@ -9,14 +9,18 @@ pub mod orders;
 pub mod render;
 pub mod secret;
 pub mod status;
+pub mod transfer;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind, parser::ValueSource, value_parser};
 use clap_complete::Shell;
 
 use self::{demo::Demo, orders::Order, status::StatusOptions};
-use crate::config::{ConfigError, cli as serve_cli, secret_file::SecretFile, settings::Settings};
+use crate::{
+    config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings},
+    request::REDIS_VERSION,
+};
 
 /// The default port of the first node of a demo.
 const DEMO_PORT: u16 = 7001;
@@ -36,6 +40,8 @@ pub enum Invocation {
     Doctor(Target),
     /// Tell a node to leave, or change its weight.
     Order(Order),
+    /// Copy keys into a cluster, or out of it.
+    Transfer(Box<transfer::Transfer>),
     /// Print a new secret for a cluster.
     Secret,
     /// Print this text.
@@ -77,6 +83,21 @@ pub fn parse(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Invocation, ConfigError> {
     let args: Vec<OsString> = args.into_iter().collect();
+    let environment: Vec<_> = environment.into_iter().collect();
+    let first = args.get(1).and_then(|first| first.to_str()).unwrap_or_default();
+    let is_tool = grammar().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
+    if let Some(redis) = redis::CommandLine::of(&args, env::file_in(&environment).as_deref()).filter(|_| !is_tool) {
+        match redis.flags.first().map(String::as_str) {
+            Some("-v" | "--version") => {
+                let version = format!("Redis server v={REDIS_VERSION} rondache={}\n", env!("CARGO_PKG_VERSION"));
+                return Ok(Invocation::Print(version.into()));
+            }
+            Some("-h" | "--help") => return Ok(Invocation::Print(grammar().render_help().to_string().into())),
+            _ => {}
+        }
+        let invocation = if first == serve_cli::CHECK { Invocation::Check } else { Invocation::Serve };
+        return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
+    }
     let matches = grammar().try_get_matches_from(&args)?;
     Ok(match matches.subcommand() {
         Some(("demo", matches)) => Invocation::Demo(Demo {
@@ -91,6 +112,13 @@ pub fn parse(
         }),
         Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
         Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?)),
+        Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?)),
+        Some((name @ ("import" | "export"), matches)) => {
+            let transfer = transfer::grammar::parse(name == "export", target(matches)?, matches);
+            Invocation::Transfer(Box::new(
+                transfer.map_err(|problem| grammar().error(ErrorKind::InvalidValue, problem))?,
+            ))
+        }
         Some(("forget", matches)) => {
             let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
             Invocation::Order(Order::Forget { target: target(matches)?, members, is_forced: matches.get_flag("force") })
@@ -193,7 +221,14 @@ fn grammar() -> Command {
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     let completions = Command::new("completions").about("Print the completions for a shell").arg(shell);
     let manual = Command::new("manual").about("Print the man page").hide(true);
-    serve_cli::command().subcommands([demo, status, doctor, leave, forget, weight, secret, completions, manual])
+    let all = Arg::new("cluster").long("cluster").action(ArgAction::SetTrue).required(true);
+    let stop = Command::new("stop")
+        .about("Stop all nodes, which save their keys for the next start")
+        .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
+        .args(target_args());
+    let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
+    let tools = [demo, status, doctor, leave, stop, forget, weight, import, export, secret, completions, manual];
+    serve_cli::command().subcommands(tools)
 }
 
 fn target_args() -> [Arg; 9] {

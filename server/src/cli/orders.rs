@@ -1,15 +1,18 @@
-//! `rondache leave`, `rondache forget` and `rondache weight`.
+//! `rondache leave`, `rondache stop`, `rondache forget` and `rondache weight`.
 
 use std::{
     io::{self, Write},
+    net::TcpStream,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
     Target,
     client::{Client, ClientError},
 };
+
+use crate::cluster::status::MemberStatus;
 
 /// Time between two status requests to a node that leaves.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -19,6 +22,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub enum Order {
     /// Hand all slots over, then exit.
     Leave(Target),
+    /// Stop all members.
+    Stop(Target),
     /// Stop counting these dead members.
     Forget {
         /// The node that is asked.
@@ -39,6 +44,7 @@ pub enum Order {
 pub fn run(order: &Order) -> Result<(), ClientError> {
     match order {
         Order::Leave(target) => leave(target),
+        Order::Stop(target) => stop(target),
         Order::Forget { target, members, is_forced } => {
             let words: Vec<&str> = ["RONDACHE", "FORGET"]
                 .into_iter()
@@ -81,6 +87,36 @@ fn leave(target: &Target) -> Result<(), ClientError> {
         thread::sleep(INTERVAL);
     }
     say(&format!("{} has left", target.node));
+    Ok(())
+}
+
+/// Tells all members to stop, and waits until they have exited. A node closes its admin port last.
+fn stop(target: &Target) -> Result<(), ClientError> {
+    let mut client = Client::connect(target)?;
+    let mut running = client.status()?.members;
+    running.retain(|member| !member.state.is_gone());
+    let is_running = |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, INTERVAL).is_ok();
+    let (count, are_visible) = (running.len(), running.iter().all(is_running));
+    // A node that is alone may end before it replies.
+    client
+        .ask(&["RONDACHE", "STOP"])
+        .map(drop)
+        .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
+    let mut told: Option<Instant> = None;
+    while !running.is_empty() {
+        if told.is_none_or(|at| at.elapsed() >= 10 * INTERVAL) {
+            told = Some(Instant::now());
+            say(&format!("stopping: {}", Vec::from_iter(running.iter().map(|member| member.name.as_str())).join(", ")));
+        }
+        thread::sleep(INTERVAL);
+        running.retain(is_running);
+    }
+    say(&match are_visible {
+        true => format!("{count} nodes have stopped; the log of each says whether it has saved its keys"),
+        false => format!(
+            "{count} nodes were told to stop; some may still be saving, because their admin ports cannot be reached"
+        ),
+    });
     Ok(())
 }
 

@@ -3,19 +3,23 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rondache_protocol::bus::identity::NodeId;
+use rondache_protocol::bus::identity::{ClusterId, NodeId};
 use tokio::sync::Notify;
 
-use super::bus::control::Introduction;
+use super::{bus::control::Introduction, restart::Run};
 use crate::script::busy::Kind;
 
 /// Requests that wait for the cluster layer.
 #[derive(Debug, Default)]
 pub struct ControlRequests {
     is_leaving: AtomicBool,
+    /// Whether the other members have to stop, too.
+    pub(crate) stops_all: AtomicBool,
+    /// See [`ControlRequests::membership`].
+    pub(crate) membership: Mutex<Option<Membership>>,
     /// How often `/readyz` has said that the node is leaving.
     pub(crate) checks_refused: AtomicU64,
-    /// Set if the leave has given up: what that has cost.
+    /// Set if the node ends with a failure: a leave has given up, or its snapshot cannot be loaded.
     pub loss: std::sync::OnceLock<String>,
     /// Set if the node has stopped in order to join this other cluster.
     pub(crate) winner: std::sync::OnceLock<Introduction>,
@@ -27,7 +31,15 @@ pub struct ControlRequests {
     changed: Notify,
 }
 
+/// A node's cluster, its own run, and those of all live members.
+pub(crate) type Membership = (ClusterId, Option<Run>, Vec<Run>);
+
 impl ControlRequests {
+    /// `None`: the node is in no cluster yet.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.membership.lock().clone()
+    }
+
     /// Requests that the node hands off its slots and stops. Returns `false` if that was requested before.
     pub(crate) fn request_leave(&self) -> bool {
         let is_first = !self.is_leaving.swap(true, Ordering::AcqRel);

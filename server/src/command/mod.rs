@@ -73,7 +73,9 @@ pub(crate) fn unknown_command(args: &args::Args<'_>) -> CommandError {
         }
         shown.push_str(&format!("'{}' ", cut(arg, SHOWN_LEN_MAX - shown.len())));
     }
-    let hint = source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name));
+    // A command that `rename-command` has removed must not suggest itself.
+    let is_other = |known: &&str| !known.eq_ignore_ascii_case(&name);
+    let hint = source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name).filter(is_other));
     CommandError::err(format_args!("unknown command '{name}', with args beginning with: {shown}{}", hint.trim_start()))
 }
 

@@ -28,7 +28,8 @@ pub(super) fn read(args: impl IntoIterator<Item = OsString>) -> Result<CommandLi
 
 fn given(parameter: &'static Parameter, matches: &ArgMatches) -> Option<Given> {
     let values: Vec<&str> = matches.get_many::<String>(parameter.name)?.map(String::as_str).collect();
-    Some(Given { name: parameter.name.to_owned(), value: values.join("\n"), origin: Origin::CommandLine })
+    let separator = if matches!(parameter.form, Form::Lines(_)) { "\n" } else { " " };
+    Some(Given { name: parameter.name.to_owned(), value: values.join(separator), origin: Origin::CommandLine })
 }
 
 /// The settings that `-h` shows, each with the name of its value and one line.
@@ -57,6 +58,16 @@ pub(crate) fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about("A distributed cache that protects a database. It speaks the Redis protocol")
         .override_usage("rondache [OPTIONS | COMMAND]")
+        .help_template("{about}\n{usage-heading} {usage}\n{all-args}{after-help}")
+        .disable_version_flag(true)
+        .arg(
+            Arg::new("version")
+                .short('V')
+                .long("version")
+                .action(ArgAction::Version)
+                .help("Print version")
+                .hide_short_help(true),
+        )
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
         .subcommand(with_flags(Command::new(SERVE)).about("Run a node, as without a command").hide(true))
@@ -68,7 +79,7 @@ fn flags() -> Vec<Arg> {
         .long("config")
         .value_name("FILE")
         .value_parser(PathBufValueParser::new())
-        .help("A TOML file with settings");
+        .help("A file with settings: TOML, or a redis.conf");
     let defaults = Settings::default();
     let sections = parameters::SECTIONS.iter().flat_map(|(heading, list)| list.iter().map(move |p| (*heading, p)));
     std::iter::once(config).chain(sections.map(|(heading, parameter)| flag(heading, parameter, &defaults))).collect()
@@ -101,6 +112,7 @@ fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Setting
     };
     // A switch without a value means `yes`.
     let arg = if parameter.form == Form::Switch { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
+    let arg = if ["save", "replicaof"].contains(&parameter.name) { arg.num_args(1..) } else { arg };
     match parameter.alias {
         Some(alias) => arg.alias(alias),
         None => arg,

@@ -20,6 +20,11 @@ pub(super) fn variable(name: &str) -> String {
     format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
+/// The file that an environment names.
+pub(crate) fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
+    read(variables.iter().cloned()).file
+}
+
 /// Reads the variables with the prefix.
 pub(super) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut environment = Environment::default();

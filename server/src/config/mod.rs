@@ -5,10 +5,11 @@
 
 pub(crate) mod cli;
 pub(crate) mod cluster;
-mod env;
+pub(crate) mod env;
 mod file;
 pub(crate) mod parameters;
 pub(crate) mod ports;
+pub(crate) mod redis;
 #[cfg(test)]
 mod reference;
 pub(crate) mod rewrite;

@@ -11,6 +11,7 @@ use toml_edit::{DocumentMut, TomlError};
 
 use super::{
     parameters::{self, Form, Parameter},
+    redis,
     settings::Settings,
 };
 
@@ -24,7 +25,12 @@ const SECRET_MODE: u32 = 0o600;
 /// The file cannot be read or replaced.
 pub(crate) fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     let text = std::fs::read_to_string(path)?;
-    let rewritten = rewritten(&text, settings).map_err(io::Error::other)?;
+    let rewritten = if settings.as_redis.is_some() {
+        let (base, args) = (Path::new(&settings.dir), ["redis-server".into(), path.into()]);
+        redis::rewritten(&text, &Settings::from_sources_in(base, args, []).map_err(io::Error::other)?, settings)
+    } else {
+        rewritten(&text, settings).map_err(io::Error::other)?
+    };
     // Write a second file and rename it, so that a crash leaves either the old or the new one complete.
     let beside = path.with_extension("toml.new");
     let holds_secret = parameters::all().any(|parameter| {

@@ -16,6 +16,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::command;
 
 use super::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings};
 use crate::acl::users::{Users, UsersError};
@@ -239,6 +240,60 @@ pub struct Settings {
     pub encoding: EncodingLimits,
     /// The settings as a member of a cluster.
     pub cluster: ClusterSettings,
+    /// The settings of snapshots.
+    pub snapshots: SnapshotSettings,
+    /// `daemonize`, `pidfile` and `logfile`. Only the program uses them.
+    pub process: ProcessSettings,
+    /// Set if the node was started in the place of a Redis.
+    pub as_redis: Option<AsRedis>,
+}
+
+/// The settings of snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotSettings {
+    /// `save`: pairs of seconds and changes.
+    pub points: Vec<(u64, u64)>,
+    /// `appendonly`
+    pub wants_log: bool,
+    /// `dbfilename`
+    pub file_name: String,
+    /// `restore-wait` in ms.
+    pub restore_wait_ms: u64,
+    /// `restore-max-age` in ms.
+    pub restore_age_ms_max: u64,
+    /// `restore-prefixes`
+    pub restore_prefixes: Vec<String>,
+}
+
+/// How the program runs. An empty path is none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProcessSettings {
+    /// `daemonize`
+    pub is_daemon: bool,
+    /// `pidfile`
+    pub pid_file: String,
+    /// `logfile`
+    pub log_file: String,
+}
+
+/// What only a node has that was started in the place of a Redis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AsRedis {
+    /// The format of its snapshots, if they have hashes with field deadlines.
+    pub(crate) format: rdb::Format,
+    /// The directives that have no meaning here.
+    pub(crate) ignored: Vec<String>,
+    /// `rename-command`: the index of each command, and its new name. Empty: it has none.
+    pub(crate) renamed: Vec<(u16, String)>,
+}
+
+impl AsRedis {
+    #[inline(never)]
+    pub(super) fn command(&self, name: &[u8]) -> Option<u16> {
+        let renamed = self.renamed.iter().find(|(_, new)| !new.is_empty() && new.as_bytes().eq_ignore_ascii_case(name));
+        let is_kept = |index: &u16| self.renamed.iter().all(|(old, _)| old != index);
+        renamed.map(|(index, _)| *index).or_else(|| command::lookup(name).filter(is_kept))
+    }
 }
 
 impl fmt::Debug for Settings {
@@ -252,6 +307,20 @@ impl fmt::Debug for Settings {
 pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
 
 impl Settings {
+    /// The index of the command that clients call by this name.
+    #[inline]
+    pub(crate) fn command(&self, name: &[u8]) -> Option<u16> {
+        match &self.as_redis {
+            None => command::lookup(name),
+            Some(redis) => redis.command(name),
+        }
+    }
+
+    /// Whether the node stands in for one Redis, and was given nothing for a cluster.
+    pub(crate) fn is_closed_redis(&self) -> bool {
+        self.as_redis.is_some() && self.cluster.join.is_empty() && self.cluster.secret.is_empty()
+    }
+
     /// The memory limit of all clients' buffers, in bytes. 0: no limit.
     #[must_use]
     pub(crate) fn client_bytes_max(&self) -> u64 {
@@ -369,6 +438,16 @@ impl Default for Settings {
             hll_sparse_bytes_max: 3000,
             encoding: EncodingLimits::default(),
             cluster: ClusterSettings::default(),
+            snapshots: SnapshotSettings {
+                points: Vec::new(),
+                wants_log: false,
+                file_name: "dump.rdb".to_owned(),
+                restore_wait_ms: 30_000,
+                restore_age_ms_max: 3_600_000,
+                restore_prefixes: Vec::new(),
+            },
+            process: ProcessSettings::default(),
+            as_redis: None,
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
 use super::{
     cli, env, file,
     parameters::{self, Parameter},
+    redis,
     settings::Settings,
 };
 
@@ -46,6 +47,16 @@ pub enum ConfigError {
         name: String,
         /// Its source.
         origin: Origin,
+    },
+    /// A directive of Redis cannot be followed.
+    #[error("{}: {problem}", At(origin, name))]
+    Refused {
+        /// Its name.
+        name: String,
+        /// Its source.
+        origin: Origin,
+        /// The reason, and the remedy.
+        problem: String,
     },
     /// A value is invalid.
     #[error(transparent)]
@@ -123,12 +134,19 @@ impl Settings {
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        let command_line = cli::read(args)?;
-        let environment = env::read(environment);
-        let file = command_line.file.or(environment.file).map(|path| base.join(path));
-        let mut settings = Self { file, ..Self::default() };
-        let in_file = settings.file.as_deref().map(file::read).transpose()?.unwrap_or_default();
-        for mut given in [in_file, environment.given, command_line.given] {
+        let (args, environment) = (Vec::from_iter(args), env::read(environment));
+        let mut settings = Self::default();
+        let sources = match redis::CommandLine::of(&args, environment.file.as_deref()) {
+            // The environment is that of an image, whose defaults must not outrank a `bind` in the file.
+            Some(command_line) => vec![environment.given, command_line.read(base, &mut settings)?],
+            None => {
+                let command_line = cli::read(args)?;
+                settings.file = command_line.file.or(environment.file).map(|path| base.join(path));
+                let in_file = settings.file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+                vec![in_file, environment.given, command_line.given]
+            }
+        };
+        for mut given in sources {
             // These are looked at before the node changes to `dir`.
             let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
             for Given { value, .. } in given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
@@ -136,6 +154,9 @@ impl Settings {
                 *value = base.join(&value).to_string_lossy().into_owned();
             }
             settings.apply(given)?;
+        }
+        if settings.as_redis.is_some() {
+            redis::finish(&mut settings);
         }
         Ok(settings)
     }

@@ -134,6 +134,12 @@ impl Memory {
         limit_bytes == 0 || self.held().by_keys() <= limit_bytes
     }
 
+    /// Whether the keys use more than the limit and a part of it: with 8, an eighth more.
+    pub(crate) fn exceeds_limit_by(&self, part: u64) -> bool {
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        limit_bytes != 0 && self.held().by_keys() > limit_bytes + limit_bytes / part
+    }
+
     /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
     /// moments, too.
     #[must_use]

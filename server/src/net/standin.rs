@@ -150,7 +150,7 @@ fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
 
 fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, out: &mut Vec<u8>) -> Answer {
     let version = if client.is_resp3() { RespVersion::V3 } else { RespVersion::V2 };
-    let command = registry::by_name(args.get(0)).map(|(_, command)| command.spec);
+    let command = node.settings.load().command(args.get(0)).and_then(registry::by_index).map(|command| command.spec);
     let flags = command.map_or(Flags::empty(), |spec| spec.flags | named_subcommand(spec, args).flags);
     let effect = command.map_or(ConnectionEffect::None, |spec| spec.connection);
     let was_open = client.facts.lock().queued.is_some();

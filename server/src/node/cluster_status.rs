@@ -1,7 +1,7 @@
 //! The cluster's status, completed with the node's own figures.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -87,6 +87,8 @@ impl Node {
             && !self.cluster.control.is_leaving()
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_known)
-            && self.cluster.status.latest().is_none_or(|status| status.is_warm)
+            && !self.snapshots.is_loading()
+            // The awaited members may be started only once this one is ready.
+            && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
 }

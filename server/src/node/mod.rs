@@ -4,12 +4,13 @@ mod access;
 pub(crate) mod blocked;
 pub(crate) mod cluster_status;
 pub(crate) mod progress;
+pub(crate) mod snapshots;
 pub(crate) mod unacked;
 mod users;
 
 use std::sync::{
     Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU64},
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use dashmap::DashMap;
@@ -76,6 +77,8 @@ pub struct Node {
     pub stats: stats::Stats,
     /// Memory usage and its limit.
     pub memory: Arc<memory::Memory>,
+    /// The state of saving and loading.
+    pub(crate) snapshots: snapshots::Snapshots,
     /// Background work.
     pub(crate) housekeeping: Housekeeping,
     /// Whether the workers make progress.
@@ -145,6 +148,7 @@ impl Node {
             pause: pause::Pause::default(),
             stats: stats::Stats::default(),
             memory: memory.clone(),
+            snapshots: snapshots::Snapshots::default(),
             housekeeping: Housekeeping::default(),
             progress: progress::Progress::default(),
             key_counts: Mutex::default(),
@@ -191,10 +195,11 @@ impl Node {
         }
     }
 
-    /// Whether commands need special checks: for MONITOR, for CLIENT PAUSE, or because a script has run for too long.
+    /// Whether commands need special checks: for MONITOR, for CLIENT PAUSE, because a script has run for too long, or
+    /// while a snapshot is loaded.
     #[inline]
     pub(crate) fn watches_commands(&self) -> bool {
-        self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy()
+        self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy() || self.snapshots.is_loading()
     }
 
     /// Sends a command to MONITOR, before it runs.
@@ -226,6 +231,23 @@ impl Node {
             if redact::hides(spec, args, index) { redact::REPLACEMENT } else { arg }
         });
         self.hub.monitors.show(clock::unix_us(), session.db, source, words);
+    }
+
+    /// Checks that a snapshot would not replace a better one.
+    pub(crate) fn check_may_save(&self) -> CommandResult {
+        if self.snapshots.is_restarting.load(Relaxed) {
+            return Err(CommandError::coded("LOADING The node has not got its keys back yet"));
+        }
+        if self.cluster.control.is_leaving() {
+            Err(CommandError::err("the node is leaving its cluster"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The number of changes to keys by commands.
+    pub(crate) fn changes(&self) -> u64 {
+        self.stats.sum(|worker| worker.changes.get())
     }
 
     /// The number of clients that are blocked, or delayed by CLIENT PAUSE.

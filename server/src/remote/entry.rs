@@ -159,7 +159,7 @@ impl<'e> EntryNode<'e> {
             if let Kind::Blocking(_) = remote.kind {
                 remote.follow_blocked(now, patience);
             }
-            if remote.schedule.deadline.is_some_and(|deadline| deadline <= now) {
+            if routing.is_late(remote.schedule.deadline, now) {
                 if remote.end_late_wait(now) {
                     continue;
                 }

@@ -27,9 +27,8 @@ use rondache_store::{
     evict::EVICTION_EFFECT,
     keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
-    rdb::{self, Restored},
+    rdb,
     replicate::{EMPTY_EFFECT, control::SlotControl},
-    string::LongString,
 };
 
 use super::{
@@ -416,10 +415,7 @@ impl Frame<'_, '_, '_> {
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         ks.begin(Circumstances { db: usize::from(entry.db), ..AS_REPLICA });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
-        match value {
-            Restored::String(bytes) => ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), ttl),
-            Restored::Object(object) => ks.put_object(&key, object, ttl),
-        }
+        ks.put_restored(&key, value, ttl);
         ks.set_history(&key, entry.access);
         Ok(())
     }

@@ -2,37 +2,59 @@
 
 use std::{
     collections::HashMap,
+    fs::File,
     hash::Hash,
     io::{self, IsTerminal},
     net::{IpAddr, SocketAddr},
+    path::Path,
     sync::OnceLock,
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
+use tracing_subscriber::{
+    Registry,
+    filter::LevelFilter,
+    fmt::writer::{BoxMakeWriter, OptionalWriter},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
+};
 
 use crate::{
-    config::{parameters::Parameter, settings::LogFormat},
+    config::settings::{LogFormat, Settings},
     system::clock,
 };
 
 /// The level in force. Global, because the process has only one subscriber.
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Writes log lines to standard error. `level` is an index into `LOG_LEVELS`.
+/// Writes log lines to `logfile`, or else to a standard stream.
 /// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
-pub fn install(format: LogFormat, level: usize) {
-    let (filter, handle) = reload::Layer::new(filter_of(level));
+///
+/// # Errors
+/// The file cannot be opened.
+pub fn install(settings: &Settings) -> io::Result<()> {
+    let path = Path::new(&settings.dir).join(&settings.process.log_file);
+    let open = move || File::options().create(true).append(true).open(&path);
+    let (writer, is_terminal) = match settings.process.log_file.as_str() {
+        "" if settings.as_redis.is_some() => (BoxMakeWriter::new(io::stdout), io::stdout().is_terminal()),
+        "" => (BoxMakeWriter::new(io::stderr), io::stderr().is_terminal()),
+        name => {
+            open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
+            (BoxMakeWriter::new(move || OptionalWriter::from(open().ok())), false)
+        }
+    };
+    let (filter, handle) = reload::Layer::new(filter_of(settings.log_level));
     let registry = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_writer(writer)
+        .with_ansi(is_terminal)
         // A line that cannot be written is lost, for example on a full disk. Reporting it would panic for the same
         // reason.
         .log_internal_errors(false)
         .with_target(false);
-    let installed = match format {
+    let installed = match settings.log_format {
         LogFormat::Text => registry.with(lines).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
     };
@@ -40,11 +62,36 @@ pub fn install(format: LogFormat, level: usize) {
         // Cannot fail, because only the first installation succeeds.
         let _ = LEVEL.set(handle);
     }
+    Ok(())
 }
 
-/// Warns that a setting has no effect, although a user who knows Redis may rely on it.
-pub(crate) fn warn_without_effect(parameter: &Parameter) {
-    tracing::warn!("'{}' is known for the sake of compatibility and has no effect here", parameter.name);
+/// Warns that settings have no effect, although a user who knows Redis may rely on them.
+pub(crate) fn warn_without_effect(names: &[&str]) {
+    if !names.is_empty() {
+        tracing::warn!("known for the sake of compatibility, and without effect here: {}", names.join(", "));
+    }
+}
+
+/// Says what `appendonly yes` means here.
+pub(crate) fn warn_of_append_only(settings: &Settings) {
+    if settings.snapshots.wants_log {
+        tracing::warn!(
+            "'appendonly yes': there is no append-only file here. Instead a snapshot is saved every ten seconds, or less \
+             often if it takes long, and a crash loses the writes since the last one"
+        );
+    }
+}
+
+/// Says that clients are served. Scripts wait for this line, and those for Redis for its wording.
+pub(crate) fn say_ready(settings: &Settings) {
+    let (threads, pid) = (settings.threads, std::process::id());
+    let ready = if settings.as_redis.is_some() { "Ready" } else { "ready" };
+    if !settings.unix_socket.is_empty() {
+        tracing::info!(threads, pid, "{ready} to accept connections on {}", settings.unix_socket);
+    }
+    for addr in settings.main_addrs() {
+        tracing::info!(threads, pid, "{ready} to accept connections on {addr}");
+    }
 }
 
 /// Changes the level. Does nothing if [`install`] was not called.

@@ -12,9 +12,9 @@ use crate::{
 const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
-/// Only for a node that has the process to itself.
+/// Only for a node that has the process to itself. Redis has no such defaults.
 pub fn fit_memory(settings: &mut Settings) {
-    let Some(limit) = os::container_bytes() else { return };
+    let Some(limit) = os::container_bytes().filter(|_| settings.as_redis.is_none()) else { return };
     let is_set = |name| settings.cluster.configured.contains(&name);
     let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
     if !has_maxmemory {

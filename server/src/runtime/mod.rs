@@ -8,6 +8,7 @@
 //! | [`reload`] | applies a configuration that was read again |
 //! | [`systemd`] | reports the node's state to systemd |
 //! | [`member`] | connects the cluster's state machines with store and sockets |
+//! | [`snapshots`] | saves and loads the keys |
 //! | [`expiring`], `evicting` | remove keys in the background |
 //! | [`topology_push`] | notifies clients of new routes |
 //! | [`periodic`] | samples rates, and checks the certificates' files |
@@ -21,6 +22,7 @@ pub(crate) mod local;
 pub(crate) mod member;
 pub(crate) mod periodic;
 pub(crate) mod reload;
+pub(crate) mod snapshots;
 mod sockets;
 pub mod start;
 pub mod systemd;

@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{SocketAddr, TcpListener},
+    os::fd::{AsFd, OwnedFd},
     path::Path,
 };
 
@@ -60,6 +61,15 @@ impl Sockets {
         (settings.tls.redirect_listen, settings.tls.replica_listen) = (tls.redirect, tls.replica);
         (settings.cluster.admin_listen, settings.cluster.bus_listen) = (admin_addrs, vec![bus_addr]);
         Ok((Self { clients, admin }, bus))
+    }
+
+    /// The sockets that stay open until the last snapshot is saved. So a new process cannot start without it, and a tool
+    /// sees when this one has ended. Clients of a cluster must be refused at once, so it is the admin port if that is fixed.
+    pub(super) fn last_ports(&self, settings: &Settings) -> Vec<OwnedFd> {
+        let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_closed_redis();
+        let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());
+        let admin = self.admin.iter().filter(|_| settings.cluster.is_saved).map(AsFd::as_fd);
+        main.chain(admin).filter_map(|socket| socket.try_clone_to_owned().ok()).collect()
     }
 }
 

@@ -8,6 +8,7 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -23,6 +24,10 @@ use super::{
     local::LocalNode,
     member::{self, saved_catalog::CatalogFile},
     periodic,
+    snapshots::{
+        files::{self, Remains},
+        saving,
+    },
     sockets::Sockets,
     topology_push,
 };
@@ -36,6 +41,7 @@ use crate::{
     net::{admin, housekeeping as net_housekeeping, listener, worker::Workers},
     node::Node,
     report::{audit::Event, logging},
+    system::secret::secret_u64,
     tls::{certificates::TlsError, current::Loaded},
 };
 
@@ -129,6 +135,9 @@ pub enum StartError {
     /// The users in the ACL file, or the saved ones, cannot be used.
     #[error("{0}")]
     Users(String),
+    /// The keys on disk cannot be used, or the settings do not fit together.
+    #[error("{0}")]
+    Refused(String),
     /// The system refuses a thread or a runtime.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
@@ -147,6 +156,8 @@ pub struct RunningNode {
     tls: ClientPorts,
     workers: Workers,
     threads: Vec<thread::JoinHandle<()>>,
+    /// See [`Sockets::last_ports`].
+    last_ports: Vec<OwnedFd>,
 }
 
 impl Node {
@@ -161,12 +172,20 @@ impl Node {
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
         }
-        let saved = find_saved(&settings)?;
+        let mut saved = find_saved(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
+        // Only now, because an earlier run keeps a port until its snapshot is saved.
+        let remains = Remains::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
+        let is_loading = remains.is_alone && remains.snapshot.is_some();
+        let last_ports = sockets.last_ports(&settings);
+        if settings.is_closed_redis() {
+            // Otherwise any user of the machine could join, and would get the keys.
+            settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
+        }
         // Again, because it remembers the settings, which have their real ports now.
         let tls = Loaded::load(&settings)?;
         limits::fit_files(&mut settings);
@@ -179,7 +198,7 @@ impl Node {
         node.apply_settings();
         let settings = node.settings.load();
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
-        threads.extend(member::start(&node, &workers, bus, seeds, saved).map_err(|error| {
+        threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(|error| {
             // The workers are already running.
             node.shutdown.cancel();
             StartError::Thread(error)
@@ -190,9 +209,9 @@ impl Node {
         let ports = std::mem::take(&mut sockets.clients);
         threads.push(start_control(&node, sockets, catalog).map_err(StartError::Thread)?);
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
-        log_addresses(&settings);
+        log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
-        Ok(RunningNode { node, plain, tls, workers, threads })
+        Ok(RunningNode { node, plain, tls, workers, threads, last_ports })
     }
 }
 
@@ -249,7 +268,7 @@ impl RunningNode {
     }
 
     /// Waits until the node has stopped. This takes at most `shutdown-timeout` after [`RunningNode::shutdown`], unless
-    /// a command runs longer.
+    /// a command runs longer, and then the time for its snapshot.
     pub fn wait(self) {
         let join = |thread: thread::JoinHandle<()>| {
             if thread.join().is_err() {
@@ -258,6 +277,12 @@ impl RunningNode {
         };
         self.threads.into_iter().for_each(join);
         self.workers.take_reserve().into_iter().for_each(join);
+        if self.node.settings.load().cluster.is_saved
+            && let Err(failure) = saving::finish(&self.node)
+        {
+            self.node.cluster.control.loss.get_or_init(|| failure);
+        }
+        drop(self.last_ports);
         tracing::info!("stopped");
     }
 }
@@ -291,6 +316,7 @@ pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
     } else if settings.cluster.nodes_expected > 1 {
         return Err(StartError::NoSeeds);
     }
+    check_as_redis(settings).map_err(StartError::Refused)?;
     if !["", "stdout"].contains(&settings.audit_log.as_str()) {
         let path = Path::new(&settings.audit_log);
         let folder = path.parent().filter(|folder| *folder != "").unwrap_or(Path::new("."));
@@ -299,6 +325,27 @@ pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
     }
     Loaded::load(settings)?;
     Ok(seeds)
+}
+
+/// Refuses what Redis would do and this node cannot.
+fn check_as_redis(settings: &Settings) -> Result<(), String> {
+    let names = ["appenddirname", "appendfilename"].into_iter().filter_map(parameters::lookup);
+    let mut logs = names.map(|parameter| Path::new(&settings.dir).join(parameter.get(settings)));
+    let has_content = |path: &PathBuf| path.is_file() || path.read_dir().is_ok_and(|mut files| files.next().is_some());
+    if let Some(path) = logs.find(has_content).filter(|_| settings.snapshots.wants_log) {
+        return Err(format!(
+            "{} is an append-only file, which cannot be read here, and dump.rdb may be older. Start the old server once more, \
+             and copy its keys with 'rondache import redis://HOST:PORT'; or send it SAVE, stop it, and move that file away",
+            path.display()
+        ));
+    }
+    // Nodes send each other commands by their usual names.
+    if settings.as_redis.as_ref().is_some_and(|redis| !redis.renamed.is_empty()) && !settings.is_closed_redis() {
+        return Err(
+            "rename-command does not work in a cluster; deny the commands instead: 'user default … -keys'".into()
+        );
+    }
+    Ok(())
 }
 
 /// Reads the ACL file, if there is one.
@@ -327,6 +374,9 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     if !settings.cluster.is_saved || port == 0 {
         return Ok(None);
+    }
+    if let Err(error) = files::adopt(settings) {
+        tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
     let path = saved::file_name(port);
     let before = match SavedCluster::read(&path) {
@@ -398,6 +448,7 @@ async fn control(node: Arc<Node>, sockets: Sockets, catalog: Option<CatalogFile>
     tasks.spawn(topology_push::run(node.clone()));
     tasks.spawn(expiring::run(node.clone()));
     tasks.spawn(evicting::run(node.clone()));
+    tasks.spawn(saving::run(node.clone()));
     node.shutdown.cancelled().await;
     tracing::info!("stopping: no more connections are accepted, running commands finish");
     tasks.shutdown().await;
@@ -439,8 +490,8 @@ async fn watch_secret_file(node: Arc<Node>) {
     }
 }
 
-/// The last line says that the node is ready.
-fn log_addresses(settings: &Settings) {
+/// The last line says that the node is ready, unless it loads a snapshot first.
+fn log_addresses(settings: &Settings, is_loading: bool) {
     let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
     for (ports, with) in [(&plain, ""), (&tls, " with TLS")] {
         for addr in &ports.redirect {
@@ -457,12 +508,8 @@ fn log_addresses(settings: &Settings) {
     for addr in &tls.main {
         tracing::info!("clients with TLS are served on {addr}");
     }
-    let (threads, pid) = (settings.threads, std::process::id());
-    if !settings.unix_socket.is_empty() {
-        tracing::info!(threads, pid, "ready to accept connections on {}", settings.unix_socket);
-    }
-    for addr in settings.main_addrs() {
-        tracing::info!(threads, pid, "ready to accept connections on {addr}");
+    if !is_loading {
+        logging::say_ready(settings);
     }
 }
 
@@ -484,5 +531,8 @@ fn log_differences_from_redis(settings: &Settings) {
              (RONDACHE_REQUIREPASS), or --protected-mode no"
         );
     }
-    parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).for_each(logging::warn_without_effect);
+    let in_vain = parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).map(|it| it.name);
+    let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
+    logging::warn_without_effect(&Vec::from_iter(in_vain.chain(unknown)));
+    logging::warn_of_append_only(settings);
 }

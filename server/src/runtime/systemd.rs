@@ -23,12 +23,14 @@ pub async fn report(node: Arc<Node>) {
         let is_leaving = node.cluster.control.is_leaving();
         let text = describe(&status);
         let is_moving = status.rebalancing.slots_moving > 0;
+        let uses_disk =
+            node.snapshots.is_loading() || node.snapshots.saving.is_locked() && node.shutdown.is_cancelled();
         let states = [
             (true, NotifyState::Status(&text)),
             (is_ready && !was_ready, NotifyState::Ready),
             (is_leaving, NotifyState::Stopping),
-            (is_moving && (is_leaving || !was_ready), NotifyState::ExtendTimeoutUsec(EXTENSION_US)),
-            (node.progress.stalled().is_none(), NotifyState::Watchdog),
+            (uses_disk || is_moving && (is_leaving || !was_ready), NotifyState::ExtendTimeoutUsec(EXTENSION_US)),
+            (uses_disk || node.progress.stalled().is_none(), NotifyState::Watchdog),
         ];
         let states: Vec<_> = states.into_iter().filter_map(|(applies, state)| applies.then_some(state)).collect();
         match sd_notify::notify(&states) {

@@ -440,7 +440,7 @@ impl<'a> Ran<'a> {
 
 #[inline]
 fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
-    let Some(index) = rondache_protocol::command::lookup(args.get(0)) else { return };
+    let Some(index) = executor.settings.command(args.get(0)) else { return };
     parsed.command = index;
     let Some(command) = registry::by_index(index) else { return };
     let key_index = command.spec.first_key;
@@ -490,7 +490,7 @@ fn run_inline(
         }
         return Some(BatchEnd::Close);
     }
-    let index = rondache_protocol::command::lookup(args.get(0));
+    let index = executor.settings.command(args.get(0));
     let planned = Planned { args, index, hashed: HashedKeys::default() };
     let patience = if is_last && index.is_some_and(is_read) { Patience::Retries } else { Patience::None };
     let end = run_one(executor, session, &planned, (None, patience), out, mode);

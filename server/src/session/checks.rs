@@ -53,6 +53,11 @@ impl Executor<'_, '_> {
             }
             return Err(refusal);
         }
+        // In a cluster the requests for the slots that are being loaded wait instead.
+        let is_loading = self.node.snapshots.is_loading() && !self.terms.is_clustered;
+        if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
+            return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
+        }
         if session.is_listening_only() && !spec.connection.suits_subscribers() {
             let prefix = match spec.connection {
                 ConnectionEffect::Executes => "EXECABORT Transaction discarded because of:",

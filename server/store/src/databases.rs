@@ -217,6 +217,7 @@ impl Keyspace<'_> {
             return;
         }
         self.hold_all();
+        self.store().snapshot.disturb();
         let now_ms = self.now_ms();
         self.report_swap([a, b], has_entry);
         if self.store().database(a) == self.store().database(b) {

@@ -32,6 +32,7 @@ pub(crate) mod shard;
 pub mod shield;
 pub(crate) mod size_class;
 pub mod slots;
+pub mod snapshot;
 pub mod string;
 pub(crate) mod table;
 pub mod types;
@@ -83,6 +84,7 @@ pub struct Store {
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
+    pub(crate) snapshot: snapshot::Running,
     pub(crate) changes: replicate::changes::ChangeLimits,
 }
 
@@ -105,6 +107,7 @@ impl Store {
             wide_shards: shield::records::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
+            snapshot: Default::default(),
             changes: Default::default(),
         }
     }

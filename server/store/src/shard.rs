@@ -16,6 +16,7 @@ use super::{
     object::Object,
     replicate::{ShardSlots, Slots, SlotsHint},
     shield::records::Records,
+    snapshot::Unsaved,
     table::{Location, Table, TableHint},
     waiters::{Waiters, WatchFlag},
 };
@@ -201,6 +202,8 @@ pub struct Shard {
     pub(crate) hand: Hand,
     /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
     pub(crate) loads: Option<Box<Records>>,
+    /// The keys that a running snapshot still needs.
+    pub(crate) unsaved: Option<Box<Unsaved>>,
 }
 
 impl Shard {
@@ -306,6 +309,7 @@ impl ShardCell {
                 waiters: None,
                 slots: None,
                 loads: None,
+                unsaved: None,
             }),
         };
         drop(cell.lock());

@@ -320,8 +320,8 @@ fn unknown_subcommand_is_no_denial() {
 fn rules_may_name_commands_that_only_other_servers_have() {
     let node = NodeProcess::alone(&[]);
     let mut wire = node.wire();
-    let rules = "+@all -save +psync -bgsave|schedule -cluster|syncslots -JSON.SET -@search";
+    let rules = "+@all -migrate +psync -replconf|ack -cluster|syncslots -JSON.SET -@search";
     assert_eq!(wire.text(&format!("ACL SETUSER u {rules}")), "OK");
     assert!(wire.text("ACL GETUSER u").contains(&rules.to_ascii_lowercase()));
-    assert!(wire.ask("ACL SETUSER u -safe").contains("Unknown command"));
+    assert!(wire.ask("ACL SETUSER u -migrade").contains("Unknown command"));
 }

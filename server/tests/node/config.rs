@@ -84,11 +84,11 @@ fn rewrite_without_a_file_is_an_error() {
 
 #[test]
 fn setting_without_effect_is_logged() {
-    let node = NodeProcess::alone(&["--save", "900 1"]);
+    let node = NodeProcess::alone(&["--hz", "20"]);
     let mut connection = node.connect();
-    let warnings = || node.log().matches("has no effect here").count();
+    let warnings = || node.log().matches("without effect here").count();
     assert_eq!(warnings(), 1, "{}", node.log());
-    redis::cmd("CONFIG").arg(&["SET", "appendonly", "yes"]).exec(&mut connection).unwrap();
+    redis::cmd("CONFIG").arg(&["SET", "appendfsync", "always"]).exec(&mut connection).unwrap();
     redis::cmd("CONFIG").arg(&["SET", "activerehashing", "yes"]).exec(&mut connection).unwrap();
-    assert!(node.log().contains("'appendonly' is known") && warnings() == 2, "{}", node.log());
+    assert!(node.log().contains("effect here: appendfsync") && warnings() == 2, "{}", node.log());
 }

@@ -110,10 +110,9 @@ fn shutdown_stops_the_node() {
 }
 
 #[test]
-fn shutdown_save_is_refused() {
+fn shutdown_cannot_be_aborted() {
     let mut node = NodeProcess::alone(&[]);
     let mut wire = node.wire();
-    assert!(wire.ask("SHUTDOWN SAVE").starts_with("-ERR nothing is kept on disk"));
     assert!(wire.ask("SHUTDOWN ABORT").starts_with("-ERR No shutdown in progress"));
     node.terminate();
     assert_eq!(node.wait().code(), Some(0));

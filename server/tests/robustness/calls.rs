@@ -24,8 +24,14 @@ const APART: [&str; 11] = [
 ];
 
 /// Subcommands that would disturb the test itself.
-const SUBCOMMANDS_APART: [(&str, &str); 5] =
-    [("client", "kill"), ("client", "pause"), ("client", "reply"), ("config", "set"), ("config", "rewrite")];
+const SUBCOMMANDS_APART: [(&str, &str); 6] = [
+    ("client", "kill"),
+    ("client", "pause"),
+    ("client", "reply"),
+    ("config", "set"),
+    ("config", "rewrite"),
+    ("rondache", "stop"),
+];
 
 /// Creates keys of all types. Repeated, because random commands delete and rename them.
 const FILL: [&str; 16] = [

@@ -144,6 +144,9 @@ const RONDACHE: &[CommandSpec] = &[
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Returns the state of the cluster as JSON.", "O(N) for N ranges of slots"),
+    command("stop", 2, "7.4.0")
+        .flags(&[F::ADMIN, F::LOADING, F::STALE, F::NOSCRIPT])
+        .docs("Stops all nodes of the cluster, which save their keys.", "O(1)"),
     command("weight", -2, "7.4.0")
         .syntax("[weight]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])

@@ -13,6 +13,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("acl", -2, "6.0.0")
         .docs("Container for the commands about users and their permissions.", "By subcommand")
         .subcommands(super::acl::ACL),
+    command("bgsave", -1, "1.0.0")
+        .syntax("[SCHEDULE]")
+        .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_ASYNC_LOADING])
+        .spread(Spread::AllNodes(Merge::Same))
+        .docs("Begins a snapshot on each node.", "O(1)"),
     command("command", -1, "2.8.13")
         .flags(&[F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
@@ -64,7 +69,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::ADMIN, C::DANGEROUS])
         .tips(&["nondeterministic_output"])
-        .docs("Returns when the node started, because it never saves.", "O(1)"),
+        .docs("Returns when the node last saved, or else when it started.", "O(1)"),
     command("latency", -2, "2.8.13")
         .docs("Container for the commands about slow events.", "By subcommand")
         .subcommands(super::introspection::LATENCY),
@@ -86,6 +91,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("NO ONE")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::STALE, F::NO_ASYNC_LOADING])
         .docs("Accepts NO ONE, because a node never follows a whole server.", "O(1)"),
+    command("save", 1, "1.0.0")
+        .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_ASYNC_LOADING, F::NO_MULTI])
+        .spread(Spread::AllNodes(Merge::AllOk))
+        .docs("Writes a snapshot on each node, and replies when they are on disk.", "O(N) for N keys"),
     command("shutdown", -1, "1.0.0")
         .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::NO_MULTI, F::ALLOW_BUSY])

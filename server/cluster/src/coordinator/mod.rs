@@ -98,6 +98,17 @@ impl Io<'_> {
     }
 }
 
+/// How a slot gets its first owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Founding {
+    /// The cluster is new.
+    First,
+    /// The cluster starts again, and the slot is empty. The claim loses to that of any living member.
+    Again,
+    /// The same with the keys of a snapshot. It wins over an empty beginning.
+    Restored,
+}
+
 /// One node's coordinator.
 ///
 /// Every input is quick. Only a new view, a new placement and the first exchange of tables walk over all slots.
@@ -162,19 +173,23 @@ impl Coordinator {
 
     /// Starts as the first node of a new cluster, which owns every slot.
     pub fn found(&mut self, io: &mut Io<'_>) {
-        self.own_all(io, Claim::firm(1));
+        self.found_vacant(io, 0..self.settings.slots, Founding::First);
     }
 
-    /// Restarts an existing cluster if no other member can be reached. This node owns every slot, with claims that lose
-    /// to those of any living member.
-    pub fn found_again(&mut self, io: &mut Io<'_>) {
-        self.own_all(io, Claim { firm: 0, provisional: 1, is_empty: true });
-    }
-
-    fn own_all(&mut self, io: &mut Io<'_>, claim: Claim) {
-        for slot in 0..self.settings.slots {
-            self.found_slot(io, &Row::first(slot, self.me, claim));
+    /// Becomes the first owner of those of the slots that have no row, with the keys that this node has of them.
+    pub fn found_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: Founding) {
+        let claim = match founding {
+            Founding::First => Claim::firm(1),
+            Founding::Again | Founding::Restored => {
+                Claim { firm: 0, provisional: 1, is_empty: founding == Founding::Again }
+            }
+        };
+        for slot in slots {
+            if self.table.owner(slot).is_none() {
+                self.found_slot(io, &Row::first(slot, self.me, claim));
+            }
         }
+        self.reconsider_all();
     }
 
     /// Takes a new view of the members, which must contain this node.
@@ -247,6 +262,18 @@ impl Coordinator {
     /// Whether the slot is being handed off, or its handoff has not been accepted yet.
     fn is_moving(&self, slot: u16) -> bool {
         self.slots.get(slot).is_handing_off() || self.table.row(slot).is_some_and(|row| row.version == 0)
+    }
+
+    /// Whether a handoff of this node has begun, and is not accepted yet.
+    #[must_use]
+    pub fn is_handing_off(&self) -> bool {
+        self.slots.open().any(|slot| self.is_moving(slot))
+    }
+
+    /// Whether this node owns the slot, and has to ask another owner which of them keeps it.
+    #[must_use]
+    pub fn is_disputed(&self, slot: u16) -> bool {
+        self.slots.get(slot).is_disputed()
     }
 
     /// Hands all slots off, as fast as other members can take them. The caller also tells the members, by

@@ -65,6 +65,13 @@ impl Coordinator {
         self.table.merge(row);
         io.storage.order(row.slot, self.slots.states[usize::from(row.slot)].found(row));
         self.slots.owned += 1;
+        if !self.members.others.is_empty() {
+            self.slots.changed.insert(row.slot);
+        }
+        if !self.view.members.is_empty() {
+            // The members have to confirm a provisional claim.
+            self.input(io, row.slot, Input::Members);
+        }
     }
 
     /// Call this first when the node continues after a freeze that other members may have taken for its death.
@@ -111,10 +118,13 @@ impl Coordinator {
         if matches!(input, Input::Event(Event::Admitted(_))) {
             self.slots.thawed.remove(slot);
         }
-        let was_filling = state.filling().to_vec();
+        let (was_filling, was_settled) = (state.filling().to_vec(), state.is_settled(&before));
         let outputs = step(state, &mut row, input, &context);
         self.reconcile.count_fills(&was_filling, state.filling());
-        if state.is_serving() && (!was_serving || row != before || state.filling().len() < was_filling.len()) {
+        // A claim that stays provisional is confirmed without a change of its row.
+        let is_freer =
+            !was_serving || state.filling().len() < was_filling.len() || !was_settled && state.is_settled(&row);
+        if state.is_serving() && (is_freer || row != before) {
             self.reconcile.consider(slot);
         }
         self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);

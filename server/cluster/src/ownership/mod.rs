@@ -249,6 +249,12 @@ impl Slot {
         matches!(self.owner(), Some(Owner { wait: Some(Wait::Transfer { theirs: None, .. }), .. }))
     }
 
+    /// Whether it owns the slot, and knows of another owner.
+    #[must_use]
+    pub fn is_disputed(&self) -> bool {
+        self.owner().is_some_and(|owner| owner.rival().is_some())
+    }
+
     /// Whether the slot has no live owner.
     #[must_use]
     pub fn is_orphan(&self) -> bool {

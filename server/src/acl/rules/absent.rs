@@ -4,7 +4,7 @@
 use super::is_one_word;
 
 const NAMES: &str = "\
-    bgrewriteaof bgsave digest failover migrate psync replconf restore-asking save sentinel sync trimslots \
+    bgrewriteaof digest failover migrate psync replconf restore-asking sentinel sync trimslots \
     waitaof xcfgset xidmprecord xnack \
     client|import-source hotkeys|start hotkeys|stop module|load module|loadex module|unload \
     cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration \
@@ -18,7 +18,7 @@ const NAMES: &str = "\
 const PREFIXES: &str = "bf. cf. cms. ft. _ft. json. search. tdigest. timeseries. topk. ts.";
 
 /// Whether `name`, which follows the `+` or `-` of a rule, is one of them.
-pub(super) fn is_absent(name: &str) -> bool {
+pub(crate) fn is_absent(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     // A command without subcommands may be followed by its first argument.
     let command = name.split('|').next().unwrap_or_default();

@@ -6,7 +6,7 @@
 //! State, password hashes, keys, channels, databases, commands; then further sets of permissions, in parentheses. The
 //! rules are those of [Redis and Valkey](https://valkey.io/topics/acl/). [`describe`] writes them in this order.
 
-mod absent;
+pub(crate) mod absent;
 
 use std::fmt::{self, Write as _};
 

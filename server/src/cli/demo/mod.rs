@@ -13,7 +13,7 @@ use std::{
 use self::keyboard::Keyboard;
 use super::client::ClientError;
 use crate::{
-    config::settings::{LogFormat, Settings},
+    config::settings::Settings,
     node::Node,
     report::logging,
     runtime::start::{RunningNode, StartError},
@@ -65,7 +65,8 @@ impl Demo {
     /// # Errors
     /// The first nodes cannot start.
     pub fn run(&self, keys: SyncSender<u8>, pressed: &Receiver<u8>) -> Result<(), DemoError> {
-        logging::install(LogFormat::Text, LOG_LEVEL);
+        // Only a log file can fail.
+        let _ = logging::install(&Settings { log_level: LOG_LEVEL, ..Settings::default() });
         let mut stage = Stage { first_port: self.port, nodes: Vec::new() };
         (0..self.nodes).try_for_each(|_| stage.add().map(drop))?;
         stage.settle()?;

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
 use crate::{
-    cluster::{shared_catalog::CatalogMessage, status::Report},
+    cluster::{restart::RestartMessage, shared_catalog::CatalogMessage, status::Report},
     script::busy::Kind,
 };
 
@@ -55,6 +55,8 @@ pub enum Control {
     Doubt(Identity),
     /// The cluster merges into this one.
     Yield(Box<Introduction>),
+    /// The stop of the whole cluster, and its restart.
+    Restart(RestartMessage),
 }
 
 /// A cluster, as one of its members describes it to a node that is not a member.
@@ -131,6 +133,8 @@ pub enum Answer {
     Refused(String),
     /// Whether the node is alive.
     IsAlive(bool),
+    /// As [`Answer::NoCluster`], from a node that was in a cluster before, and may have its keys.
+    Returning,
 }
 
 /// Why a message could not be sent or read.

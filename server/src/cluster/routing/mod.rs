@@ -18,6 +18,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use parking_lot::RwLock;
@@ -75,6 +76,7 @@ pub struct Routing {
     busy: RwLock<Vec<Identity>>,
     is_clustered: AtomicBool,
     refuses: AtomicBool,
+    is_closed: AtomicBool,
     changes: AtomicU64,
     changed: Notify,
 }
@@ -89,6 +91,7 @@ impl Default for Routing {
             busy: RwLock::default(),
             is_clustered: AtomicBool::new(false),
             refuses: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             changes: AtomicU64::new(0),
             changed: Notify::new(),
         }
@@ -155,6 +158,17 @@ impl Routing {
         if self.refuses.swap(refuses, Ordering::Relaxed) != refuses {
             self.publish();
         }
+    }
+
+    /// Records that the whole cluster has stopped, so that no request needs to wait for an owner any more.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.publish();
+    }
+
+    /// Whether a request with this deadline has to give up.
+    pub(crate) fn is_late(&self, deadline: Option<Instant>, now: Instant) -> bool {
+        deadline.is_some_and(|deadline| deadline <= now || self.is_closed.load(Ordering::Relaxed))
     }
 
     /// Wakes the requests that wait for a slot's next owner.

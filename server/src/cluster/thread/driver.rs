@@ -406,7 +406,7 @@ impl Driver {
     fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
         let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
         let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
-            return drop(answer.send(Answer::NoCluster));
+            return drop(answer.send(if self.search.saved.is_some() { Answer::Returning } else { Answer::NoCluster }));
         };
         let reply = match question {
             Question::Introduce { is_seed } => {

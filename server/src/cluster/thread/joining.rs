@@ -160,7 +160,8 @@ impl Search {
                 }
                 return self.begin();
             }
-            let is_answered = round.found.iter().any(|found| matches!(found, Found::Itself | Found::Seeker(_)));
+            let is_answered =
+                round.found.iter().any(|found| matches!(found, Found::Itself | Found::Former | Found::Seeker(_)));
             pause = if is_answered || own.is_some() { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             // Seeds that reply usually agree within a second or two, which is not worth a log line.
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
@@ -230,7 +231,16 @@ impl Search {
                     round.members.push((addr, cluster));
                     continue;
                 }
-                Ok((peer, _)) => (Found::Seeker(peer.identity), "it is looking for a cluster too".to_owned()),
+                Ok((peer, answer)) => {
+                    // A new node must not start a new cluster beside a former member, whose snapshot would be useless there.
+                    let is_returning = answer == Answer::Returning;
+                    let found = match is_returning == own.is_some() {
+                        true => Found::Seeker(peer.identity),
+                        false if is_returning => Found::Former,
+                        false => Found::Nobody,
+                    };
+                    (found, "it is looking for a cluster too".to_owned())
+                }
                 Err(DialError::Hello(HelloError::Refusing(Refusal::Itself))) => {
                     round.found.push(Found::Itself);
                     continue;

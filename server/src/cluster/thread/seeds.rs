@@ -80,6 +80,8 @@ pub(crate) enum Found {
     Itself,
     /// A node that also looks for a cluster.
     Seeker(Identity),
+    /// For a new node: a former member of a cluster, which is about to start it again.
+    Former,
     /// Nothing: the connection was refused.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
@@ -121,7 +123,7 @@ impl Founding {
         let is_seed = found.contains(&Found::Itself);
         let is_lowest = found.iter().all(|found| match found {
             Found::Seeker(other) => me <= *other,
-            Found::Refusal | Found::Stranger => false,
+            Found::Former | Found::Refusal | Found::Stranger => false,
             Found::Itself | Found::Nobody | Found::Silence => true,
         });
         self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };

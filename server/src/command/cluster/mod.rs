@@ -9,6 +9,8 @@ mod replicas;
 mod slot_stats;
 mod topology;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use rondache_protocol::slot::SLOTS;
 
 pub(super) use self::{replicas::master_of, topology::copiers};
@@ -48,12 +50,18 @@ fn check_port(ctx: &Ctx<'_, '_>) -> CommandResult {
     Err(CommandError::err(format_args!("This instance has cluster support disabled{}", advice.unwrap_or_default())))
 }
 
-/// `RONDACHE FORGET | LEAVE | SLOTS | STATUS | WEIGHT | HELP`
+/// `RONDACHE FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
 fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
         "forget" => return forget(ctx, args),
         "leave" => return leave(ctx),
         "status" => return describe::status(ctx),
+        "stop" => {
+            tracing::info!(client = %ctx.session.client.addr, "the whole cluster was told to stop");
+            ctx.node.cluster.control.stops_all.store(true, Relaxed);
+            ctx.node.stop();
+            ctx.reply.ok();
+        }
         "weight" => return weight(ctx, args),
         // A client that computed slots would refuse keys that go together here.
         "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
@@ -66,6 +74,7 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 ("LEAVE", "Give this node's slots to others, then end it."),
                 ("SLOTS", "List the owner and the replicas of each range of slots."),
                 ("STATUS", "Show all that this node knows of the cluster, as JSON."),
+                ("STOP", "Stop all nodes, which save their keys."),
                 ("WEIGHT [<weight>]", "Show or change this node's share against the others'."),
             ],
         ),

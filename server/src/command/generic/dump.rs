@@ -1,15 +1,12 @@
 //! DUMP and RESTORE.
 
-use std::sync::Arc;
-
 use rondache_store::{
     entry::ACCESS_MAX,
     key::Key,
     keyspace::Ttl,
     lfu,
     observer::EventClass,
-    rdb::{self, RestoreError, Restored},
-    string::LongString,
+    rdb::{self, RestoreError},
 };
 
 use crate::{
@@ -68,10 +65,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.ks.remove(&key);
     }
     let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
-    match value {
-        Restored::String(bytes) => ctx.ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), ttl),
-        Restored::Object(object) => ctx.ks.put_object(&key, object, ttl),
-    }
+    ctx.ks.put_restored(&key, value, ttl);
     set_access(ctx, &key, &options);
     ctx.changed(&key, EventClass::GENERIC, "restore");
     if ctx.ks.records_effects() {

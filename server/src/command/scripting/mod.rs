@@ -1,6 +1,6 @@
 //! Commands for scripts and functions: <https://valkey.io/commands/?group=scripting>. [`crate::script`] runs them.
 
-mod run;
+pub(crate) mod run;
 pub(crate) mod sharing;
 #[cfg(test)]
 mod tests;

@@ -441,7 +441,8 @@ impl Run<'_, '_, '_> {
         &mut self,
         args: &Args<'_>,
     ) -> Result<(&'static Command, HashedKeys<'static>), (Option<u16>, CommandError)> {
-        let Some((index, command)) = registry::by_name(args.get(0)) else {
+        let index = self.ctx.settings.command(args.get(0));
+        let Some((index, command)) = index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             return Err((None, refuse("ERR Unknown command called from script")));
         };
         let spec = command.spec;
@@ -573,6 +574,22 @@ impl Run<'_, '_, '_> {
     }
 }
 
+impl Run<'_, '_, '_> {
+    /// Whether a node that shuts down ends the script now. A snapshot must not have half of its writes.
+    fn ends_with_node(&self) -> bool {
+        let saves = &mut self.ctx.node.snapshots.state.lock().saves_at_end;
+        if !self.has_written || *saves == Some(false) {
+            return true;
+        }
+        let is_overdue = self.began.elapsed().as_secs() >= self.ctx.settings.shutdown_timeout_s;
+        if is_overdue {
+            tracing::warn!("a script that has written is ended, so this node saves no snapshot");
+            *saves = Some(false);
+        }
+        is_overdue
+    }
+}
+
 /// How often a script that runs for too long lets the other clients of its thread be served.
 const SERVE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -610,7 +627,7 @@ impl Host for Run<'_, '_, '_> {
         if self.stop.is_some() {
             return Step::Stop;
         }
-        if self.ctx.node.shutdown.is_cancelled() {
+        if self.ctx.node.shutdown.is_cancelled() && self.ends_with_node() {
             self.stop = Some(Stop::Shutdown);
             return Step::Stop;
         }

@@ -102,8 +102,11 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let value = if parameter.is_secret { "(redacted)" } else { value.as_ref() };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
         audit(ctx, parameter, value);
+        if parameter.name == "appendonly" {
+            logging::warn_of_append_only(&ctx.node.settings.load());
+        }
         if parameter.is_set_in_vain(&ctx.node.settings.load()) {
-            logging::warn_without_effect(parameter);
+            logging::warn_without_effect(&[parameter.name]);
         }
     }
     ctx.node.follow_users(ctx.session, &users);

@@ -1,9 +1,6 @@
 //! DEBUG: commands for tests.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use rondache_store::{
     DATABASES, SHARDS,
@@ -12,9 +9,8 @@ use rondache_store::{
     keyspace::Ttl,
     lfu,
     observer::EventClass,
-    rdb::{self, Restored},
+    rdb,
     replicate::content::{digest_parts, digest_value},
-    string::LongString,
     util::glob,
 };
 
@@ -334,10 +330,8 @@ fn rebuild(ctx: &mut Ctx<'_, '_>, name: &[u8]) -> CommandResult {
     let Some(entry) = ctx.ks.peek(&key) else { return Ok(()) };
     let access = entry.access();
     let Some(payload) = rdb::dump(entry.value(), now_ms) else { return Ok(()) };
-    match rdb::restore(&payload, &ctx.settings.encoding, rdb::Checks::ALL).map_err(CommandError::from)? {
-        Restored::String(bytes) => ctx.ks.put_shared(&key, Arc::new(LongString::from_vec(bytes)), Ttl::Keep),
-        Restored::Object(object) => ctx.ks.put_object(&key, object, Ttl::Keep),
-    }
+    let value = rdb::restore(&payload, &ctx.settings.encoding, rdb::Checks::ALL)?;
+    ctx.ks.put_restored(&key, value, Ttl::Keep);
     ctx.ks.set_access(&key, access);
     Ok(())
 }

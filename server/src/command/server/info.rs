@@ -326,23 +326,43 @@ fn errors(ctx: &Ctx<'_, '_>) -> u64 {
     ctx.node.stats.workers().iter().flat_map(|worker| worker.errors()).map(|(_, count)| count).sum()
 }
 
-/// There is no persistence. Clients and dashboards expect the fields nevertheless.
+/// There is no fork and no append-only file. Clients and dashboards expect their fields nevertheless.
 fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
-    report.field("loading", 0);
+    let (snapshots, changes) = (&ctx.node.snapshots, ctx.node.changes());
+    report.field("loading", u8::from(snapshots.is_loading()));
     report.field("async_loading", 0);
-    report.field("rdb_changes_since_last_save", ctx.node.stats.sum(|worker| worker.changes.get()));
-    report.field("rdb_bgsave_in_progress", 0);
-    report.field("rdb_last_save_time", ctx.node.started_ms / 1000);
-    report.field("rdb_last_bgsave_status", "ok");
-    report.field("rdb_saves", 0);
-    for name in ["rdb_last_bgsave", "rdb_current_bgsave", "aof_last_rewrite", "aof_current_rewrite"] {
-        report.field(&format!("{name}_time_sec"), -1);
+    if snapshots.is_loading() {
+        let [total, loaded] = [&snapshots.bytes_total, &snapshots.bytes_loaded].map(|bytes| bytes.load(Relaxed));
+        let seconds = ctx.now_ms().saturating_sub(ctx.node.started_ms) / 1000;
+        report.field("loading_start_time", ctx.node.started_ms / 1000);
+        report.field("loading_total_bytes", total);
+        report.field("loading_loaded_bytes", loaded);
+        report.field("loading_loaded_perc", format_args!("{:.2}", loaded as f64 * 100.0 / total.max(1) as f64));
+        report.field("loading_eta_seconds", (seconds * total.saturating_sub(loaded) / loaded.max(1)).max(1));
     }
+    let state = snapshots.state.lock();
+    let seconds = |time: Option<std::time::Duration>| time.map_or(-1, |time| time.as_secs() as i64);
+    let while_saving = |count: &std::sync::atomic::AtomicU64| if state.is_saving() { count.load(Relaxed) } else { 0 };
+    report.field("rdb_changes_since_last_save", changes.abs_diff(state.saved_changes));
+    report.field("rdb_bgsave_in_progress", u8::from(state.is_saving()));
+    report.field("rdb_last_save_time", state.saved_ms.unwrap_or(ctx.node.started_ms) / 1000);
+    report.field("rdb_last_bgsave_status", if state.failure.is_some() { "err" } else { "ok" });
+    report.field("rdb_saves", state.begun);
+    report.field("rdb_last_bgsave_time_sec", seconds(state.took));
+    report.field(
+        "rdb_current_bgsave_time_sec",
+        seconds(state.began.filter(|_| state.is_saving()).map(|at| at.elapsed())),
+    );
+    report.field("rdb_last_load_keys_expired", state.expired_keys);
+    report.field("rdb_last_load_keys_loaded", state.loaded_keys);
+    report.field("current_save_keys_processed", while_saving(&snapshots.keys_saved));
+    report.field("current_save_keys_total", while_saving(&snapshots.keys_total));
+    report.field("aof_last_rewrite_time_sec", -1);
+    report.field("aof_current_rewrite_time_sec", -1);
     report.zeros(
-        "current_cow_peak current_cow_size current_cow_size_age current_fork_perc current_save_keys_processed \
-         current_save_keys_total rdb_last_cow_size rdb_last_load_keys_expired rdb_last_load_keys_loaded \
-         aof_rewrites aof_rewrites_consecutive_failures aof_last_cow_size module_fork_in_progress \
-         module_fork_last_cow_size slot_migration_fork_in_progress",
+        "current_cow_peak current_cow_size current_cow_size_age current_fork_perc rdb_last_cow_size aof_rewrites \
+         aof_rewrites_consecutive_failures aof_last_cow_size module_fork_in_progress module_fork_last_cow_size \
+         slot_migration_fork_in_progress",
     );
     report.field("aof_enabled", 0);
     report.field("aof_rewrite_in_progress", 0);

@@ -8,6 +8,7 @@ pub(crate) mod hotkeys;
 pub(crate) mod info;
 mod latency;
 mod memory;
+mod saving;
 
 use rondache_store::util::number;
 
@@ -27,6 +28,7 @@ use crate::{
 
 /// The family's handlers.
 pub(super) const HANDLERS: HandlerList = &[
+    ("bgsave", saving::bgsave),
     ("command", command::command),
     ("commandlog", command_log::commandlog),
     ("config", config::config),
@@ -36,13 +38,14 @@ pub(super) const HANDLERS: HandlerList = &[
     ("flushdb", flushdb),
     ("hotkeys", hotkeys::hotkeys),
     ("info", info::info),
-    ("lastsave", lastsave),
+    ("lastsave", saving::lastsave),
     ("latency", latency::latency),
     ("lolwut", lolwut),
     ("memory", memory::memory),
     ("module", module),
     ("replicaof", replicaof),
-    ("shutdown", shutdown),
+    ("save", saving::save),
+    ("shutdown", saving::shutdown),
     ("slaveof", replicaof),
     ("slowlog", command_log::slowlog),
     ("time", time),
@@ -58,7 +61,12 @@ fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `FLUSHALL [ASYNC | SYNC]`
 fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    flush(ctx, args, None)
+    flush(ctx, args, None)?;
+    // As in Redis, a crash must not bring the keys back.
+    if !ctx.settings.snapshots.points.is_empty() {
+        ctx.node.snapshots.request(&mut ctx.node.snapshots.state.lock());
+    }
+    Ok(())
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`
@@ -107,36 +115,6 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`
-fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let asks = |word| (1..args.len()).any(|index| args.is(index, word));
-    let known = ["nosave", "save", "now", "force", "abort"];
-    let is_known = |arg: &[u8]| known.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()));
-    if !args.from(1).all(is_known) || asks("save") && asks("nosave") || asks("abort") && args.len() > 2 {
-        return Err(CommandError::Syntax);
-    }
-    if asks("abort") {
-        return Err(CommandError::err("No shutdown in progress."));
-    }
-    if asks("save") {
-        return Err(CommandError::err("nothing is kept on disk here, so SHUTDOWN SAVE cannot be done; use NOSAVE"));
-    }
-    tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
-    ctx.session.modes.closes = true;
-    if asks("now") {
-        ctx.node.shutdown.cancel();
-    } else {
-        ctx.node.stop();
-    }
-    Ok(())
-}
-
-/// `LASTSAVE`: the time of the start, as in a Redis that has not saved yet.
-fn lastsave(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.reply.integer((ctx.node.started_ms / 1000) as i64);
-    Ok(())
-}
-
 /// `MODULE LIST | HELP`
 fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
@@ -149,7 +127,9 @@ fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `REPLICAOF NO ONE`
 fn replicaof(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !(args.is(1, "no") && args.is(2, "one")) {
-        return Err(CommandError::err("a cluster places its replicas itself; start the node with --join HOST:PORT"));
+        return Err(CommandError::err(
+            "a cluster places its replicas itself; start the node with --join HOST:PORT, or copy from Redis by 'rondache import --follow'",
+        ));
     }
     ctx.reply.ok();
     Ok(())

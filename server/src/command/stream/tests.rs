@@ -229,7 +229,7 @@ fn replica_has_the_same_streams_after_any_commands() {
         let digest = node.call("DEBUG DIGEST-VALUE s g");
         assert_eq!(node.call("EXISTS s"), ":1");
         assert_eq!(digest, copy.call("DEBUG DIGEST-VALUE s g"), "seed {seed}");
-        assert!(digest.starts_with('+') && !digest.starts_with("+0000000000"), "{digest}");
+        assert!(digest.starts_with('+') && !digest.starts_with(&format!("+{:040}", 0)), "{digest}");
     }
 }
 

@@ -88,7 +88,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Choice(&["relaxed", "strict"]),
         |s| i64::from(s.payload_checks.version),
         |s, is_strict| s.payload_checks.version = is_strict != 0,
-        "With `relaxed`, RESTORE also reads payloads of later versions, such as those of Redis 8, if their type \
+        "With `relaxed`, RESTORE also reads payloads of versions after Redis 8.8 and Valkey 9.1, if their type \
          exists in Redis 7.2.",
     )
     .of_cluster(),

@@ -9,11 +9,13 @@ mod form;
 mod memory;
 mod monitoring;
 mod network;
+mod snapshots;
 mod texts;
 mod tls;
 mod users;
 
 pub(crate) use form::{Form, Value};
+pub(super) use texts::read_bind;
 
 use super::settings::Settings;
 
@@ -187,12 +189,13 @@ impl Parameter {
 }
 
 /// The lists of parameters, with their headings in the documentation.
-pub(crate) const SECTIONS: [(&str, &[Parameter]); 8] = [
+pub(crate) const SECTIONS: [(&str, &[Parameter]); 9] = [
     ("Network and process", network::PARAMETERS),
     ("TLS", tls::PARAMETERS),
     ("Users", users::PARAMETERS),
     ("Cluster", cluster::PARAMETERS),
     ("Memory and expiry", memory::PARAMETERS),
+    ("Snapshots", snapshots::PARAMETERS),
     ("Encodings", encoding::PARAMETERS),
     ("Monitoring", monitoring::PARAMETERS),
     ("Accepted for compatibility", accepted::PARAMETERS),

@@ -42,7 +42,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Text("addresses, separated by blanks"),
         |s| texts::show_bind(&s.listen),
         |s, text| texts::read_bind(text, &s.listen).map(|listen| s.listen = listen),
-        "The addresses of `listen`, by the name that Redis uses.",
+        "The addresses of `listen`, by the name that Redis uses. `*` and `::*` are all of IPv4 and of IPv6. An address after \
+         `-` is left out if the machine does not have it.",
     )
     .fixed(),
     Parameter::text(
@@ -200,14 +201,46 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::from_i32(0),
         |s| s.shutdown_timeout_s as i64,
         |s, seconds| s.shutdown_timeout_s = seconds as u64,
-        "How many seconds a shutdown waits for clients to read their replies.",
+        "How many seconds a shutdown waits for clients to read their replies, and for a script that has written.",
     ),
     Parameter::text(
         "dir",
         Form::Text("a path"),
         |s| s.dir.clone(),
         |s, text| texts::read_dir(text).map(|dir| s.dir = dir),
-        "The working directory, in which the node saves its members, users and rules. If it is set, it must be writable.",
+        "The working directory, in which the node saves its members, users and rules. If it is set, it must be writable, \
+         and a planned stop saves the keys there.",
+    )
+    .fixed(),
+    Parameter::number(
+        "daemonize",
+        Form::Switch,
+        |s| i64::from(s.process.is_daemon),
+        |s, on| s.process.is_daemon = on != 0,
+        "Whether the program returns at once, and the node runs in the background. It does not under systemd's `Type=notify`.",
+    )
+    .fixed(),
+    Parameter::text(
+        "pidfile",
+        Form::Text("a path"),
+        |s| s.process.pid_file.clone(),
+        |s, path| {
+            s.process.pid_file = path.to_owned();
+            Ok(())
+        },
+        "A file that contains the process's id while the node runs. Empty: none.",
+    )
+    .fixed(),
+    Parameter::text(
+        "logfile",
+        Form::Text("a path"),
+        |s| s.process.log_file.clone(),
+        |s, path| {
+            s.process.log_file = path.to_owned();
+            Ok(())
+        },
+        "The file to which the log is appended. It is opened for each line, so it may be rotated. Empty: standard error, or \
+         standard output for a node that is started as Redis.",
     )
     .fixed(),
     Parameter::number(

@@ -1,7 +1,7 @@
 //! Parameters whose values are texts: parsing and printing.
 
 use rondache_store::observer::EventClass;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use crate::config::{
     settings::{OutputLimit, OutputLimits},
@@ -115,22 +115,26 @@ pub(super) fn show_listen(listen: &[SocketAddr]) -> String {
     listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
-pub(super) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketAddr>, String> {
-    let port = listen.first().map_or(6379, SocketAddr::port);
-    let bound: Result<Vec<_>, String> = text
-        .split_ascii_whitespace()
-        .map(|word| match word {
-            "*" => Ok(SocketAddr::from(([0, 0, 0, 0], port))),
-            word => word
-                .parse::<IpAddr>()
-                .map(|addr| SocketAddr::new(addr, port))
-                .map_err(|_| format!("'{word}' is not an IP address")),
-        })
-        .collect();
-    match bound?.as_slice() {
-        [] => Err("there must be one address at least".to_owned()),
-        bound => Ok(bound.to_vec()),
+/// An address after `-` is left out if the machine does not have it.
+pub(in crate::config) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketAddr>, String> {
+    let (port, mut bound) = (listen.first().map_or(6379, SocketAddr::port), Vec::new());
+    for word in text.split_ascii_whitespace() {
+        let host = match word.trim_start_matches('-') {
+            "*" => "0.0.0.0",
+            "::*" => "::",
+            host => host,
+        };
+        let mut found: Vec<SocketAddr> = (host, port).to_socket_addrs().into_iter().flatten().collect();
+        // As in Redis, a name stands for its first address, and IPv4 comes first.
+        found.sort_by_key(SocketAddr::is_ipv6);
+        match (found.first(), word.starts_with('-')) {
+            (Some(addr), is_optional) if !is_optional || UdpSocket::bind((addr.ip(), 0)).is_ok() => bound.push(*addr),
+            (None, false) => return Err(format!("'{word}' is not an IP address, or a name that has one")),
+            _ => {}
+        }
     }
+    bound.dedup();
+    if bound.is_empty() { Err("there must be one address at least".to_owned()) } else { Ok(bound) }
 }
 
 pub(super) fn show_bind(listen: &[SocketAddr]) -> String {

@@ -152,6 +152,8 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
         node.cluster.control.checks_refused.fetch_add(1, Relaxed);
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
+    } else if node.snapshots.is_loading() {
+        (StatusCode::SERVICE_UNAVAILABLE, "loading a snapshot\n")
     } else if !node.cluster.may_write() {
         (StatusCode::SERVICE_UNAVAILABLE, "no quorum: partition-policy majority allows no writes\n")
     } else {

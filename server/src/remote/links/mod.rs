@@ -911,7 +911,7 @@ impl Links {
         self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
-            let is_late = remote.schedule.deadline.is_some_and(|deadline| deadline <= now);
+            let is_late = routing.is_late(remote.schedule.deadline, now);
             match remote.schedule.retry_at {
                 Some(at) if at > now => self.next_tick = self.next_tick.min(at),
                 Some(_) if remote.has_waiting() => remote.wake(),

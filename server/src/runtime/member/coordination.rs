@@ -12,7 +12,7 @@ use rondache_cluster::{
         placement::BalancedPlacer,
         settings::Settings,
     },
-    member::{Capacity, Member, Standing as MemberStanding, View, WEIGHT_ONE},
+    member::{Capacity, Member, MemberInfo, Standing as MemberStanding, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
     storage::Event as PlaneEvent,
 };
@@ -23,12 +23,15 @@ use tokio::{
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use super::{departure::Departure, reports::Reports, snapshot::Snapshots, whole_sizes::WholeSizes};
+use super::{
+    departure::Departure, reports::Reports, restart::Restart, status::Statuses, stop::Stop, whole_sizes::WholeSizes,
+};
 use crate::{
     cluster::{
         bus::control::Control,
         catalog::Catalog,
         problems,
+        restart::{RestartMessage, Run},
         routing::{Peer, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
         shared_catalog::Outbox,
         thread::net::{ClusterNet, Joined, JoinedAs, Standing},
@@ -37,7 +40,7 @@ use crate::{
     node::{Node, progress::StallWatch},
     replication::{Replication, storage::NodeStorage},
     report::audit::Event,
-    runtime::limits,
+    runtime::{limits, snapshots::files::Remains},
     system::clock,
 };
 
@@ -74,16 +77,20 @@ pub(crate) struct Coordination {
     pub(super) replication: Arc<Replication>,
     pub(super) coordinator: Coordinator,
     pub(super) departure: Option<Departure>,
-    snapshots: Snapshots,
+    pub(super) restart: Restart,
+    pub(super) stop: Stop,
+    /// This node's run, until the view has it.
+    run: Option<Run>,
+    statuses: Statuses,
     whole_sizes: WholeSizes,
     pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ChosenBy,
-    storage: NodeStorage,
+    pub(super) storage: NodeStorage,
     out: Vec<Outgoing>,
     /// The zero of the coordinator's clock.
     started: Instant,
-    view: Arc<View>,
+    pub(super) view: Arc<View>,
     ticks: u64,
     fences: Vec<Fence>,
     /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
@@ -94,7 +101,13 @@ pub(crate) struct Coordination {
 
 impl Coordination {
     /// A coordinator for the node, which is not in a cluster yet. A node without seeds starts its cluster at once.
-    pub(super) fn new(node: Arc<Node>, net: ClusterNet, replication: Arc<Replication>) -> Self {
+    pub(super) fn new(
+        node: Arc<Node>,
+        net: ClusterNet,
+        replication: Arc<Replication>,
+        remains: Remains,
+        me: &MemberInfo,
+    ) -> Self {
         let settings = node.settings.load();
         let coordinator = Coordinator::new(
             node.cluster.identity,
@@ -104,7 +117,10 @@ impl Coordination {
         );
         let mut this = Self {
             announced: None,
-            snapshots: Snapshots::default(),
+            restart: Restart::new(&node, remains),
+            stop: Stop::default(),
+            run: Run::of(me),
+            statuses: Statuses::default(),
             whole_sizes: WholeSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ChosenBy::default(),
@@ -123,14 +139,14 @@ impl Coordination {
         };
         // Copied, because the watch must not stay locked while slots change.
         let joined = *this.net.joined.borrow();
+        if joined.is_none() || this.restart.may_restore() {
+            this.node.cluster.routing.set_clustered(joined.is_none() || !this.restart.is_alone());
+            this.drive(|coordinator, io| coordinator.join(io));
+            this.storage.publish_routes();
+        }
         match joined {
             Some(joined) => this.enter(joined),
-            None => {
-                this.node.cluster.routing.set_clustered(true);
-                this.drive(|coordinator, io| coordinator.join(io));
-                this.storage.publish_routes();
-                this.publish();
-            }
+            None => this.publish(),
         }
         this
     }
@@ -157,11 +173,8 @@ impl Coordination {
         self.node.cluster.catalog.enter(joined.facts.id, joined.role != JoinedAs::Member, &self.node.settings);
         self.node.settings_changed.notify_one();
         self.node.cluster.control.note_own_change();
-        match joined.role {
-            JoinedAs::Member => {}
-            JoinedAs::Founder => self.drive(|coordinator, io| coordinator.found(io)),
-            JoinedAs::FounderAgain => self.drive(|coordinator, io| coordinator.found_again(io)),
-        }
+        *self.node.cluster.control.membership.lock() = Some((joined.facts.id, self.run, Vec::new()));
+        self.begin_restart(joined.facts.id, joined.role);
         self.view_changed();
         self.storage.publish_routes();
     }
@@ -228,6 +241,9 @@ impl Coordination {
 
     /// Calls the coordinator, and sends the messages that it produces.
     pub(super) fn drive(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
+        if self.stop.is_final() {
+            return;
+        }
         let now_ms = self.started.elapsed().as_millis() as u64;
         let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut self.out };
         if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
@@ -250,6 +266,10 @@ impl Coordination {
         let before = std::mem::replace(&mut self.view, view.clone());
         take_in(&view, &self.replication);
         self.node.cluster.catalog.see(&view);
+        self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| Run::of(&me.info));
+        if let Some((_, me, members)) = &mut *self.node.cluster.control.membership.lock() {
+            (*me, *members) = (self.run, view.live().filter_map(|member| Run::of(&member.info)).collect());
+        }
         let question = Control::Catalog(self.node.cluster.catalog.question());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.net.links.send_all(new, &question);
@@ -257,6 +277,7 @@ impl Coordination {
         log_members(&before, &view, self.node.cluster.identity);
         self.drive(|coordinator, io| coordinator.view_changed(io, view));
         self.tell_workers();
+        self.record_run();
     }
 
     /// Adds other members that have come or gone to the audit log.
@@ -295,10 +316,28 @@ impl Coordination {
                 self.follow_catalog(&before).await;
             }
             Control::Report(report) => self.reports.note(from, report, &self.view),
+            Control::Restart(RestartMessage::Stop) => {
+                self.node.cluster.control.stops_all.store(true, Relaxed);
+                self.node.cluster.control.request_leave();
+            }
+            Control::Restart(RestartMessage::Ready) => self.on_stopping(from, None),
+            Control::Restart(RestartMessage::Parked(positions)) => self.on_stopping(from, Some(positions)),
+            Control::Restart(RestartMessage::Offer(offer)) => self.on_offer(from, *offer),
+            Control::Restart(RestartMessage::Opened(offer)) => self.on_opened(from, &offer),
+            Control::Restart(RestartMessage::Outdated) => self.on_outdated(),
             // The cluster thread handles these.
             Control::Members(_) | Control::DatagramKeys(_) | Control::Kill(_) | Control::Busy => {}
             Control::Datagram(_) | Control::Doubt(_) | Control::Yield(_) => {}
         }
+    }
+
+    /// Whether other members may be serving without this node, and be more.
+    pub(super) fn is_cut_off(&self) -> bool {
+        !self.view.has_quorum() && self.view.standings().any(|(_, standing)| standing == MemberStanding::Missing)
+    }
+
+    pub(super) fn broadcast(&self, message: RestartMessage) {
+        self.net.links.send_all(others(&self.view, &self.node), &Control::Restart(message));
     }
 
     fn send_catalog(&self, messages: Outbox) {
@@ -393,6 +432,7 @@ impl Coordination {
         if self.ticks.is_multiple_of(READS_TICKS) {
             self.choose_reads();
         }
+        self.tick_restart();
         self.tick_departure().await;
         self.publish();
     }
@@ -407,7 +447,7 @@ impl Coordination {
     fn publish(&mut self) {
         let cluster_id = self.net.credentials.facts().map(|facts| facts.id.to_string()).unwrap_or_default();
         let sources = (self.replication.as_ref(), &self.reports);
-        self.snapshots.publish(&self.node, &self.view, &self.coordinator, sources, cluster_id);
+        self.statuses.publish(&self.node, &self.view, &self.coordinator, sources, cluster_id);
     }
 }
 

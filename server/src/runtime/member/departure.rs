@@ -3,6 +3,8 @@
 //! 1. It says that it is not ready, and hands its slots over.
 //! 2. It stays while slots need it as their owner or replica, as long as data moves.
 //! 3. It forwards requests until no new clients arrive: its balancer has noticed then.
+//!
+//! If no member stays, the nodes [stop together](super::stop) instead.
 
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -12,7 +14,11 @@ use std::{
 use rondache_cluster::member::{Member, Standing};
 
 use super::coordination::Coordination;
-use crate::config::sizes::human_size;
+use crate::{
+    cluster::restart::{RestartMessage, Run},
+    config::sizes::human_size,
+    node::snapshots::Parting,
+};
 
 /// A leave gives up if no slot and no byte has moved for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -53,10 +59,16 @@ impl Coordination {
             return;
         }
         let (held, began) = (self.coordinator.slots_held(), Instant::now());
-        tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
+        let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
+        if stops_all {
+            self.broadcast(RestartMessage::Stop);
+        } else {
+            tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
+        }
         // With fewer nodes than that, the others hold every key already.
         let needs_room = self.net.view().live().count() > self.node.settings.load().cluster.replicas + 1;
-        if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room) {
+        if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
+        {
             tracing::warn!(
                 "the other nodes lack about {} for this node's keys, so keys will be evicted or lost",
                 human_size(bytes)
@@ -64,7 +76,9 @@ impl Coordination {
         }
         self.departure = Some(Departure { began, progress: Watched((held, 0), began), visits: Watched((0, 0), began) });
         self.net.change(|me| me.is_leaving = true).await;
-        self.drive(|coordinator, io| coordinator.leave(io));
+        if !stops_all {
+            self.drive(|coordinator, io| coordinator.leave(io));
+        }
     }
 
     /// Ends the node once it has left, or if no other node can take its slots.
@@ -72,21 +86,30 @@ impl Coordination {
         // Counted only while leaving, because it looks at every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
         let (me, held) = (self.node.cluster.identity, self.coordinator.slots_held());
+        let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
+        let stayed: Vec<_> =
+            self.view.live().filter(|member| stays(member)).map(|member| Run::of(&member.info)).collect();
         // A member that is frozen or cut off may come back, and needs this node's changes then.
-        let may_take = |(member, standing): (&Member, Standing)| match standing {
-            Standing::Alive => member.info.identity != me && !member.info.is_leaving,
-            _ => standing == Standing::Missing,
-        };
-        let has_takers = self.net.view().standings().any(may_take);
+        let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > PATIENCE;
         let checks = self.node.cluster.control.checks_refused.load(Relaxed).min(CHECKS_TO_NOTICE);
         let visits = (self.node.stats.connections.load(Relaxed), checks);
         let is_quiet = departure.visits.unchanged_for(visits) >= QUIET && [0, CHECKS_TO_NOTICE].contains(&checks);
         let is_done = if held > 0 { is_stuck } else { is_quiet || departure.began.elapsed() >= DRAIN_MAX };
-        if has_takers && !is_done {
-            return;
-        }
-        if has_takers && held > 0 {
+        let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
+        let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
+        if is_last || self.stop.is_final() {
+            if !self.tick_stop() {
+                return;
+            }
+        } else if !is_done || stops_all && !is_stuck {
+            if stops_all {
+                self.broadcast(RestartMessage::Stop);
+            }
+            return self.stop.call_off();
+        } else if held == 0 {
+            self.node.snapshots.state.lock().parting = Some(Parting::Left(stayed.into_iter().flatten().collect()));
+        } else {
             let table = self.coordinator.table();
             let is_lost = |slot: &u16| table.owner(*slot) == Some(me) && table.replicas(*slot).next().is_none();
             let lost = (0..table.slots()).filter(is_lost).count();

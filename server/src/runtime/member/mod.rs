@@ -13,7 +13,8 @@
 //! | `departure` | a node that leaves |
 //! | `merge` | two clusters that become one |
 //! | [`reports`] | keys, memory, lag and clocks that members report to each other |
-//! | `snapshot` | the status for users and operators |
+//! | `restart`, `stop` | a whole cluster that starts again, and that stops |
+//! | `status` | the status for users and operators |
 //! | `streams` | replication streams and forward links on the workers |
 //! | `whole_sizes` | the bytes of whole databases, for the placement |
 
@@ -21,9 +22,11 @@ pub(crate) mod coordination;
 mod departure;
 mod merge;
 pub(crate) mod reports;
+mod restart;
 pub(crate) mod saved_catalog;
 mod scripts;
-mod snapshot;
+mod status;
+mod stop;
 mod streams;
 mod whole_sizes;
 
@@ -53,6 +56,7 @@ use crate::{
     remote::socket::BusDial,
     replication::{Replication, mover::Mover},
     report::audit::Event,
+    runtime::snapshots::files::Remains,
 };
 
 /// This node's own info.
@@ -112,7 +116,7 @@ fn tuning(settings: &ClusterSettings) -> Tuning {
 }
 
 /// Starts the threads that connect the node with its cluster. They end when the node shuts down. When this returns, a
-/// node without seeds owns every slot. One with seeds owns none, and requests wait until it has found its cluster.
+/// node without seeds owns every slot, unless it loads a snapshot first. One with seeds owns none, and requests wait until it has found its cluster.
 ///
 /// # Errors
 /// The system's error for a thread or a runtime.
@@ -121,7 +125,7 @@ pub(crate) fn start(
     workers: &Workers,
     sockets: Sockets,
     seeds: Vec<Seed>,
-    file: Option<SavedAt>,
+    (file, remains): (Option<SavedAt>, Remains),
 ) -> io::Result<Vec<thread::JoinHandle<()>>> {
     let settings = node.settings.load();
     let stream_count = u16::try_from(settings.threads).unwrap_or(u16::MAX);
@@ -150,13 +154,13 @@ pub(crate) fn start(
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(SavedAt { path, before }) = file {
         let name = settings.cluster.name.clone();
-        started.runtime.spawn(saved::keep(started.net.clone(), me, name, path, before));
+        started.runtime.spawn(saved::keep(started.net.clone(), me.clone(), name, path, before));
     }
     let (fences, fences_asked) = tokio::sync::mpsc::channel(1);
     started.runtime.spawn(coordination::keep_guard(node.clone(), started.net.clone(), fences));
     started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));
     started.runtime.spawn(merge::run(node.clone(), started.net.clone(), started.merges));
-    let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone());
+    let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone(), remains, &me);
     let ends = coordination::Ends { control: started.control, events: outlets.events, fences: fences_asked };
     let runtime = node.memory.runtime()?;
     runtime.spawn(streams::carry(

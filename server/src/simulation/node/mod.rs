@@ -224,7 +224,9 @@ impl SimNode {
     /// Starts its former cluster again, whose other members count as dead.
     pub(super) fn found_again(&mut self, now: Now, saved: Vec<MemberInfo>) {
         self.mark_joined(true);
-        self.drive(now, |coordinator, io| coordinator.found_again(io));
+        self.drive(now, |coordinator, io| {
+            coordinator.found_vacant(io, 0..coordinator.table().slots(), rondache_cluster::coordinator::Founding::Again)
+        });
         self.enter(
             now,
             saved.into_iter().map(|info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) }).collect(),

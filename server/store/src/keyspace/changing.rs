@@ -3,9 +3,12 @@
 use super::*;
 
 impl<'s> Keyspace<'s> {
-    /// Finds a key for a change. Deletes it first if it has expired.
+    /// Finds a key for a change. Deletes it first if it has expired. Every write begins here, also that of a new key.
     #[inline]
     pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Location> {
+        if self.store.snapshot.is_on() {
+            self.save_ahead(key);
+        }
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
@@ -41,6 +44,15 @@ impl<'s> Keyspace<'s> {
     /// Stores a collection, and replaces any old value. If the collection is empty, deletes the key instead.
     pub fn put_object(&mut self, key: &Key<'_>, object: Object, ttl: Ttl) {
         self.put_payload(key, Payload::Object(object), ttl);
+    }
+
+    /// Stores a decoded value, and replaces any old one.
+    pub fn put_restored(&mut self, key: &Key<'_>, value: Restored<'_>, ttl: Ttl) {
+        match value {
+            Restored::String(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => self.put_string(key, &bytes, ttl),
+            Restored::String(bytes) => self.put_shared(key, Arc::new(LongString::from_vec(bytes.into_owned())), ttl),
+            Restored::Object(object) => self.put_object(key, object, ttl),
+        }
     }
 
     pub(crate) fn put_payload(&mut self, key: &Key<'_>, payload: Payload<'_>, ttl: Ttl) {

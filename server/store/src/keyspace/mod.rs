@@ -14,6 +14,7 @@ mod effects;
 pub mod invalidation;
 mod locks;
 pub mod shielded;
+pub mod snapshot;
 mod string;
 
 use std::{borrow::Cow, cell::Cell, ops::Range, sync::Arc};
@@ -35,6 +36,7 @@ use crate::{
     key::Key,
     object::{Kind, Object, Typed, WrongType},
     observer::{EventClass, Interest, Observer},
+    rdb::Restored,
     replicate::{
         outgoing::Outgoing,
         recent::{Retention, Retried},

@@ -1,6 +1,6 @@
 //! Encodes values.
 
-use super::{VERSION, VERSION_FIELD_DEADLINES, kind};
+use super::{Format, VERSION, VERSION_PLAIN, kind};
 use crate::{
     entry::Value,
     object::Object,
@@ -13,59 +13,84 @@ const NO_DEADLINE: i64 = -1;
 /// A longer text is not a 32-bit integer.
 const INT_TEXT_LEN_MAX: usize = 11;
 
-/// Appends type and value. Returns the version of the format that a reader must support, or `None` for a hash without
+/// Appends the type, the key if there is one, and the value. Returns the version of the format that a reader must support, or `None` for a hash without
 /// live fields.
-pub(super) fn value(out: &mut Vec<u8>, value: Value<'_>, now_ms: u64) -> Option<u16> {
+pub(super) fn value(
+    out: &mut Vec<u8>,
+    key: Option<&[u8]>,
+    value: Value<'_>,
+    format: Format,
+    now_ms: u64,
+) -> Option<u16> {
     match value {
-        Value::String(bytes) => string(out, &bytes.joined()),
+        Value::String(bytes) => {
+            begin(out, kind::STRING, key);
+            if bytes.len() <= INT_TEXT_LEN_MAX {
+                text(out, &bytes.joined());
+            } else {
+                len(out, bytes.len());
+                bytes.pieces().for_each(|piece| out.extend_from_slice(piece));
+            }
+        }
         Value::Object(Object::List(list)) => {
-            out.push(kind::LIST);
+            begin(out, kind::LIST, key);
             len(out, list.len());
             list.iter().for_each(|element| text(out, element));
         }
         Value::Object(Object::Set(set)) => {
-            out.push(kind::SET);
+            begin(out, kind::SET, key);
             len(out, set.len());
             set.iter().for_each(|member| item(out, member));
         }
         Value::Object(Object::ZSet(zset)) => {
-            out.push(kind::ZSET);
+            begin(out, kind::ZSET, key);
             len(out, zset.len());
             for (member, score) in zset.iter() {
                 text(out, member);
                 out.extend_from_slice(&score.to_le_bytes());
             }
         }
-        Value::Object(Object::Hash(hash)) => return self::hash(out, hash, now_ms),
-        Value::Object(Object::Stream(stream)) => super::stream::encode(out, stream),
+        Value::Object(Object::Hash(hash)) => return self::hash(out, key, hash, format, now_ms),
+        Value::Object(Object::Stream(stream)) => {
+            begin(out, kind::STREAM_3, key);
+            super::stream::encode(out, stream);
+            return Some(VERSION);
+        }
     }
-    Some(VERSION)
+    Some(VERSION_PLAIN)
 }
 
-fn string(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.push(kind::STRING);
-    text(out, bytes);
+fn begin(out: &mut Vec<u8>, kind: u8, key: Option<&[u8]>) {
+    out.push(kind);
+    key.into_iter().for_each(|key| text(out, key));
 }
 
-fn hash(out: &mut Vec<u8>, hash: &Hash, now_ms: u64) -> Option<u16> {
+fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_ms: u64) -> Option<u16> {
     let is_live = |deadline_ms: Option<u64>| deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms);
     let live = || hash.iter_with_deadlines().filter(|(.., deadline_ms)| is_live(*deadline_ms));
-    let count = live().count();
-    let has_deadlines = live().any(|(.., deadline_ms)| deadline_ms.is_some());
-    if count == 0 {
-        return None;
+    let count = Some(live().count()).filter(|count| *count > 0)?;
+    let earliest = live().filter_map(|(.., deadline_ms)| deadline_ms).min().map(|earliest_ms| (format, earliest_ms));
+    match earliest {
+        None => begin(out, kind::HASH, key),
+        Some((Format::Valkey, _)) => begin(out, kind::VALKEY_HASH_DEADLINES, key),
+        Some((Format::Redis, earliest_ms)) => {
+            begin(out, kind::HASH_DEADLINES, key);
+            out.extend_from_slice(&earliest_ms.to_le_bytes());
+        }
     }
-    out.push(if has_deadlines { kind::HASH_FIELD_DEADLINES } else { kind::HASH });
     len(out, count);
     for (field, value, deadline_ms) in live() {
+        if let Some((Format::Redis, earliest_ms)) = earliest {
+            number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
+        }
         text(out, field);
         text(out, value);
-        if has_deadlines {
+        if let Some((Format::Valkey, _)) = earliest {
             let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
             out.extend_from_slice(&deadline_ms.to_le_bytes());
         }
     }
-    Some(if has_deadlines { VERSION_FIELD_DEADLINES } else { VERSION })
+    Some(earliest.map_or(VERSION_PLAIN, |_| format.version()))
 }
 
 /// A length.

@@ -1,9 +1,6 @@
 //! Libraries of functions, as FUNCTION DUMP and FUNCTION RESTORE exchange them: for each an opcode and its text.
 
-use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, reader::Reader};
-
-/// Begins a library.
-const LIBRARY: u8 = 245;
+use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, file::opcode::LIBRARY, input::Input};
 
 /// The texts of libraries as a payload.
 pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
@@ -21,13 +18,13 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    let mut reader = Reader::new(checked_body(payload, Checks::ALL)?);
+    let mut input = Input::of_payload(checked_body(payload, Checks::ALL)?.0);
     let mut texts = Vec::new();
-    while !reader.is_at_end() {
-        if reader.byte() != Ok(LIBRARY) {
+    while !input.rest().is_empty() {
+        if input.byte() != Ok(LIBRARY) {
             return Err(RestoreError::Format);
         }
-        texts.push(reader.string().map_err(|_| RestoreError::Format)?.into_owned());
+        texts.push(input.string().map_err(|_| RestoreError::Format)?.into_owned());
     }
     Ok(texts)
 }

@@ -1,14 +1,16 @@
-//! Values in the format of Redis's RDB files, as DUMP and RESTORE exchange them.
+//! The format of Redis's RDB files: whole files (see [`mod@file`]), and single values as DUMP and RESTORE exchange them.
 //!
 //! ```text
 //! type (1 byte) | value | version (2 bytes, little endian) | CRC-64 of all before (8 bytes, little endian)
 //! ```
 //! Values are written with the plain types, which every version of Redis and Valkey can read, and streams with that of
-//! Redis 7.2. All types can be read that Redis 2.6 to 7.2 and Valkey 7.2 to 9 write, except those of modules. No length
+//! Redis 7.2. All types can be read that Redis up to 8.8 and Valkey up to 9.1 write, except arrays and those of modules. No length
 //! is trusted: a value grows only with the bytes that are really there.
 
 mod decode;
 mod encode;
+pub mod file;
+mod input;
 mod intset;
 pub mod libraries;
 mod listpack;
@@ -18,13 +20,52 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod ziplist;
+mod zipmap;
 
-use crate::{entry::Value, object::Object, types::limits::EncodingLimits, util::crc64};
+use std::borrow::Cow;
+
+use self::input::Input;
+use crate::{entry::Value, object::Object, string::StringRef, types::limits::EncodingLimits, util::crc64};
 
 /// The version in the footer: that of Redis 7.2 and Valkey 8.
 const VERSION: u16 = 11;
-/// The version of Valkey 9, which hashes with field deadlines need.
-const VERSION_FIELD_DEADLINES: u16 = 80;
+/// The version of Redis 5, which has all plain types.
+const VERSION_PLAIN: u16 = 9;
+/// The latest version of Redis that can be read: that of 8.8.
+const VERSION_REDIS_MAX: u16 = 14;
+
+/// Redis and Valkey store hashes with field deadlines in different ways, and neither reads the other's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// That of Redis from 7.4 on.
+    Redis,
+    /// That of Valkey from 9 on.
+    Valkey,
+}
+
+impl Format {
+    /// The first version with field deadlines.
+    const fn version(self) -> u16 {
+        match self {
+            Self::Redis => 12,
+            Self::Valkey => 80,
+        }
+    }
+
+    /// `None`: the version is unknown.
+    fn of_version(version: u16) -> Option<Self> {
+        match version {
+            ..=VERSION_REDIS_MAX => Some(Self::Redis),
+            _ => (version == Self::Valkey.version()).then_some(Self::Valkey),
+        }
+    }
+
+    /// Whether values with this type byte can be read.
+    fn has(self, kind: u8) -> bool {
+        let last = if self == Self::Redis { kind::STREAM_5 } else { kind::VALKEY_HASH_DEADLINES };
+        kind <= kind::ZSET || (kind::HASH_ZIPMAP..=last).contains(&kind)
+    }
+}
 
 /// The type bytes of values.
 mod kind {
@@ -34,6 +75,8 @@ mod kind {
     pub(super) const ZSET_TEXT_SCORES: u8 = 3;
     pub(super) const HASH: u8 = 4;
     pub(super) const ZSET: u8 = 5;
+    pub(super) const MODULE: u8 = 7;
+    pub(super) const HASH_ZIPMAP: u8 = 9;
     pub(super) const LIST_ZIPLIST: u8 = 10;
     pub(super) const SET_INTSET: u8 = 11;
     pub(super) const ZSET_ZIPLIST: u8 = 12;
@@ -49,16 +92,37 @@ mod kind {
     /// Redis 7.2: with the active time of consumers.
     pub(super) const STREAM_3: u8 = 21;
     /// Valkey 9: fields with values and deadlines.
-    pub(super) const HASH_FIELD_DEADLINES: u8 = 22;
+    pub(super) const VALKEY_HASH_DEADLINES: u8 = 22;
+    /// The release candidates of Redis 7.4: deadlines, fields and values.
+    pub(super) const EARLY_HASH_DEADLINES: u8 = 22;
+    pub(super) const EARLY_HASH_DEADLINES_LISTPACK: u8 = 23;
+    /// Redis 7.4: the same after the earliest deadline. In the first type the others are relative to it.
+    pub(super) const HASH_DEADLINES: u8 = 24;
+    pub(super) const HASH_DEADLINES_LISTPACK: u8 = 25;
+    /// Redis 8.6: with the ids by which it detects repeated entries.
+    pub(super) const STREAM_4: u8 = 26;
+    /// Redis 8.8: with pending entries that have no consumer.
+    pub(super) const STREAM_5: u8 = 27;
 }
 
 /// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Restored {
+pub enum Restored<'a> {
     /// A string.
-    String(Vec<u8>),
+    String(Cow<'a, [u8]>),
     /// A collection. A hash includes its expired fields, so that the result does not depend on a clock.
     Object(Object),
+}
+
+impl Restored<'_> {
+    /// The value, as the store would show it.
+    #[must_use]
+    pub fn as_value(&self) -> Value<'_> {
+        match self {
+            Self::String(bytes) => Value::String(StringRef::Whole(bytes)),
+            Self::Object(object) => Value::Object(object),
+        }
+    }
 }
 
 /// Why a payload is refused.
@@ -75,9 +139,19 @@ pub enum RestoreError {
 /// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now_ms`. `None` if nothing remains.
 #[must_use]
 pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
+    encode_payload(value, Format::Valkey, VERSION, now_ms)
+}
+
+/// As [`dump`], for the RESTORE of another server: in its format, and with the earliest version that has the type.
+#[must_use]
+pub fn dump_for(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
+    encode_payload(value, format, VERSION_PLAIN, now_ms)
+}
+
+fn encode_payload(value: Value<'_>, format: Format, version_min: u16, now_ms: u64) -> Option<Vec<u8>> {
     let mut payload = Vec::new();
-    let version = encode::value(&mut payload, value, now_ms)?;
-    append_footer(&mut payload, version);
+    let version = encode::value(&mut payload, None, value, format, now_ms)?;
+    append_footer(&mut payload, version.max(version_min));
     Some(payload)
 }
 
@@ -85,6 +159,18 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64::checksum(payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
+}
+
+/// Whether a payload has a stream.
+#[must_use]
+pub fn is_stream(payload: &[u8]) -> bool {
+    matches!(payload, [kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5, ..])
+}
+
+/// Whether a payload has a hash whose fields have deadlines.
+#[must_use]
+pub fn has_field_deadlines(payload: &[u8]) -> bool {
+    matches!(payload, [kind::EARLY_HASH_DEADLINES..=kind::HASH_DEADLINES_LISTPACK, ..])
 }
 
 /// The checks of a payload's footer. The value itself is always checked.
@@ -105,22 +191,28 @@ impl Checks {
 ///
 /// # Errors
 /// See [`RestoreError`].
-pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Result<Restored, RestoreError> {
-    decode::value(checked_body(payload, checks)?, limits).map_err(|_| RestoreError::Format)
+pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Result<Restored<'static>, RestoreError> {
+    let (body, format) = checked_body(payload, checks)?;
+    let (kind, body) = body.split_first().filter(|(kind, _)| format.has(**kind)).ok_or(RestoreError::Format)?;
+    let mut input = Input::of_payload(body);
+    let value = match decode::value(&mut input, *kind, format, limits).ok().flatten().ok_or(RestoreError::Format)? {
+        Restored::String(bytes) => Restored::String(bytes.into_owned().into()),
+        Restored::Object(object) => Restored::Object(object),
+    };
+    if input.rest().is_empty() { Ok(value) } else { Err(RestoreError::Format) }
 }
 
-/// The bytes before a valid footer.
-fn checked_body(payload: &[u8], checks: Checks) -> Result<&[u8], RestoreError> {
+/// The bytes before a valid footer, and their format.
+fn checked_body(payload: &[u8], checks: Checks) -> Result<(&[u8], Format), RestoreError> {
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
-    let version = u16::from_le_bytes(*version);
-    // Versions in between belong to later versions of Redis. Their new types have other meanings than Valkey's.
-    let is_known = version <= VERSION || version == VERSION_FIELD_DEADLINES;
-    if !is_known && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
+    let format = Format::of_version(u16::from_le_bytes(*version));
+    // The new types of an unknown version may mean anything.
+    if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }
     if checks.checksum && crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
         return Err(RestoreError::Footer);
     }
-    Ok(body)
+    Ok((body, format.unwrap_or(Format::Redis)))
 }

@@ -17,9 +17,11 @@
 use std::collections::BTreeMap;
 
 use super::{
-    encode, kind,
+    encode,
+    input::Input,
+    kind,
     listpack::{Items, Listpack},
-    reader::{Malformed, Reader},
+    reader::Malformed,
 };
 use crate::types::{
     limits::ChunkLimit,
@@ -35,10 +37,9 @@ const UNKNOWN: u64 = u64::MAX;
 /// The active time of a consumer that never got an entry.
 const NEVER: i64 = -1;
 
-/// Appends type and value.
+/// Appends the value.
 pub(super) fn encode(out: &mut Vec<u8>, stream: &Stream) {
     let log = &stream.log;
-    out.push(kind::STREAM_3);
     encode::len(out, log.nodes().len());
     for node in log.nodes() {
         encode::len(out, size_of::<Id>());
@@ -116,36 +117,53 @@ fn id_bytes(id: Id) -> [u8; size_of::<Id>()] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-/// Decodes the value of one of the three types.
-pub(super) fn decode(reader: &mut Reader<'_>, kind: u8, limit: ChunkLimit) -> Result<Stream, Malformed> {
+/// Decodes the value of one of the five types.
+pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Result<Stream, Malformed> {
     let mut stream = Stream::default();
     let mut cells = CellBuf::default();
-    for _ in 0..reader.len()? {
-        let base = <[u8; size_of::<Id>()]>::try_from(&*reader.string()?).map_err(|_| Malformed)?;
-        decode_node(&reader.string()?, id_of(base), &mut stream, &mut cells, limit)?;
+    for _ in 0..input.len()? {
+        let base = <[u8; size_of::<Id>()]>::try_from(&*input.string()?).map_err(|_| Malformed)?;
+        decode_node(&input.string()?, id_of(base), &mut stream, &mut cells, limit)?;
     }
     let log = &mut stream.log;
-    let (len, last_id) = (reader.len()?, decode_id(reader)?);
+    let (len, last_id) = (input.len()?, decode_id(input)?);
     if len != log.len() || last_id < log.last_id {
         return Err(Malformed);
     }
     (log.last_id, log.added) = (last_id, len as u64);
     if kind != kind::STREAM {
         // The first id follows from the entries.
-        decode_id(reader)?;
-        (log.max_removed_id, log.added) = (decode_id(reader)?, reader.number()?);
+        decode_id(input)?;
+        (log.max_removed_id, log.added) = (decode_id(input)?, input.number()?);
         if log.added < len as u64 || log.max_removed_id > last_id {
             return Err(Malformed);
         }
     }
-    for _ in 0..reader.len()? {
-        let name = reader.string()?;
-        let group = decode_group(reader, kind, &stream)?;
+    for _ in 0..input.len()? {
+        let name = input.string()?.into_owned();
+        let group = decode_group(input, kind, &stream)?;
         if !stream.add_group(&name, group) {
             return Err(Malformed);
         }
     }
+    if kind >= kind::STREAM_4 {
+        skip_producers(input)?;
+    }
     Ok(stream)
+}
+
+/// Skips the ids by which XADD's option IDMP detects repeated entries. That option does not exist here.
+fn skip_producers(input: &mut Input<'_>) -> Result<(), Malformed> {
+    // Two limits come first, and two counters last.
+    input.skip_numbers(2)?;
+    for _ in 0..input.len()? {
+        input.string()?;
+        for _ in 0..input.len()? {
+            input.string()?;
+            decode_id(input)?;
+        }
+    }
+    input.skip_numbers(2)
 }
 
 fn decode_node(
@@ -196,42 +214,49 @@ fn decode_node(
     if kept == entries && items.next()?.is_none() { Ok(()) } else { Err(Malformed) }
 }
 
-fn decode_group(reader: &mut Reader<'_>, kind: u8, stream: &Stream) -> Result<Group, Malformed> {
-    let last_id = decode_id(reader)?;
+fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Group, Malformed> {
+    let last_id = decode_id(input)?;
     let entries_read = match kind {
         kind::STREAM => stream.log.added_until(last_id),
-        _ => Some(reader.number()?).filter(|read| *read != UNKNOWN),
+        _ => Some(input.number()?).filter(|read| *read != UNKNOWN),
     };
     let mut group = Group::new(last_id, entries_read);
     // Whose they are follows with the consumers.
     let mut pending = BTreeMap::new();
-    for _ in 0..reader.len()? {
-        let (id, delivered_ms, deliveries) = (id_of(reader.array()?), time(reader)?, reader.number()?);
+    for _ in 0..input.len()? {
+        let (id, delivered_ms, deliveries) = (id_of(input.array()?), time(input)?, input.number()?);
         if pending.insert(id, (delivered_ms, deliveries)).is_some() {
             return Err(Malformed);
         }
     }
-    for _ in 0..reader.len()? {
-        let (name, seen_ms) = (reader.string()?, time(reader)?);
+    for _ in 0..input.len()? {
+        let (name, seen_ms) = (input.string()?.into_owned(), time(input)?);
         let active_ms = match kind {
-            kind::STREAM_3 => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
+            kind::STREAM_3.. => input.time()?,
             _ => Some(seen_ms),
         };
         let consumer = group.create(&name, seen_ms).ok_or(Malformed)?;
         if let Some(created) = group.consumer_mut(consumer) {
             created.active_ms = active_ms;
         }
-        for _ in 0..reader.len()? {
-            let id = id_of(reader.array()?);
+        for _ in 0..input.len()? {
+            let id = id_of(input.array()?);
             let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
             group.assign(id, Pending { consumer, delivered_ms, deliveries });
         }
     }
+    // XNACK has released these. Redis shows them with an empty name as their consumer's, and any consumer may claim them.
+    for _ in 0..if kind >= kind::STREAM_5 { input.len()? } else { 0 } {
+        let id = id_of(input.array()?);
+        let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
+        let (consumer, _) = group.enlist(b"", 0);
+        group.assign(id, Pending { consumer, delivered_ms, deliveries });
+    }
     if pending.is_empty() { Ok(group) } else { Err(Malformed) }
 }
 
-fn decode_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
-    Ok(Id { ms: reader.number()?, seq: reader.number()? })
+fn decode_id(input: &mut Input<'_>) -> Result<Id, Malformed> {
+    Ok(Id { ms: input.number()?, seq: input.number()? })
 }
 
 fn id_of(bytes: [u8; size_of::<Id>()]) -> Id {
@@ -240,6 +265,6 @@ fn id_of(bytes: [u8; size_of::<Id>()]) -> Id {
 }
 
 /// A Unix time in ms. One before 1970 counts as 0.
-fn time(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    Ok(u64::try_from(i64::from_le_bytes(reader.array()?)).unwrap_or(0))
+fn time(input: &mut Input<'_>) -> Result<u64, Malformed> {
+    Ok(input.time()?.unwrap_or(0))
 }

@@ -3,7 +3,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     object::Typed,
-    string::StringRef,
     types::{
         hash::{FieldDeadline, Hash},
         item::Item,
@@ -21,7 +20,7 @@ fn bytes_of(hex: &str) -> Vec<u8> {
     hex.as_bytes().chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
 }
 
-fn read(payload: &[u8]) -> Result<Restored, RestoreError> {
+fn read(payload: &[u8]) -> Result<Restored<'static>, RestoreError> {
     restore(payload, &EncodingLimits::default(), Checks::ALL)
 }
 
@@ -33,25 +32,17 @@ fn sealed(body: &[u8]) -> Vec<u8> {
     payload
 }
 
-fn written(restored: &Restored) -> Vec<u8> {
-    let shared;
-    let value = match restored {
-        Restored::String(string) => Value::String(StringRef::Whole(string)),
-        Restored::Object(object) => {
-            shared = object.clone();
-            Value::Object(&shared)
-        }
-    };
-    dump(value, NOW_MS).unwrap()
+fn written(restored: &Restored<'_>) -> Vec<u8> {
+    dump(restored.as_value(), NOW_MS).unwrap()
 }
 
-fn list(elements: &[&[u8]]) -> Restored {
+fn list(elements: &[&[u8]]) -> Restored<'static> {
     let mut list = List::new();
     elements.iter().for_each(|element| list.push_back(element, &EncodingLimits::default()));
     Restored::Object(list.into_object())
 }
 
-fn set(members: &[&[u8]]) -> Restored {
+fn set(members: &[&[u8]]) -> Restored<'static> {
     let mut set = Set::new();
     for member in members {
         set.add(member, &EncodingLimits::default());
@@ -59,7 +50,7 @@ fn set(members: &[&[u8]]) -> Restored {
     Restored::Object(set.into_object())
 }
 
-fn hash(pairs: &[(&[u8], &[u8])]) -> Restored {
+fn hash(pairs: &[(&[u8], &[u8])]) -> Restored<'static> {
     let mut hash = Hash::default();
     for (field, value) in pairs {
         hash.insert(field, value, NOW_MS, &EncodingLimits::default());
@@ -67,7 +58,7 @@ fn hash(pairs: &[(&[u8], &[u8])]) -> Restored {
     Restored::Object(hash.into_object())
 }
 
-fn zset(pairs: &[(&[u8], f64)]) -> Restored {
+fn zset(pairs: &[(&[u8], f64)]) -> Restored<'static> {
     let mut zset = ZSet::new();
     for (member, score) in pairs {
         zset.insert(member, *score, &EncodingLimits::default());
@@ -77,7 +68,7 @@ fn zset(pairs: &[(&[u8], f64)]) -> Restored {
 
 /// Asserts that a payload of Valkey 9.1 is decoded to `wanted`, and that encoding `wanted` gives a payload that is
 /// decoded to the same value.
-fn assert_reads(hex: &str, wanted: Restored) {
+fn assert_reads(hex: &str, wanted: Restored<'_>) {
     let restored = read(&bytes_of(hex));
     assert_eq!(restored.as_ref(), Ok(&wanted), "{hex}");
     assert_eq!(read(&written(&wanted)), Ok(wanted));
@@ -85,7 +76,7 @@ fn assert_reads(hex: &str, wanted: Restored) {
 
 #[test]
 fn strings_of_valkey_are_decoded_in_all_encodings() {
-    let text = |bytes: &[u8]| Restored::String(bytes.to_vec());
+    let text = |bytes: &[u8]| Restored::String(bytes.to_vec().into());
     assert_reads("000568656c6c6f5000ac5816e7fb6647fe", text(b"hello"));
     assert_reads("00c09c5000305d6a26f8ffb910", text(b"-100"));
     assert_reads("00c1d08a50001a5679883daa3ae4", text(b"-30000"));
@@ -266,7 +257,7 @@ fn encodings_of_earlier_versions_are_decoded() {
 #[test]
 fn footer_and_value_have_different_errors() {
     let good = sealed(b"\x00\x02ab");
-    assert_eq!(read(&good), Ok(Restored::String(b"ab".to_vec())));
+    assert_eq!(read(&good), Ok(Restored::String(b"ab".to_vec().into())));
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 1;
@@ -317,7 +308,7 @@ proptest! {
         let refs: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
         let pairs: Vec<_> = refs.iter().map(|text| (*text, *text)).collect();
         let scored: Vec<_> = refs.iter().copied().zip(scores).collect();
-        for value in [Restored::String(string), list(&refs), set(&refs), hash(&pairs), zset(&scored)] {
+        for value in [Restored::String(string.into()), list(&refs), set(&refs), hash(&pairs), zset(&scored)] {
             prop_assert_eq!(read(&written(&value)), Ok(value));
         }
     }
@@ -351,12 +342,24 @@ proptest! {
 
 #[test]
 fn relaxed_check_accepts_the_old_types_of_a_later_version() {
-    let of_redis_8 = |body: &[u8], version| {
+    let of_later = |body: &[u8], version| {
         let mut payload = body.to_vec();
-        append_footer(&mut payload, 12);
+        append_footer(&mut payload, VERSION_REDIS_MAX + 1);
         restore(&payload, &EncodingLimits::default(), Checks { version, checksum: true })
     };
-    assert_eq!(of_redis_8(b"\0\x01v", true), Err(RestoreError::Footer));
-    assert_eq!(of_redis_8(b"\0\x01v", false), Ok(Restored::String(b"v".to_vec())));
-    assert_eq!(of_redis_8(&[kind::HASH_FIELD_DEADLINES, 0], false), Err(RestoreError::Footer));
+    assert_eq!(of_later(b"\0\x01v", true), Err(RestoreError::Footer));
+    assert_eq!(of_later(b"\0\x01v", false), Ok(Restored::String(b"v".to_vec().into())));
+    assert_eq!(of_later(&[kind::HASH_DEADLINES, 0], false), Err(RestoreError::Footer));
+}
+
+#[test]
+fn stream_of_redis_8_8_keeps_the_entries_that_were_released() {
+    let body = "1b01100000000000000001000000000000000128280000000f00020100010101816102000102010001000181620204010201000101018162020401ff\
+                0201020101000002010167010202020000000000000001000000000000000100000000000000000100000000000000010000000000000002\
+                8d5626b3a2010000010101638d5626b3a20100008d5626b3a201000001000000000000000100000000000000020100000000000000010000\
+                00000000000140644064000000";
+    let stream = stream(&sealed(&bytes_of(body)));
+    let (_, group) = stream.groups().next().unwrap();
+    let pending: Vec<_> = group.consumers().map(|consumer| (consumer.name(), consumer.pending_len())).collect();
+    assert_eq!(pending, [(&b""[..], 1), (b"c", 1)]);
 }

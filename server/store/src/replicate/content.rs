@@ -6,6 +6,7 @@ use super::{ShardSlots, index_of};
 use crate::{
     entry::{EntryBox, EntryRef, Value},
     object::Object,
+    rdb::Restored,
     shard::{Db, Shard},
     types::stream::{Id, Stream},
 };
@@ -121,7 +122,36 @@ pub fn digest_parts(parts: &[&[u8]]) -> u128 {
 /// A digest of an entry's value, which does not depend on encoding or order. Ignores fields that have expired by
 /// `now_ms`.
 pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
-    let content = match entry.value() {
+    let mut digest = digest_content(entry.value(), now_ms);
+    if let Value::Object(Object::Stream(stream)) = entry.value() {
+        for consumer in stream.groups().flat_map(|(_, group)| group.consumers()) {
+            digest =
+                digest_parts(&[&digest.to_le_bytes(), consumer.name(), &consumer.active_ms.unwrap_or(0).to_le_bytes()]);
+        }
+    }
+    digest_parts(&[&digest.to_le_bytes(), &[u8::from(entry.deadline_ms().is_some())]])
+}
+
+impl Restored<'_> {
+    /// A digest that is the same for equal values of any server. It has the deadlines of fields, and leaves out those that
+    /// have expired by `now_ms`.
+    #[must_use]
+    pub fn digest(&self, now_ms: u64) -> u128 {
+        let content = digest_content(self.as_value(), now_ms);
+        let Self::Object(Object::Hash(hash)) = self else { return content };
+        hash.iter_with_deadlines().fold(content, |digest, (field, _, deadline_ms)| match deadline_ms {
+            Some(deadline_ms) if deadline_ms > now_ms => {
+                digest ^ digest_parts(&[field, &deadline_ms.to_le_bytes(), b""])
+            }
+            _ => digest,
+        })
+    }
+}
+
+/// A digest of a value, without consumers that have no pending entries, and without the times at which consumers were
+/// active. Redis does not replicate those exactly.
+fn digest_content(value: Value<'_>, now_ms: u64) -> u128 {
+    let content = match value {
         Value::String(string) => digest_parts(&[&string.joined()]),
         Value::Object(Object::List(list)) => {
             list.iter().fold(0, |digest: u128, element| digest_parts(&[&digest.to_le_bytes(), element]))
@@ -137,8 +167,7 @@ pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
         }
         Value::Object(Object::Stream(stream)) => digest_stream(stream),
     };
-    let has_deadline = u8::from(entry.deadline_ms().is_some());
-    digest_parts(&[entry.value().kind().name().as_bytes(), &content.to_le_bytes(), &[has_deadline]])
+    digest_parts(&[value.kind().name().as_bytes(), &content.to_le_bytes()])
 }
 
 /// Leaves out when consumers last asked for entries: that is not replicated if they got none.
@@ -163,9 +192,8 @@ fn digest_stream(stream: &Stream) -> u128 {
         add(name);
         add(group.last_id.text().as_bytes());
         add(&group.entries_read.unwrap_or(u64::MAX).to_le_bytes());
-        for consumer in group.consumers() {
+        for consumer in group.consumers().filter(|consumer| consumer.pending_len() > 0) {
             add(consumer.name());
-            add(&consumer.active_ms.unwrap_or(0).to_le_bytes());
             for (id, pending) in consumer.pending_from(Id::MIN).filter_map(|id| Some((id, group.pending(id)?))) {
                 add(id.text().as_bytes());
                 add(&pending.delivered_ms.to_le_bytes());

@@ -196,6 +196,13 @@ impl SlotControl<'_> {
         }
     }
 
+    /// Drops the keys that were loaded from a snapshot, unless this node has got a role in the slot since.
+    pub fn unload(&mut self) {
+        if self.role() == Role::Nothing {
+            self.drop_content();
+        }
+    }
+
     /// Starts to fill a new replica. `fill` sends the slot's content. Returns whether the replica is new (`false`: it
     /// is already being filled), or `None` if it cannot be made.
     pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now_ms: u64) -> Option<bool> {

@@ -313,6 +313,12 @@ impl ShardSlots {
         Self(1 << index_of(slot))
     }
 
+    /// The slots of a shard that are `wanted`.
+    pub(crate) fn filtered(shard: usize, wanted: impl Fn(u16) -> bool) -> Self {
+        let indexes = (0..SLOTS_PER_SHARD).filter(|index| wanted((index * SHARDS + shard) as u16));
+        Self(indexes.fold(0, |bits, index| bits | 1 << index))
+    }
+
     /// One bit per slot, in the slots' order.
     pub(crate) const fn bits(self) -> u16 {
         self.0
@@ -385,6 +391,11 @@ impl Shard {
         let states = self.slots.as_ref().map(|slots| &slots.states[index_of(slot)]);
         let links = states.into_iter().flat_map(SlotState::listed);
         links.map(|link| (link.outgoing.clone(), link.last)).collect()
+    }
+
+    /// This node's role in the slot.
+    pub fn role(&self, slot: u16) -> Role {
+        self.slots.as_ref().map(|slots| slots.states[index_of(slot)].role).unwrap_or_default()
     }
 
     /// The slot's position on this node.

@@ -209,6 +209,13 @@ impl Array {
         }
     }
 
+    /// Makes room for so many entries.
+    pub(super) fn reserve(&mut self, len: usize) {
+        if len > self.len_max {
+            self.resize(SizeClass::for_buckets(len * 256 / self.load_max as usize / LANES + 1));
+        }
+    }
+
     /// Removes the entry at an occupied position.
     pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         // SAFETY: the lane is cleared at once, so the address is owned by the returned box alone.

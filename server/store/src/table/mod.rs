@@ -131,6 +131,13 @@ impl Table {
         }
     }
 
+    /// Makes room for so many entries. Does nothing in a table that may be divided, whose parts stay small.
+    pub(crate) fn reserve(&mut self, len: usize) {
+        if self.undivided_len_max == usize::MAX {
+            self.single.reserve(len);
+        }
+    }
+
     /// Removes the entry at an occupied position.
     pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         match &mut self.parts {

@@ -23,23 +23,23 @@ use crate::{
     system::clock,
 };
 
-/// The shortest time between two snapshots …
+/// The shortest time between two statuses …
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// … and the longest, so that the lag stays current.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// When snapshots are made, and what is remembered between them.
+/// When statuses are made, and what is remembered between them.
 #[derive(Debug, Default)]
-pub(super) struct Snapshots {
+pub(super) struct Statuses {
     made: Option<Instant>,
-    /// The digest of the table, version of the view and number of the placement that the last snapshot shows.
+    /// The digest of the table, version of the view and number of the placement that the last status shows.
     shows: (u64, u64, u64),
     slots: Slots,
     has_been_warm: bool,
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
-    /// The counts of [`Snapshots::log_trouble`] at the last snapshot, and when they were last logged.
+    /// The counts of [`Statuses::log_trouble`] at the last status, and when they were last logged.
     trouble_seen: [u64; 5],
     trouble_logged: [u64; 5],
 }
@@ -73,8 +73,8 @@ struct Share {
     copied: u32,
 }
 
-impl Snapshots {
-    /// Makes a snapshot if one is due.
+impl Statuses {
+    /// Makes a status if one is due.
     pub(super) fn publish(
         &mut self,
         node: &Arc<Node>,

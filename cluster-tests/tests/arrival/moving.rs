@@ -1,0 +1,238 @@
+//! `rondache import` and `rondache export` with running servers.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    process::{Child, Command},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+    thread,
+};
+
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess, binary},
+    programs,
+    wire::Wire,
+};
+use tempfile::{NamedTempFile, TempDir};
+
+use super::{Server, assert_same, fill, fill_with_every_type, key_counts, peers, random_write, tool, until};
+
+/// A tool that runs with `--follow --verify`.
+struct Following(Child, NamedTempFile);
+
+impl Following {
+    fn start(line: &str) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let output = || fs::File::options().append(true).open(&log).unwrap();
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).args(["--follow", "--verify"]).stdout(output()).stderr(output());
+        let mut following = Self(command.spawn().unwrap(), log);
+        following.wait_for("All keys are copied");
+        following
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.1).unwrap()
+    }
+
+    fn wait_for(&mut self, text: &str) {
+        until(text, || {
+            assert!(self.0.try_wait().unwrap().is_none(), "{}", self.log());
+            self.log().contains(text)
+        });
+    }
+
+    #[track_caller]
+    fn end(mut self) -> String {
+        assert!(Command::new("kill").arg(self.0.id().to_string()).status().unwrap().success());
+        assert!(self.0.wait().unwrap().success() && self.log().contains("no difference"), "{}", self.log());
+        self.log()
+    }
+}
+
+impl Drop for Following {
+    fn drop(&mut self) {
+        // It has usually ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Writes at random while `act` runs. That gets a function which waits for further writes.
+fn under_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
+    let (seed, writes, is_over) = (fastrand::u64(..), AtomicU32::new(0), AtomicBool::new(false));
+    eprintln!("seed {seed}");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let (mut rng, mut wire) = (fastrand::Rng::with_seed(seed), Wire::connect(addr));
+            while !is_over.load(Relaxed) {
+                wire.text(&random_write(&mut rng));
+                writes.fetch_add(1, Relaxed);
+            }
+        });
+        let more = || {
+            let wanted = writes.load(Relaxed) + 3000;
+            until("more writes", || writes.load(Relaxed) >= wanted);
+        };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(&more)));
+        is_over.store(true, Relaxed);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Waits until the short TTLs of [`random_write`] have passed, so that two reads of a hash give the same.
+fn let_short_ttls_pass(wire: &mut Wire) {
+    wire.call("SET marker v PX 300", "+OK|");
+    until("it has expired", || wire.text("EXISTS marker") == "0");
+}
+
+const AT_ONCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"];
+
+#[test]
+fn import_follows_writes_of_every_type_over_a_broken_link_and_the_export_is_the_same() {
+    let cluster = ClusterProcess::start(3, &[]);
+    let node = cluster.nodes[0].addr();
+    for (peer, format) in peers() {
+        let old = Server::start(&peer, None, &AT_ONCE);
+        fill_with_every_type(&mut old.wire());
+        let import = under_writes(old.addr, |more| {
+            let mut import = Following::start(&format!("import redis://{} --node {node}", old.addr));
+            more();
+            old.wire().call("CLIENT KILL TYPE replica|SELECT 3|FLUSHDB", ":1|+OK|+OK|");
+            import.wait_for("is made again");
+            more();
+            import
+        });
+        let_short_ttls_pass(&mut old.wire());
+        let log = import.end();
+        assert!(!log.contains("SCAN") && !log.contains("copied again"), "{log}");
+        assert_eq!(cluster.nodes[1].wire().text("FCALL answer 0"), "42");
+
+        let file = old.dir.path().join("export.rdb");
+        let export = format!("export {} --node {node} --verify", file.display());
+        let (is_ok, output) = tool(&export);
+        assert!(!is_ok && output.contains("choose --format") && !file.exists(), "{output}");
+        let (is_ok, output) = tool(&format!("{export} --format {format}"));
+        assert!(is_ok, "{output}");
+        assert_same(node, Server::start(&peer, Some(&fs::read(file).unwrap()), &[]).addr);
+        cluster.nodes[0].wire().call("FLUSHALL|FUNCTION FLUSH", "+OK|+OK|");
+    }
+}
+
+#[test]
+fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let (old, node) = (
+        Server::start(&peer, None, &["--repl-diskless-sync", "no", "--repl-backlog-size", "16kb"]),
+        NodeProcess::alone(&[]),
+    );
+    let mut wire = old.wire();
+    fill(&mut wire, 0..10);
+    let mut import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    wire.call("ACL SETUSER default -psync|CLIENT KILL TYPE replica|DEL key:1", "+OK|:1|:1|");
+    import.wait_for("is made again");
+    fill(&mut wire, 10..20_000);
+    wire.call("ACL SETUSER default +psync", "+OK|");
+    import.wait_for("copied again");
+    until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
+    import.end();
+}
+
+#[test]
+fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let (old, cluster) = (Server::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
+    let node = cluster.nodes[0].addr();
+    old.wire().call("ACL SETUSER mover on >p@ss ~* +@all -psync", "+OK|");
+    fill_with_every_type(&mut old.wire());
+    for (source, command) in [(old.addr, "import"), (node, "export")] {
+        let line = format!("{command} redis://mover:p%40ss@{} --node {node}", old.addr);
+        let following = under_writes(source, |more| (Following::start(&line), more()).0);
+        let_short_ttls_pass(&mut Wire::connect(source));
+        assert_eq!(following.end().contains("refuses PSYNC"), command == "import");
+        let (is_ok, output) = tool(&format!("{line} --follow"));
+        assert!(!is_ok && output.contains("FLUSHALL first"), "{output}");
+        old.wire().call("FLUSHALL", "+OK|");
+    }
+}
+
+#[test]
+fn import_fails_if_the_destination_has_evicted_what_it_got() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&["--maxmemory", "14mb"]));
+    fill(&mut old.wire(), 0..400_000);
+    let (is_ok, output) = tool(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    assert!(!is_ok && output.contains("the destination has lost"), "{output}");
+}
+
+#[test]
+fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_empty() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let (old, mut cluster) = (Server::start(&peer, None, &AT_ONCE), ClusterProcess::start(2, &[]));
+    old.wire().call("SET first v", "+OK|");
+    let mut import = Following::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].wait();
+    old.wire().call("SET second v", "+OK|");
+    let mut wire = cluster.nodes[1].wire();
+    until("the write arrives", || wire.text("DBSIZE") == "2");
+    let port = old.addr.port().to_string();
+    drop(old);
+    let dir = TempDir::new().unwrap();
+    let mut empty = Command::new(peer)
+        .args(AT_ONCE)
+        .args(["--port", &port, "--bind", "127.0.0.1", "--logfile", "log"])
+        .current_dir(&dir)
+        .spawn()
+        .unwrap();
+    let status = import.0.wait().unwrap();
+    empty.kill().and_then(|()| empty.wait()).unwrap();
+    assert!(!status.success() && import.log().contains("without any key"), "{}", import.log());
+    wire.call("DBSIZE", ":2|");
+}
+
+#[test]
+fn import_reads_all_masters_of_a_redis_cluster() {
+    let Some((peer, _)) = peers().into_iter().next() else { return };
+    let masters = ["0 9000", "9001 16383"].map(|slots| {
+        let master = Server::start(&peer, None, &[&AT_ONCE[..], &["--cluster-enabled", "yes"]].concat());
+        master.wire().call(&format!("CLUSTER ADDSLOTSRANGE {slots}"), "+OK|");
+        master
+    });
+    masters[0].wire().call(&format!("CLUSTER MEET 127.0.0.1 {}", masters[1].addr.port()), "+OK|");
+    until("the cluster is up", || masters.iter().all(|master| master.wire().text("CLUSTER INFO").contains("state:ok")));
+    // One of the two refuses each key.
+    let write = |keys: std::ops::Range<u32>| {
+        masters
+            .iter()
+            .map(Server::wire)
+            .for_each(|mut wire| keys.clone().for_each(|key| drop(wire.text(&format!("INCR k{key}")))));
+    };
+    write(0..500);
+    let node = NodeProcess::alone(&[]);
+    let import = Following::start(&format!("import redis://{} --node {}", masters[1].addr, node.addr()));
+    masters[0].wire().call("FLUSHALL", "+OK|");
+    write(0..1000);
+    import.end();
+    node.wire().call("DBSIZE", ":1000|");
+}
+
+#[test]
+fn commands_of_the_guide_work() {
+    let (Some(_), Some((peer, _))) = (programs::find("redis-cli"), peers().into_iter().next()) else { return };
+    let (old, cluster, dir) =
+        (Server::start(&peer, None, &AT_ONCE), ClusterProcess::start(2, &[]), TempDir::new().unwrap());
+    fill_with_every_type(&mut old.wire());
+    let blocks = include_str!("../../../docs/from-redis.md").split("```sh\n").skip(1);
+    let script: String = blocks.filter_map(|block| block.split("```").next()).collect();
+    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut shell = Command::new("timeout");
+    shell.args(["120", "bash", "-e"]).current_dir(&dir).env("PATH", path);
+    let output = programs::run(
+        shell.env("OLD", old.addr.to_string()).env("NEW", cluster.nodes[1].addr().to_string()),
+        script.as_bytes(),
+    );
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && text.matches("no difference").count() == 2, "{text}");
+    assert_same(cluster.nodes[0].addr(), old.addr);
+}

@@ -1,0 +1,232 @@
+//! Whole clusters that stop and start again.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    thread,
+};
+
+use rondache_test_kit::{
+    ports,
+    process::{ClusterProcess, NodeProcess},
+    wire::Wire,
+};
+
+use super::{fill, tool, until};
+
+const KEYS: u32 = 3000;
+
+fn filled(count: usize, arguments: &[&str]) -> ClusterProcess {
+    let cluster = ClusterProcess::start(count, arguments);
+    let mut wire = cluster.nodes[0].wire();
+    fill(&mut wire, 0..KEYS);
+    wire.call("SELECT 9|RPUSH jobs a b", "+OK|:2|");
+    cluster
+}
+
+/// Sends SIGTERM to these nodes at once, and waits for their end.
+fn stop(cluster: &mut ClusterProcess, nodes: &[usize]) {
+    nodes.iter().for_each(|at| cluster.nodes[*at].terminate());
+    for at in nodes {
+        assert!(cluster.nodes[*at].wait().success(), "{}", cluster.nodes[*at].log_tail());
+    }
+}
+
+/// Starts each node when the one before is ready, as an orchestrator does.
+fn start(cluster: &mut ClusterProcess, nodes: &[usize]) {
+    for at in nodes {
+        cluster.restart(*at);
+        cluster.nodes[*at].wait_ready();
+    }
+    cluster.wait_settled(nodes.len());
+}
+
+#[track_caller]
+fn assert_keys(node: &NodeProcess, count: u32) {
+    assert_eq!(node.wire().text("DBSIZE"), count.to_string(), "{}", node.log_tail());
+}
+
+#[test]
+fn single_node_uses_the_snapshot_of_its_stop_once_and_only_while_it_is_fresh() {
+    let mut cluster = filled(1, &[]);
+    stop(&mut cluster, &[0]);
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], KEYS);
+    cluster.nodes[0].kill();
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], 0);
+
+    fill(&mut cluster.nodes[0].wire(), 0..KEYS);
+    stop(&mut cluster, &[0]);
+    let node = &mut cluster.nodes[0];
+    node.start_again(&["--restore-max-age".to_owned(), "1ms".to_owned()]);
+    node.wait_ready();
+    assert!(node.log().contains("more than restore-max-age"), "{}", node.log_tail());
+    assert_keys(node, 0);
+}
+
+#[test]
+fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
+    let mut cluster = filled(3, &[]);
+    // The second time node 0 stays away, so its slots come from their replicas.
+    for (round, back) in [&[2, 0, 1][..], &[1, 2]].into_iter().enumerate() {
+        let (acknowledged, mut wire) = (AtomicU32::new(0), cluster.nodes[1].wire());
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let write = |at: u32| {
+                    if at.is_multiple_of(2) {
+                        format!("SET w{round}:{} v", at / 2)
+                    } else {
+                        format!("DEL w{round}:{}", at / 4)
+                    }
+                };
+                while wire.try_ask(&write(acknowledged.load(Relaxed))).is_ok_and(|reply| reply.starts_with(['+', ':']))
+                {
+                    acknowledged.fetch_add(1, Relaxed);
+                }
+            });
+            until("some writes", || acknowledged.load(Relaxed) > 200);
+            if round == 0 {
+                let (is_ok, output) = tool(&format!("stop --cluster --node {}", cluster.nodes[0].addr()));
+                assert!(is_ok && output.contains("3 nodes have stopped"), "{output}");
+            }
+            stop(&mut cluster, &[0, 1, 2]);
+        });
+        let seeds = format!("{},{}", cluster.nodes[1].addr(), cluster.nodes[2].addr());
+        let wait = if round == 0 { "1m" } else { "5s" };
+        for at in back {
+            cluster.nodes[*at].start_again(&["--join", &seeds, "--restore-wait", wait].map(str::to_owned));
+            cluster.nodes[*at].wait_ready();
+        }
+        cluster.wait_settled(back.len());
+        let (count, mut wire) = (acknowledged.into_inner(), cluster.nodes[2].wire());
+        // The write after the last acknowledged one may have run.
+        let deleted = (count - 2) / 4;
+        (0..=deleted).for_each(|key| wire.call(&format!("EXISTS w{round}:{key}"), ":0|"));
+        (deleted + 2..count / 2).for_each(|key| wire.call(&format!("EXISTS w{round}:{key}"), ":1|"));
+        (0..KEYS).for_each(|key| assert_eq!(wire.text(&format!("GET key:{key}")), format!("value:{key}")));
+        wire.call("SELECT 9|LLEN jobs", "+OK|:2|");
+    }
+}
+
+#[test]
+fn nodes_that_were_stopped_one_by_one_come_back_at_other_addresses_with_the_last_one_last() {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0]);
+    stop(&mut cluster, &[1]);
+    let addrs = [(); 2].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free())));
+    for (node, addr) in cluster.nodes.iter_mut().zip(addrs) {
+        node.start_again_at(addr, &["--join".to_owned(), addrs[0].to_string()]);
+        node.wait_ready();
+    }
+    cluster.wait_settled(2);
+    assert_keys(&cluster.nodes[0], KEYS);
+}
+
+/// Stops two nodes, lets node 0 alone delete a key, and kills it.
+fn with_an_outdated_snapshot() -> ClusterProcess {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0, 1]);
+    start_without_waiting(&mut cluster.nodes[0]);
+    cluster.nodes[0].wire().call("DEL key:1", ":1|");
+    cluster.nodes[0].kill();
+    cluster
+}
+
+fn start_without_waiting(node: &mut NodeProcess) {
+    node.start_again(&["--restore-wait".to_owned(), "0".to_owned()]);
+    node.wait_settled(1);
+}
+
+#[test]
+fn snapshot_is_not_used_if_another_node_has_served_since() {
+    let mut cluster = with_an_outdated_snapshot();
+    start(&mut cluster, &[1, 0]);
+    assert_keys(&cluster.nodes[1], 0);
+    assert!(cluster.nodes[1].log().contains("is not loaded"), "{}", cluster.nodes[1].log_tail());
+}
+
+#[test]
+fn restored_values_are_deleted_when_a_late_node_shows_that_they_are_outdated() {
+    let mut cluster = with_an_outdated_snapshot();
+    start_without_waiting(&mut cluster.nodes[1]);
+    assert_keys(&cluster.nodes[1], KEYS);
+    cluster.restart(0);
+    cluster.wait_settled(2);
+    let mut wire = cluster.nodes[0].wire();
+    until("the values are deleted", || wire.text("DBSIZE") == "0");
+    wire.call("SELECT 9|LLEN jobs", "+OK|:2|");
+}
+
+#[test]
+fn node_that_was_frozen_while_the_others_went_on_brings_no_old_key_back() {
+    let mut cluster = filled(3, &[]);
+    cluster.nodes[2].freeze();
+    cluster.nodes[0].wait_until("it is failed over", |node| node.log().contains("has taken over slots"));
+    until("the keys are deleted", || cluster.nodes[0].wire().text("FLUSHALL") == "OK");
+    stop(&mut cluster, &[0, 1]);
+    cluster.nodes[2].thaw();
+    stop(&mut cluster, &[2]);
+    start(&mut cluster, &[2, 0, 1]);
+    assert_keys(&cluster.nodes[0], 0);
+}
+
+#[test]
+fn stop_saves_all_writes_of_a_script_or_none() {
+    for (turns, timeout_s, wanted) in [("3e7", "60", "2"), ("1e15", "1", "0")] {
+        let mut cluster = ClusterProcess::start(1, &["--shutdown-timeout", timeout_s, "--busy-reply-threshold", "1"]);
+        let script = format!("redis.call('set', 'a', 1) for i = 1, {turns} do end redis.call('set', 'b', 1)");
+        let (mut client, mut other) = (cluster.nodes[0].wire(), cluster.nodes[0].wire());
+        thread::scope(|scope| {
+            scope.spawn(|| client.query(&["EVAL", &script, "0"]));
+            until("it runs", || other.text("GET a") != "Null");
+            stop(&mut cluster, &[0]);
+        });
+        start(&mut cluster, &[0]);
+        assert_eq!(cluster.nodes[0].wire().text("DBSIZE"), wanted);
+    }
+}
+
+#[test]
+fn single_node_keeps_the_snapshot_whose_keys_do_not_fit_and_does_not_start() {
+    let mut cluster = filled(1, &[]);
+    fill(&mut cluster.nodes[0].wire(), KEYS..200_000);
+    stop(&mut cluster, &[0]);
+    cluster.nodes[0].start_again(&["--maxmemory", "1mb", "--maxmemory-policy", "noeviction"].map(str::to_owned));
+    assert!(!cluster.nodes[0].wait().success(), "{}", cluster.nodes[0].log_tail());
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], 200_000);
+}
+
+#[test]
+fn node_that_finds_its_cluster_running_does_not_use_its_snapshot() {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0, 1]);
+    start_without_waiting(&mut cluster.nodes[0]);
+    cluster.nodes[0].wire().call("FLUSHALL|SET k v", "+OK|+OK|");
+    cluster.restart(1);
+    cluster.wait_settled(2);
+    assert_keys(&cluster.nodes[1], 1);
+}
+
+#[test]
+fn restored_value_under_a_rule_is_loaded_again_by_one_reader() {
+    let mut cluster = filled(1, &["--shield-rules", "page:"]);
+    let mut wire = cluster.nodes[0].wire();
+    wire.call("SET page:1 old EX 3600|SET page:lock mine NX EX 3600", "+OK|+OK|");
+    stop(&mut cluster, &[0]);
+    start(&mut cluster, &[0]);
+    let (mut first, mut second) = (cluster.nodes[0].wire(), Wire::connect(cluster.nodes[0].addr()));
+    until("it is due", || first.text("GET page:1") == "Null");
+    assert_eq!([second.text("GET page:1"), second.text("GET page:lock")], ["old", "mine"]);
+}
+
+#[test]
+fn crashed_cluster_takes_only_whole_databases_and_named_prefixes_from_its_snapshots() {
+    let mut cluster = filled(2, &["--save", "3600 1", "--restore-prefixes", "session:"]);
+    cluster.nodes[0].wire().call("MSET session:1 a session:2 b session:3 c|SAVE", "+OK|+OK|");
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    start(&mut cluster, &[0, 1]);
+    assert_keys(&cluster.nodes[0], 3);
+    cluster.nodes[1].wire().call("SELECT 9|LLEN jobs", "+OK|:2|");
+}

@@ -1,0 +1,216 @@
+//! The progress of a copy on standard error, and its summary on standard output. Without a terminal, progress is a line
+//! from time to time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write as _},
+    time::{Duration, Instant},
+};
+
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
+use rondache_store::rdb::file::shown;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Result, TransferError};
+
+/// The time between two lines of progress, if there is no terminal.
+const MENTION_EVERY: Duration = Duration::from_secs(5);
+/// The keys that the summary names for each reason.
+const EXAMPLES_MAX: usize = 3;
+const FOLLOWING: &str = "following";
+
+pub(super) struct Report {
+    bar: ProgressBar,
+    began: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    step: &'static str,
+    /// Whether the bar counts bytes of a file, and not keys.
+    counts_bytes: bool,
+    mentioned: Option<Instant>,
+    last_note: String,
+    copied: u64,
+    expired: u64,
+    existing: u64,
+    writes: u64,
+    compared: Option<u64>,
+    libraries: BTreeSet<u64>,
+    left_out: BTreeMap<String, Keys>,
+    different: BTreeMap<String, Keys>,
+    /// The number of sources, and the lag in bytes of each that is being followed.
+    sources: usize,
+    lags: BTreeMap<String, u64>,
+}
+
+/// The hashes of some keys, which may be reported again and again, and the names of the first.
+#[derive(Default)]
+struct Keys(BTreeSet<u64>, Vec<String>);
+
+fn add(reasons: &mut BTreeMap<String, Keys>, reason: &str, key: &[u8]) {
+    let Keys(hashes, examples) = reasons.entry(reason.to_owned()).or_default();
+    if hashes.insert(xxh3_64(key)) && examples.len() < EXAMPLES_MAX {
+        examples.push(shown(key));
+    }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
+}
+
+impl Report {
+    pub(super) fn new() -> Self {
+        Self { bar: ProgressBar::no_length(), began: Instant::now(), state: Mutex::default() }
+    }
+
+    pub(super) fn expect_sources(&self, count: usize) {
+        self.state.lock().sources = count;
+    }
+
+    /// Adds keys to a step. The sources of a cluster share the bar.
+    pub(super) fn begin(&self, step: &'static str, keys: u64) {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.step, step) != step {
+            self.bar.reset();
+            self.bar.set_length(0);
+            self.bar.set_message(step);
+            self.bar.set_style(style("{msg} {wide_bar} {percent} %, {eta} left"));
+        }
+        self.bar.inc_length(keys);
+    }
+
+    /// Begins a step that reads a file.
+    pub(super) fn reading<R: Read>(&self, step: &'static str, len: u64, file: R) -> impl Read + use<R> {
+        self.begin(step, len);
+        self.state.lock().counts_bytes = true;
+        self.bar.wrap_read(file)
+    }
+
+    fn advance(&self, state: &mut State, keys: u64) {
+        self.bar.inc(if state.counts_bytes { 0 } else { keys });
+        let message = (state.step == FOLLOWING).then(|| {
+            let lag = HumanBytes(state.lags.values().sum());
+            format!("{FOLLOWING}: {} writes, {lag} behind", HumanCount(state.writes))
+        });
+        if self.bar.is_hidden() && state.mentioned.unwrap_or(self.began).elapsed() >= MENTION_EVERY {
+            state.mentioned = Some(Instant::now());
+            let percent = (self.bar.position() * 100 / self.bar.length().unwrap_or(0).max(1)).min(100);
+            let left = || format!("{}: {percent} %, {} left", state.step, HumanDuration(self.bar.eta()));
+            self.say(&message.clone().unwrap_or_else(left));
+        }
+        message.into_iter().for_each(|message| self.bar.set_message(message));
+    }
+
+    fn say(&self, line: &str) {
+        // If the output is closed, the copy goes on.
+        let _ = self.bar.suspend(|| writeln!(io::stderr(), "{line}"));
+    }
+
+    /// Prints a line, unless it is the same as the last.
+    pub(super) fn note(&self, line: &str) {
+        if std::mem::replace(&mut self.state.lock().last_note, line.to_owned()) != line {
+            self.say(line);
+        }
+    }
+
+    pub(super) fn begin_following(&self, source: &str) {
+        let mut state = self.state.lock();
+        state.lags.insert(source.to_owned(), 0);
+        state.last_note.clear();
+        if state.lags.len() >= state.sources && std::mem::replace(&mut state.step, FOLLOWING) != FOLLOWING {
+            self.bar.set_style(style("{msg}"));
+            self.say("All keys are copied, and writes follow. To switch: stop the writers, and press Ctrl-C or send SIGTERM.");
+        }
+    }
+
+    pub(super) fn set_lag(&self, source: &str, bytes: u64) {
+        self.state.lock().lags.insert(source.to_owned(), bytes);
+    }
+
+    pub(super) fn count_writes(&self, writes: u64) {
+        let state = &mut *self.state.lock();
+        state.writes += writes;
+        self.advance(state, 0);
+    }
+
+    /// `copied` of `handled` keys were written.
+    pub(super) fn count_copied(&self, copied: u64, handled: u64) {
+        let state = &mut *self.state.lock();
+        state.copied += copied;
+        self.advance(state, handled);
+    }
+
+    /// Takes back keys that are copied again.
+    pub(super) fn uncount_copied(&self, keys: u64) {
+        self.state.lock().copied -= keys;
+    }
+
+    pub(super) fn count_compared(&self, keys: u64) {
+        let state = &mut *self.state.lock();
+        *state.compared.get_or_insert(0) += keys;
+        self.advance(state, keys);
+    }
+
+    pub(super) fn count_expired(&self) {
+        self.state.lock().expired += 1;
+    }
+
+    pub(super) fn count_existing(&self) {
+        self.state.lock().existing += 1;
+    }
+
+    pub(super) fn count_library(&self, text: &[u8]) {
+        self.state.lock().libraries.insert(xxh3_64(text));
+    }
+
+    /// `reason` follows "because".
+    pub(super) fn leave_out(&self, reason: &str, key: &[u8]) {
+        add(&mut self.state.lock().left_out, reason, key);
+    }
+
+    pub(super) fn differs(&self, how: &str, key: &[u8]) {
+        add(&mut self.state.lock().different, how, key);
+    }
+
+    /// Prints the summary. A copy that has left out keys, or differs, has failed.
+    pub(super) fn finish(&self, copied: Result<()>) -> Result<()> {
+        self.bar.finish_and_clear();
+        let state = self.state.lock();
+        if copied.is_err() && state.copied == 0 {
+            return copied;
+        }
+        let (keys, libraries, seconds) =
+            (HumanCount(state.copied), state.libraries.len(), self.began.elapsed().as_secs_f32());
+        let mut lines = vec![format!("Copied: {keys} keys and {libraries} libraries of functions, in {seconds:.1} s")];
+        let counts = [
+            (state.writes, "Followed", "writes"),
+            (state.expired, "Not copied", "keys, because they had expired"),
+            (state.existing, "Not copied", "keys, because the destination has them already; --replace replaces them"),
+        ];
+        let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
+        lines.extend(counts.map(|(count, head, what)| format!("{head}: {} {what}", HumanCount(count))));
+        for (head, reasons) in [("Not copied", &state.left_out), ("Different", &state.different)] {
+            lines.extend(reasons.iter().map(|(reason, Keys(hashes, examples))| {
+                format!(
+                    "{head}: {} keys, because {reason} (such as {})",
+                    HumanCount(hashes.len() as u64),
+                    examples.join(", ")
+                )
+            }));
+        }
+        if let Some(keys) = state.compared.filter(|_| state.different.is_empty() && copied.is_ok()) {
+            lines.push(format!("Verified: {} keys, no difference", HumanCount(keys)));
+        }
+        // The exit code says the same.
+        let _ = writeln!(io::stdout(), "{}", lines.join("\n"));
+        copied?;
+        match (state.left_out.is_empty(), state.different.is_empty()) {
+            (true, true) => Ok(()),
+            (false, _) => Err(TransferError::Other("some keys could not be copied".to_owned())),
+            (_, false) => Err(TransferError::Other("the copy differs from its source".to_owned())),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The stop of a whole cluster: all members leave, and none can take the slots.
+//!
+//! ```text
+//! handoffs have ended ── Ready ──► all are ready: the coordinator ends, and the slots are parked
+//! replicas have all effects ── Parked, with the positions ──► all are parked: the node ends, and saves its slots
+//! ```
+//! A node saves only if every live member has parked. Otherwise one of them could go on, and outdate the snapshot.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::{
+    member::Standing,
+    storage::{Data, Order, Storage},
+};
+use rondache_protocol::{
+    bus::{identity::Identity, replicate::SlotPosition},
+    slot::SLOTS,
+};
+
+use super::coordination::Coordination;
+use crate::{
+    cluster::restart::{RestartMessage, Run},
+    node::snapshots::{Parting, Stopped},
+    system::clock,
+};
+
+/// How long a node waits for the others in each step.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The time between two sendings of a message.
+const REPEAT: Duration = Duration::from_millis(500);
+/// Time for the last message to leave.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The state of a stop.
+#[derive(Debug, Default)]
+pub(super) struct Stop {
+    /// This node's step, and when it began.
+    step: Option<(Step, Instant)>,
+    sent: Option<Instant>,
+    /// Whether the node was cut off when it parked. Later the members that have ended count no more.
+    is_cut_off: bool,
+    /// If it had no quorum then: the members whose processes had ended. They may have served without it before.
+    ended: Option<Vec<Run>>,
+    /// The members that are ready, and whether each has parked.
+    heard: BTreeMap<Identity, (Option<Run>, bool)>,
+    /// The last positions of their slots.
+    positions: BTreeMap<u16, SlotPosition>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Settling,
+    Ready,
+    Draining,
+    Parked,
+}
+
+impl Stop {
+    /// Whether the node has stopped serving. Its coordinator gets no further input then.
+    pub(super) fn is_final(&self) -> bool {
+        self.step.is_some_and(|(step, _)| step >= Step::Draining)
+    }
+
+    /// A member that can take slots has appeared.
+    pub(super) fn call_off(&mut self) {
+        self.step = None;
+    }
+}
+
+impl Coordination {
+    /// `positions`: `None` if the member is only ready.
+    pub(super) fn on_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
+        let run = self.view.get(&from).and_then(|member| Run::of(&member.info));
+        self.stop.heard.entry(from).or_insert((run, false)).1 |= positions.is_some();
+        for (slot, at) in positions.into_iter().flatten().filter(|(slot, _)| *slot < SLOTS) {
+            let known = self.stop.positions.entry(slot).or_insert(at);
+            *known = if at.epoch > known.epoch { at } else { *known };
+        }
+    }
+
+    /// Does the next step. Returns whether the node may end.
+    pub(super) fn tick_stop(&mut self) -> bool {
+        let (me, now) = (self.node.cluster.identity, Instant::now());
+        let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
+        let others = || self.view.live().map(|member| member.info.identity).filter(|node| *node != me);
+        let have_parked = others().all(|node| self.stop.heard.get(&node).is_some_and(|(_, is_parked)| *is_parked));
+        let (is_done, next) = match step {
+            Step::Settling => (!self.coordinator.is_handing_off(), Some(Step::Ready)),
+            Step::Ready => (others().all(|node| self.stop.heard.contains_key(&node)), Some(Step::Draining)),
+            Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
+            Step::Parked => (have_parked && began.elapsed() >= PAUSE, None),
+        };
+        if self.stop.sent.is_none_or(|at| at.elapsed() >= REPEAT) && self.send_step(step) {
+            self.stop.sent = Some(now);
+        }
+        // The others may need their patience for each step.
+        if !is_done && began.elapsed() < PATIENCE * if step == Step::Parked { 3 } else { 1 } {
+            return false;
+        }
+        let Some(next) = next else {
+            self.end_stop(have_parked);
+            return true;
+        };
+        (self.stop.step, self.stop.sent) = (Some((next, now)), None);
+        if next == Step::Draining {
+            tracing::info!("all members are stopping, so this node serves no more");
+            self.stop.is_cut_off = self.is_cut_off();
+            let ended = self.view.standings().filter(|(_, standing)| *standing == Standing::Ended);
+            self.stop.ended =
+                (!self.view.has_quorum()).then(|| ended.filter_map(|(member, _)| Run::of(&member.info)).collect());
+            (0..SLOTS).for_each(|slot| self.storage.order(slot, Order::Park));
+        }
+        false
+    }
+
+    /// Returns `false` if the message cannot be made yet, because a shard is locked.
+    fn send_step(&self, step: Step) -> bool {
+        match step {
+            Step::Settling => {}
+            Step::Ready | Step::Draining => self.broadcast(RestartMessage::Ready),
+            Step::Parked => {
+                let held: Option<Vec<_>> = (0..SLOTS).map(|slot| Some((slot, self.storage.held(slot)?))).collect();
+                let Some(held) = held else { return false };
+                let is_own = |slot, data| data == Data::Own && !self.coordinator.is_disputed(slot);
+                let own = held.into_iter().filter(|(slot, held)| is_own(*slot, held.data));
+                self.broadcast(RestartMessage::Parked(own.map(|(slot, held)| (slot, held.at)).collect()));
+            }
+        }
+        true
+    }
+
+    fn end_stop(&mut self, have_parked: bool) {
+        if !have_parked || self.stop.is_cut_off {
+            return tracing::warn!(
+                "this node saves no snapshot, because another member may still be serving its slots"
+            );
+        }
+        self.node.cluster.routing.close();
+        let me = self.view.get(&self.node.cluster.identity).and_then(|me| Run::of(&me.info));
+        let Stop { heard, ended, positions, .. } = &self.stop;
+        let runs =
+            |parked: bool| heard.values().filter_map(move |(run, is_parked)| run.filter(|_| *is_parked == parked));
+        let stopped = Stopped {
+            members: runs(true).chain(me).collect(),
+            absent: runs(false).chain(ended.iter().flatten().copied()).collect(),
+            is_minority: ended.is_some(),
+            positions: positions.clone(),
+        };
+        self.node.snapshots.state.lock().parting = Some(Parting::Stopped(stopped));
+    }
+}

@@ -1,0 +1,233 @@
+//! The files in `dir` that outlast a run, and which of them a start uses.
+//!
+//! | file | written | used |
+//! |---|---|---|
+//! | `dump.rdb` | by SAVE, BGSAVE and `save` | at every start of a node that is alone; in a cluster only in part |
+//! | `rondache-PORT.rdb` | at a planned stop | once |
+//! | `rondache-PORT.run` | before the node serves, and when it has left | to detect outdated snapshots |
+
+use std::{
+    fs::{self, File},
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rondache_protocol::bus::identity::ClusterId;
+use serde::{Deserialize, Serialize};
+
+use super::loading::{self, LoadError};
+use crate::{
+    acl::file::replace,
+    cluster::{
+        restart::{Header, Offer, Run},
+        saved::{self, SavedAt, SavedMember},
+    },
+    config::settings::Settings,
+    system::clock,
+};
+
+/// The extensions of the files that are named after the bus port. The one that names the cluster is last.
+const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
+
+/// The content of the `.run` file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LastRun {
+    pub(crate) cluster: ClusterId,
+    pub(crate) run: Run,
+    /// See [`Offer::was_cut_off`].
+    pub(crate) is_cut_off: bool,
+    /// When it ended in a planned way (Unix time in ms), and the members that stayed.
+    pub(crate) ended: Option<(u64, Vec<Run>)>,
+}
+
+impl LastRun {
+    fn read(path: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+
+    /// Writes the file, if the node has one. Logs an error.
+    pub(crate) fn write(&self, settings: &Settings) {
+        let Some(path) = own_path(settings, "run") else { return };
+        let text = serde_json::to_string(self).map_err(io::Error::from);
+        if let Err(error) = text.and_then(|text| replace(&path.to_string_lossy(), &text)) {
+            tracing::warn!("cannot write {}: {error}; a restart of all nodes may use outdated keys", path.display());
+        }
+    }
+}
+
+/// The snapshot of SAVE and `save`.
+pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
+    Path::new(&settings.dir).join(&settings.snapshots.file_name)
+}
+
+/// A file that is named after the bus port. `None`: the node has no `dir` of its own.
+fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
+    let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
+    let has_dir = settings.cluster.is_saved && settings.cluster.configured.contains(&"dir");
+    has_dir.then(|| Path::new(&settings.dir).join(saved::file_name(port).with_extension(extension)))
+}
+
+/// The snapshot of a planned stop. `None`: the node writes none.
+pub(crate) fn stop_path(settings: &Settings) -> Option<PathBuf> {
+    let is_refused = settings.snapshots.points.is_empty() && settings.cluster.configured.contains(&"save");
+    own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
+}
+
+/// Makes a change of a file's directory durable.
+pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
+    File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Takes over the files of a node that has ended in this `dir` with another port, if it was the only one there.
+pub(crate) fn adopt(settings: &Settings) -> io::Result<()> {
+    let Some(own) = own_path(settings, "cluster").filter(|own| !own.exists()) else { return Ok(()) };
+    let paths = fs::read_dir(&settings.dir)?.filter_map(|entry| Some(entry.ok()?.path()));
+    let found: Vec<PathBuf> = paths.filter(|path| path.extension().is_some_and(|end| end == "cluster")).collect();
+    let [other] = &found[..] else { return Ok(()) };
+    if LastRun::read(&other.with_extension("run")).is_some_and(|last| last.ended.is_some()) {
+        tracing::info!("this node takes the place of the one that has written {}", other.display());
+        for extension in EXTENSIONS.into_iter().filter(|extension| other.with_extension(extension).exists()) {
+            fs::rename(other.with_extension(extension), own.with_extension(extension))?;
+        }
+    }
+    Ok(())
+}
+
+/// The keys of a snapshot that are loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// All, and its functions, as Redis does. If that fails, the node ends.
+    Alone,
+    /// Those of the slots that this node claims. The file is deleted before they are served.
+    Once,
+    /// Of those only the keys of whole databases and of `restore-prefixes`, because others may have been deleted since.
+    InPart,
+}
+
+/// A snapshot that a start may use.
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) path: PathBuf,
+    pub(crate) usage: Usage,
+    pub(crate) header: Option<Header>,
+}
+
+/// What a node finds in its `dir` at its start.
+#[derive(Debug, Default)]
+pub(crate) struct Remains {
+    /// Whether it has neither seeds nor former members.
+    pub(crate) is_alone: bool,
+    /// The cluster to which the files belong.
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) offer: Offer,
+    pub(crate) snapshot: Option<Found>,
+    /// Why snapshots cannot be used.
+    pub(crate) refusals: Vec<String>,
+}
+
+impl Remains {
+    /// Reads the headers of the files.
+    ///
+    /// # Errors
+    /// The node is alone, and cannot use its `dump.rdb`. It must not start then, because it would replace the file.
+    pub(crate) fn find(settings: &Settings, saved: Option<&mut SavedAt>) -> Result<Self, String> {
+        let before = saved.and_then(|saved| saved.before.as_mut());
+        let is_alone =
+            settings.cluster.join.is_empty() && before.as_ref().is_none_or(|before| before.members.is_empty());
+        let mut remains = Self { is_alone, cluster: before.as_ref().map(|before| before.facts.id), ..Self::default() };
+        if !settings.cluster.is_saved {
+            return Ok(remains);
+        }
+        let last = own_path(settings, "run").and_then(|path| LastRun::read(&path));
+        if let Some(LastRun { run, is_cut_off, ended, .. }) = last.filter(|last| Some(last.cluster) == remains.cluster)
+        {
+            (remains.offer.served, remains.offer.was_cut_off) = (Some(run), is_cut_off);
+            let (at_ms, stayed) = ended.unwrap_or_default();
+            // The members of a stop were leaving, too. But they are expected back, and count for the quorum.
+            for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
+                info.is_leaving &= Run::of(info).is_none_or(|run| !stayed.contains(&run));
+            }
+            remains.offer.stayed = if is_fresh(settings, at_ms) { stayed } else { Vec::new() };
+        }
+        let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+        let (dump, stop) = (dump_path(settings), own_path(settings, "rdb"));
+        let mut stop = stop.filter(|stop| stop.exists());
+        if let Some(stop) = stop.take_if(|stop| is_alone && modified(stop) < modified(&dump)) {
+            remains.refusals.push(format!("{} is not loaded: {} is newer", stop.display(), dump.display()));
+        }
+        if let Some(stop) = stop.as_ref().filter(|_| is_alone && dump.exists()) {
+            tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
+        }
+        let found = match &stop {
+            Some(stop) => remains.check_stop(settings, stop),
+            None if !dump.exists() => return Ok(remains),
+            None if is_alone => {
+                Ok(check_dump(&dump).map_err(|reason| format!("cannot load {}: {reason}", dump.display()))?)
+            }
+            None => remains.check_periodic(settings, &dump),
+        };
+        match found {
+            Ok(found) => (remains.offer.snapshot, remains.snapshot) = (found.header.clone(), Some(found)),
+            Err(reason) => remains.refusals.push(format!("{} is not loaded: {reason}", stop.unwrap_or(dump).display())),
+        }
+        Ok(remains)
+    }
+
+    fn own_header(&self, path: &Path) -> Result<Header, String> {
+        match loading::read_header(path).map_err(|error| error.to_string())? {
+            Some(header) if Some(header.cluster) == self.cluster => Ok(header),
+            Some(header) => Err(format!("it belongs to another cluster ({})", header.cluster)),
+            None => Err("this node is a member of a cluster, and has not written it as one".to_owned()),
+        }
+    }
+
+    fn check_stop(&self, settings: &Settings, path: &Path) -> Result<Found, String> {
+        let header = self.own_header(path)?;
+        if is_fresh(settings, header.saved_ms) {
+            return Ok(Found { path: path.to_owned(), usage: Usage::Once, header: Some(header) });
+        }
+        let age = Duration::from_secs(clock::unix_ms().saturating_sub(header.saved_ms) / 1000);
+        self.check_periodic(settings, path)
+            .map_err(|_| format!("it is {age:?} old, which is more than restore-max-age"))
+    }
+
+    fn check_periodic(&self, settings: &Settings, path: &Path) -> Result<Found, String> {
+        let header = Header { is_of_stop: false, ..self.own_header(path)? };
+        if settings.snapshots.points.is_empty() || self.is_alone {
+            return Err("a member of a cluster loads it only if 'save' is set".to_owned());
+        }
+        Ok(Found { path: path.to_owned(), usage: Usage::InPart, header: Some(header) })
+    }
+}
+
+fn is_fresh(settings: &Settings, saved_ms: u64) -> bool {
+    clock::unix_ms().abs_diff(saved_ms) < settings.snapshots.restore_age_ms_max
+}
+
+fn check_dump(path: &Path) -> Result<Found, String> {
+    match loading::read_header(path).map_err(|error: LoadError| error.to_string())? {
+        None => Ok(Found { path: path.to_owned(), usage: Usage::Alone, header: None }),
+        Some(header) => Err(format!(
+            "it has only a member's share of the cluster {}; move it away, and use 'rondache import' for its keys",
+            header.cluster
+        )),
+    }
+}
+
+/// Deletes the snapshot of the last stop, so that no later start uses it.
+pub(crate) fn remove_stop(settings: &Settings) -> io::Result<()> {
+    let Some(path) = own_path(settings, "rdb").filter(|path| path.exists()) else { return Ok(()) };
+    fs::remove_file(&path)?;
+    sync_folder(&path)
+}
+
+/// Moves a snapshot of a stop out of the way that could not be used. It replaces an earlier such file.
+pub(crate) fn set_stop_aside(settings: &Settings) {
+    let Some(path) = own_path(settings, "rdb") else { return };
+    let aside = path.with_extension("unused.rdb");
+    if fs::rename(&path, &aside).is_ok() {
+        tracing::info!("{} is kept as {}", path.display(), aside.display());
+    }
+}

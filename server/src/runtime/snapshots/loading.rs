@@ -1,0 +1,263 @@
+//! Loads a snapshot into slots that this node does not serve yet.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::slot::SLOTS;
+use rondache_store::{
+    DATABASES, SHARDS,
+    entry::Marks,
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
+    observer::NoObserver,
+    rdb::{
+        Restored,
+        file::{self, FileError, Record, shown},
+    },
+    replicate::Role,
+    snapshot::{MARKS_FIELD, marks_of},
+    types::limits::EncodingLimits,
+};
+
+use super::{
+    HEADER_FIELD,
+    files::{self, Found, Usage},
+};
+use crate::{
+    cluster::{
+        catalog::Kind,
+        problems,
+        restart::{Header, SlotBits},
+    },
+    command::scripting::run::load_libraries,
+    config::{settings::Settings, sizes::human_size},
+    node::Node,
+    system::clock,
+};
+
+/// The time between two lines of progress in the log.
+const MENTION_EVERY: Duration = Duration::from_secs(2);
+/// The memory is measured after this many keys.
+const KEYS_PER_CHECK: u64 = 64;
+/// A table needs about this many bytes for a key, and a file at least as many. So a wrong count cannot use up the memory.
+const BYTES_PER_KEY_MIN: u64 = 8;
+/// The life of a protected value without a TTL. Only a value with a deadline can be due.
+const DUE_LIFE_MS: u64 = 3_600_000;
+
+/// Why a snapshot cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("the key {key} has the type '{name}' of a module; 'rondache import' takes the other keys")]
+    Module { key: String, name: String },
+    #[error(
+        "the key {key} is in database {db}, and there are only {DATABASES}; 'rondache import' takes the other keys"
+    )]
+    Database { key: String, db: usize },
+    #[error("a library of functions cannot be loaded: {0}")]
+    Library(String),
+    #[error("it needs more memory than maxmemory, which was reached at the key {0}, and maxmemory-policy keeps keys")]
+    Memory(String),
+    /// The rest of the file is not needed.
+    #[error("the node is shutting down")]
+    Ended,
+}
+
+/// The header of a member's snapshot. `None`: a node that was alone has written the file, or another program.
+pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
+    let mut header = None;
+    let read = file::read(&mut File::open(path)?, &EncodingLimits::default(), |record| match record {
+        Record::Aux { name, value } if name == HEADER_FIELD.as_bytes() => {
+            header = Some(serde_json::from_slice(value).map_err(io::Error::from)?);
+            Err(LoadError::Ended)
+        }
+        Record::Aux { .. } => Ok(()),
+        _ => Err(LoadError::Ended),
+    });
+    match read {
+        Ok(_) | Err(LoadError::Ended) => Ok(header),
+        Err(error) => Err(error),
+    }
+}
+
+/// Loads the keys of some slots. Skips a slot as soon as this node has any role in it. After an error the caller must drop
+/// the keys that were loaded.
+pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), LoadError> {
+    let (settings, path, began) = (node.settings.load(), found.path.display(), Instant::now());
+    let file = File::open(&found.path)?;
+    let (len, modified) = file.metadata().and_then(|file| Ok((file.len(), file.modified()?)))?;
+    let age_s = modified.elapsed().unwrap_or_default().as_secs();
+    tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
+    node.snapshots.bytes_total.store(len, Relaxed);
+    let circumstances = Circumstances { role: ExpiryRole::Replica, ..Circumstances::at(clock::unix_ms()) };
+    let options = Options { access_policy: settings.access_policy(), ..Options::default() };
+    let ks = Keyspace::with_options(&node.store, &NoObserver, circumstances, options);
+    let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
+    let mut loader =
+        Loader { node, settings: &settings, ks, found, slots, marks: Marks::empty(), room, counts: Counts::default() };
+    let mut source = Source { file, node, path: &found.path, mentioned: began };
+    file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
+    (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
+    let Counts { loaded, expired, left_out, libraries } = loader.counts;
+    for text in &libraries {
+        let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;
+        names.into_iter().for_each(|name| node.cluster.catalog.note_code((Kind::Library, name), Some(text)));
+    }
+    if left_out > 0 {
+        node.cluster.problems.raise(
+            problems::RECENT,
+            format!("{left_out} keys of {path} were left out, because maxmemory was reached"),
+            "raise maxmemory, or start more nodes",
+        );
+        if keeps_keys(&settings) {
+            files::set_stop_aside(&settings);
+        }
+    }
+    let state = &mut *node.snapshots.state.lock();
+    (state.loaded_keys, state.expired_keys) = (loaded, expired);
+    tracing::info!(keys = loaded, expired, took_ms = began.elapsed().as_millis() as u64, "{path} is loaded");
+    Ok(())
+}
+
+fn keeps_keys(settings: &Settings) -> bool {
+    !settings.maxmemory_policy.name().starts_with("allkeys")
+}
+
+/// The file. It reports the progress.
+struct Source<'a> {
+    file: File,
+    node: &'a Node,
+    path: &'a Path,
+    mentioned: Instant,
+}
+
+impl Read for Source<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.node.shutdown.is_cancelled() {
+            return Err(io::Error::other(LoadError::Ended));
+        }
+        let (len, snapshots) = (self.file.read(buf)?, &self.node.snapshots);
+        let loaded = snapshots.bytes_loaded.fetch_add(len as u64, Relaxed);
+        if self.mentioned.elapsed() >= MENTION_EVERY {
+            self.mentioned = Instant::now();
+            let percent = loaded * 100 / snapshots.bytes_total.load(Relaxed).max(1);
+            tracing::info!("loading {}: {percent} %", self.path.display());
+        }
+        Ok(len)
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    loaded: u64,
+    expired: u64,
+    /// Keys for which there was no memory.
+    left_out: u64,
+    /// They are loaded last, when the checksum has proved right.
+    libraries: Vec<Vec<u8>>,
+}
+
+struct Loader<'a> {
+    node: &'a Node,
+    settings: &'a Settings,
+    ks: Keyspace<'a>,
+    found: &'a Found,
+    slots: &'a SlotBits,
+    /// Those of the next key.
+    marks: Marks,
+    /// The bytes that may still be reserved for tables.
+    room: u64,
+    counts: Counts,
+}
+
+impl Loader<'_> {
+    fn take(&mut self, record: Record<'_>) -> Result<(), LoadError> {
+        match record {
+            Record::Key { db, key, .. } if db >= DATABASES => return Err(LoadError::Database { key: shown(key), db }),
+            Record::Key { db, key, deadline_ms, value } => return self.put(db, key, deadline_ms, value),
+            Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = marks_of(value),
+            Record::Size { db, keys } if db < DATABASES && self.found.usage != Usage::InPart => self.reserve(db, keys),
+            // A member gets its functions from the catalog.
+            Record::Library(text) if self.found.usage == Usage::Alone => self.counts.libraries.push(text.to_vec()),
+            Record::Module { name, key: Some(key) } => return Err(LoadError::Module { key: shown(key), name }),
+            Record::Module { name, key: None } => {
+                tracing::warn!("{}: the module's data of the type '{name}' is left out", self.found.path.display());
+            }
+            Record::Aux { .. } | Record::Size { .. } | Record::Library(_) => {}
+        }
+        Ok(())
+    }
+
+    fn reserve(&mut self, db: usize, keys: usize) {
+        let keys = (keys as u64).min(self.room / BYTES_PER_KEY_MIN);
+        self.room -= keys * BYTES_PER_KEY_MIN;
+        let held = self.found.header.as_ref().map_or(SLOTS.into(), |header| header.held.iter().count().max(1));
+        for shard in 0..SHARDS {
+            let slots = (shard as u16..SLOTS).step_by(SHARDS).filter(|slot| self.slots.contains(*slot)).count();
+            if let len @ 1.. = keys as usize * slots / held {
+                self.node.store.lock(shard).reserve(db, len);
+            }
+        }
+    }
+
+    fn put(&mut self, db: usize, name: &[u8], deadline_ms: Option<u64>, value: Restored<'_>) -> Result<(), LoadError> {
+        let (mut marks, now_ms) = (std::mem::replace(&mut self.marks, Marks::empty()), self.ks.now_ms());
+        self.ks.select(db);
+        let key = self.ks.key(name);
+        let is_named =
+            || self.settings.snapshots.restore_prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
+        let is_wanted = self.found.usage != Usage::InPart || self.ks.database().whole_slot().is_some() || is_named();
+        if !self.slots.contains(key.slot) || !is_wanted {
+            return Ok(());
+        }
+        if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+            self.counts.expired += 1;
+            return Ok(());
+        }
+        if self.counts.left_out > 0 || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK) && !self.has_room(name)? {
+            self.counts.left_out += 1;
+            return Ok(());
+        }
+        let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
+        // Applications could not delete values while the cache was away. So the first reader loads a protected one again.
+        let may_be_due = matches!(value, Restored::String(_)) && !marks.contains(Marks::NEVER_DUE);
+        if may_be_due && self.settings.shield.protecting(name).is_some() {
+            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + DUE_LIFE_MS)));
+        }
+        self.ks.hold_one(key.shard());
+        if self.ks.shard_mut(key.shard()).role(key.slot) == Role::Nothing {
+            self.ks.put_restored(&key, value, ttl);
+            if !marks.is_empty() {
+                self.ks.mark(&key, marks);
+            }
+            self.counts.loaded += 1;
+        }
+        self.ks.release();
+        Ok(())
+    }
+
+    /// A node that was full must be able to load its own snapshot, so the limit has a margin.
+    fn has_room(&self, key: &[u8]) -> Result<bool, LoadError> {
+        let memory = &self.node.memory;
+        if !memory.is_limited() {
+            return Ok(true);
+        }
+        memory.publish();
+        while self.node.store.age_newcomers() {}
+        match !keeps_keys(self.settings) {
+            true => Ok(!memory.exceeds_limit_by(64)),
+            false if !memory.exceeds_limit_by(8) => Ok(true),
+            false if self.found.usage == Usage::Alone || !self.node.cluster.routing.is_clustered() => {
+                Err(LoadError::Memory(shown(key)))
+            }
+            false => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Snapshots: the keys in RDB files.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`files`] | the files in `dir`, and which of them a start uses |
+//! | [`saving`] | writes a snapshot: on request, by `save`, and at the end of the node |
+//! | [`loading`] | reads one |
+//!
+//! [`restart`](crate::cluster::restart) decides which node of a cluster loads which slots.
+
+pub(crate) mod files;
+pub(crate) mod loading;
+pub(crate) mod saving;
+
+/// The auxiliary field with the [`Header`](crate::cluster::restart::Header) of a member's snapshot, as JSON.
+const HEADER_FIELD: &str = "rondache";

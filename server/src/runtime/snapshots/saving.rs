@@ -1,0 +1,228 @@
+//! Writes snapshots. Each goes to a temporary file, which is synced and then renamed. So the last good one stays until
+//! the next is complete.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::bus::identity::ClusterId;
+use rondache_store::{
+    rdb::{
+        Format,
+        file::{Records, Writer},
+    },
+    replicate::Role,
+};
+
+use super::{
+    HEADER_FIELD,
+    files::{self, LastRun},
+};
+use crate::{
+    cluster::{
+        problems,
+        restart::{Header, SlotBits},
+    },
+    config::settings::Settings,
+    node::{
+        Node,
+        snapshots::{Parting, Stopped},
+    },
+    request::REDIS_VERSION,
+    system::clock,
+};
+
+/// How often the save points are checked.
+const TICK: Duration = Duration::from_secs(1);
+/// After a failure a save point waits this long, as in Redis.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// A save point begins a save only after this many times the duration of the last one, so that the disk is mostly idle.
+const REST_FACTOR: u32 = 4;
+/// The bytes that are written at once.
+const WRITE_LEN: usize = 128 * 1024;
+/// The file is synced after this many bytes. Dirty pages count against a container's memory limit.
+const SYNC_LEN: usize = 32 * 1024 * 1024;
+/// The time between two lines of progress in the log.
+const MENTION_EVERY: Duration = Duration::from_secs(5);
+
+/// Saves when a command has asked for it, or a save point is reached. Runs until the node shuts down.
+pub(crate) async fn run(node: Arc<Node>) {
+    // A run that was killed may have left it.
+    let _ = fs::remove_file(temporary_path(&node.settings.load()));
+    loop {
+        if begins_now(&node) {
+            let node = node.clone();
+            // A panic has been logged.
+            let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
+        }
+        let _ = tokio::time::timeout(TICK, node.snapshots.is_wanted.notified()).await;
+    }
+}
+
+fn begins_now(node: &Node) -> bool {
+    let (settings, changes, state) = (node.settings.load(), node.changes(), node.snapshots.state.lock());
+    let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
+    let is_reached =
+        |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
+    let rest = if state.failure.is_some() { RETRY_AFTER } else { state.took.unwrap_or_default() * REST_FACTOR };
+    let is_due = settings.snapshots.points.iter().any(is_reached) && state.began.is_none_or(|at| at.elapsed() >= rest);
+    if let Some(failure) = &state.failure {
+        let remedy = "the last good snapshot is unchanged; make room in 'dir', and try BGSAVE";
+        node.cluster.problems.raise(problems::PRESENT, failure.clone(), remedy);
+    }
+    (state.wanted > state.begun || is_due) && node.check_may_save().is_ok()
+}
+
+/// Writes `dump.rdb`. A member writes the slots that it owns.
+fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
+    let (snapshots, changes, began) = (&node.snapshots, node.changes(), Instant::now());
+    let _alone = snapshots.saving.lock();
+    {
+        let state = &mut *snapshots.state.lock();
+        (state.begun, state.began) = (state.begun + 1, Some(began));
+    }
+    let member = node.cluster.control.membership().filter(|_| node.cluster.routing.is_clustered());
+    let header = member.map(|(cluster, _, members)| {
+        let owned = SlotBits::of(|slot| node.cluster.routing.is_mine(slot));
+        Header {
+            cluster,
+            saved_ms: clock::unix_ms(),
+            is_of_stop: false,
+            members,
+            absent: Vec::new(),
+            held: owned.clone(),
+            owned,
+        }
+    });
+    let saved = save(node, &files::dump_path(&node.settings.load()), header.as_ref(), is_last);
+    let state = &mut *snapshots.state.lock();
+    (state.ended, state.took, state.failure) = (state.begun, Some(began.elapsed()), saved.clone().err());
+    if saved.is_ok() {
+        (state.saved_ms, state.saved_changes) = (Some(clock::unix_ms()), changes);
+    }
+    saved
+}
+
+/// Writes what a node that has stopped leaves for its next start.
+///
+/// # Errors
+/// The reason why its keys could not be saved.
+pub(crate) fn finish(node: &Node) -> Result<(), String> {
+    let (settings, snapshots) = (node.settings.load(), &node.snapshots);
+    let Some((cluster, me, _)) = node.cluster.control.membership() else { return Ok(()) };
+    if snapshots.is_restarting.load(Relaxed) || node.cluster.control.winner.get().is_some() {
+        return Ok(());
+    }
+    let (saves, parting, is_saved) = {
+        let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
+        // Functions are no changes of keys, so only the save of SHUTDOWN itself is recent enough.
+        let is_recent = state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
+        (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.changes())
+    };
+    let is_alone = !node.cluster.routing.is_clustered();
+    let has_dump = is_alone && saves.unwrap_or(!settings.snapshots.points.is_empty());
+    let is_cut_off = matches!(&parting, Some(Parting::Stopped(stopped)) if stopped.is_minority);
+    let alone = || Parting::Stopped(Stopped { members: Vec::from_iter(me), ..Stopped::default() });
+    let (stayed, saved) = match parting.or(is_alone.then(alone)) {
+        None => return Ok(()),
+        Some(Parting::Left(stayed)) => (stayed, Ok(())),
+        Some(_) if has_dump => (Vec::new(), if is_saved { Ok(()) } else { save_dump(node, true) }),
+        Some(Parting::Stopped(stopped)) => {
+            let _alone = snapshots.saving.lock();
+            let path = files::stop_path(&settings).filter(|_| me.is_some() && saves != Some(false));
+            let saved =
+                path.map_or(Ok(()), |path| save(node, &path, Some(&stop_header(node, cluster, &stopped)), true));
+            (stopped.members, saved)
+        }
+    };
+    if let Some(run) = me {
+        LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) }.write(&settings);
+    }
+    saved
+}
+
+/// A replica counts only if it has its owner's last position.
+fn stop_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> Header {
+    let store = &node.store;
+    let owned = SlotBits::of(|slot| {
+        store.control(slot, |control| matches!(control.role(), Role::Owner | Role::Parked) && !control.is_sealed())
+    });
+    let is_in_sync = |slot| {
+        store.control(slot, |it| it.role() == Role::Replica && Some(&it.position()) == stopped.positions.get(&slot))
+    };
+    let held = SlotBits::of(|slot| owned.contains(slot) || is_in_sync(slot));
+    let (members, absent) = (stopped.members.clone(), stopped.absent.clone());
+    Header { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
+}
+
+/// Nodes that share a `dir` have different ports.
+fn temporary_path(settings: &Settings) -> PathBuf {
+    let port = settings.main_addrs().first().map_or(0, |addr| addr.port());
+    Path::new(&settings.dir).join(format!("{}.{port}.tmp", settings.snapshots.file_name))
+}
+
+/// `is_last`: the node has stopped. Any other save ends when the node shuts down.
+fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Result<(), String> {
+    let (temporary, began) = (temporary_path(&node.settings.load()), Instant::now());
+    let saved = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary).and_then(|file| {
+        let keys = write(node, &file, header, is_last)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        files::sync_folder(path).map(|()| keys)
+    });
+    match saved {
+        Ok(keys) => tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display()),
+        // The first error is the more useful one.
+        Err(_) => _ = fs::remove_file(&temporary),
+    }
+    saved.map(drop).map_err(|error| format!("cannot save {}: {error}", path.display()))
+}
+
+/// Returns the number of keys.
+fn write(node: &Node, file: &File, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
+    let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
+    let mut snapshot = node.keyspace().begin_snapshot(format, |slot| header.is_none_or(|it| it.held.contains(slot)));
+    let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
+    let (mut records, mut ahead) = (Records::default(), Records::default());
+    records.aux("redis-ver", REDIS_VERSION.as_bytes());
+    records.aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
+    if let Some(header) = header {
+        records.aux(HEADER_FIELD, &serde_json::to_vec(header)?);
+    }
+    node.scripts.libraries.all().libraries().for_each(|library| records.library(&library.text));
+    snapshot.sizes.iter().enumerate().filter(|(_, keys)| **keys > 0).for_each(|(db, keys)| records.size(db, *keys));
+    let total = snapshot.sizes.iter().sum::<usize>() as u64;
+    node.snapshots.keys_total.store(total, Relaxed);
+    let (mut unsynced, mut mentioned, mut has_more) = (0, Instant::now(), true);
+    while has_more {
+        while has_more && records.bytes_len() < WRITE_LEN {
+            has_more = snapshot.step(&mut records).map_err(io::Error::other)?;
+            // A worker that shares this processor must not wait for a whole time slice.
+            std::thread::yield_now();
+        }
+        if !is_last && node.shutdown.is_cancelled() {
+            return Err(io::Error::other("the node is shutting down"));
+        }
+        snapshot.take_ahead(&mut ahead);
+        unsynced += records.bytes_len() + ahead.bytes_len();
+        writer.write(&mut records)?;
+        writer.write(&mut std::mem::take(&mut ahead))?;
+        node.memory.publish();
+        node.snapshots.keys_saved.store(writer.keys(), Relaxed);
+        if unsynced >= SYNC_LEN {
+            unsynced = 0;
+            file.sync_data()?;
+        }
+        if mentioned.elapsed() >= MENTION_EVERY {
+            mentioned = Instant::now();
+            tracing::info!("saving: {} of {total} keys", writer.keys());
+        }
+    }
+    let keys = writer.keys();
+    writer.finish().map(|_| keys)
+}

@@ -1,0 +1,222 @@
+//! A snapshot of the keys at one moment, which is taken while clients write, and without a fork.
+//!
+//! ```text
+//! shard:  ──── saved ────│──── not saved yet ────
+//!                      cursor        ▲
+//!                                    └ a write saves the key's old value first, and the cursor then skips the key
+//! ```
+//! The walk holds one shard for a few buckets at a time. Keys that expire, are evicted or are flushed before it reaches
+//! them are missing from the snapshot.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use hashbrown::HashSet;
+
+use crate::{
+    DATABASES, SHARDS, Store,
+    key::Key,
+    keyspace::Keyspace,
+    rdb::{Format, file::Records},
+    replicate::ShardSlots,
+    shard::Shard,
+    snapshot::{Unsaved, name_of},
+};
+
+/// One step reads at most this many buckets …
+const STEP_BUCKETS: usize = 16;
+/// … and encodes this many bytes. The last bucket may exceed that.
+const STEP_BYTES: usize = 32 * 1024;
+
+/// A snapshot that is being taken. A store has at most one at a time.
+pub struct Snapshot<'s> {
+    store: &'s Store,
+    shard: usize,
+    /// The number of keys in each database, expired ones included.
+    pub sizes: [usize; DATABASES],
+    /// Whether a hash has fields with deadlines.
+    pub has_field_deadlines: bool,
+}
+
+/// Databases were swapped while a snapshot was taken. It has to be taken again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("SWAPDB has interrupted the snapshot")]
+pub struct Disturbed;
+
+impl<'s> Keyspace<'s> {
+    /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment.
+    pub fn begin_snapshot(&mut self, format: Format, wanted: impl Fn(u16) -> bool) -> Snapshot<'s> {
+        let (store, began_ms) = (self.store(), self.now_ms());
+        let mut snapshot = Snapshot { store, shard: 0, sizes: [0; DATABASES], has_field_deadlines: false };
+        let unsaved_of = |shard| {
+            let slots = ShardSlots::filtered(shard, &wanted);
+            Box::new(Unsaved { slots, cursor: (0, 0), written: HashSet::new(), format, began_ms })
+        };
+        let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
+        self.hold_all();
+        for (index, unsaved) in unsaved.into_iter().enumerate() {
+            let shard = self.shard_mut(index);
+            for (db, content) in (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?))) {
+                snapshot.sizes[db] += content.len_of(unsaved.slots);
+                snapshot.has_field_deadlines |= content.field_deadlines.is_some();
+            }
+            shard.unsaved = Some(unsaved);
+        }
+        store.snapshot.is_disturbed.store(false, Relaxed);
+        store.snapshot.is_on.store(true, Relaxed);
+        self.release();
+        snapshot
+    }
+
+    /// Called before a key is changed or created: saves its present value if the snapshot still needs it.
+    #[cold]
+    pub(crate) fn save_ahead(&mut self, key: &Key<'_>) {
+        let (db, running) = (self.circumstances.db, &self.store().snapshot);
+        let Some(unsaved) = &mut self.shard_mut(key.shard()).unsaved else { return };
+        let is_needed = unsaved.slots.has(key.slot) && (db, (key.hash >> 32) as u32) >= unsaved.cursor;
+        if is_needed
+            && unsaved.written.insert(name_of(db, key.hash))
+            && let (Some(entry), Some(unsaved)) = (self.stored(key), &self.shard(key.shard()).unsaved)
+        {
+            unsaved.put(&mut running.ahead.lock(), db, entry);
+        }
+    }
+}
+
+impl Snapshot<'_> {
+    /// Appends the next keys. Returns `false` when the walk has ended. [`Snapshot::take_ahead`] must follow then, too.
+    ///
+    /// # Errors
+    /// [`Disturbed`]
+    pub fn step(&mut self, records: &mut Records) -> Result<bool, Disturbed> {
+        let mut shard = self.store.lock(self.shard);
+        if self.store.snapshot.is_disturbed.load(Relaxed) {
+            return Err(Disturbed);
+        }
+        shard.unsaved = shard.unsaved.take().and_then(|unsaved| shard.save_some(unsaved, records));
+        self.shard += usize::from(shard.unsaved.is_none());
+        Ok(self.shard < SHARDS)
+    }
+
+    /// Exchanges empty records for those of the keys that writes have saved.
+    pub fn take_ahead(&self, empty: &mut Records) {
+        std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);
+    }
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        (self.shard..SHARDS).for_each(|shard| self.store.lock(shard).unsaved = None);
+        self.store.snapshot.is_on.store(false, Relaxed);
+        self.take_ahead(&mut Records::default());
+    }
+}
+
+impl Shard {
+    /// Advances the cursor. `None`: it has passed all keys.
+    fn save_some(&self, mut unsaved: Box<Unsaved>, records: &mut Records) -> Option<Box<Unsaved>> {
+        let len_max = records.bytes_len() + STEP_BYTES;
+        for _ in 0..STEP_BUCKETS {
+            let (db, position) = Some(unsaved.cursor).filter(|(db, _)| *db < self.db_count())?;
+            let next = self.db(db).filter(|content| content.len_of(unsaved.slots) > 0).and_then(|content| {
+                content.table.scan(position, |entry| {
+                    let is_written = || unsaved.written.contains(&name_of(db, content.table.hash(entry.key())));
+                    if unsaved.slots.has_key(content.database, entry.key())
+                        && (unsaved.written.is_empty() || !is_written())
+                    {
+                        unsaved.put(records, db, entry);
+                    }
+                })
+            });
+            unsaved.cursor = next.map_or((db + 1, 0), |position| (db, position));
+            if records.bytes_len() >= len_max {
+                break;
+            }
+        }
+        Some(unsaved)
+    }
+
+    /// Makes room for keys that are about to be loaded. They may come in the order of their hashes, and would crowd
+    /// into the first buckets of a table that is still small.
+    pub fn reserve(&mut self, db: usize, keys: usize) {
+        self.db_mut(db).table.reserve(keys);
+    }
+
+    /// Frees the room that [`Shard::reserve`] has made in vain.
+    pub fn shrink(&mut self) {
+        for db in 0..self.db_count() {
+            if self.db(db).is_some() {
+                self.db_mut(db).table.shrink_if_sparse();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{
+        keyspace::{Circumstances, Ttl},
+        observer::NoObserver,
+        rdb::{
+            Restored,
+            file::{self, FileError, Record, Writer},
+        },
+        types::limits::EncodingLimits,
+    };
+
+    type Content = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
+
+    fn write_at_random(ks: &mut Keyspace<'_>, rng: &mut fastrand::Rng, content: &mut Content) {
+        // Database 9 is whole, so its walk has many steps.
+        let (db, name) = ([0, 1, 9][rng.usize(..3)], format!("k{}", rng.u32(..9000)).into_bytes());
+        ks.select(db);
+        let key = ks.key(&name);
+        ks.hold_one(key.shard());
+        if rng.u8(..4) == 0 {
+            ks.remove(&key);
+            content.remove(&(db, name));
+        } else {
+            let value = format!("v{}", rng.u64(..)).into_bytes();
+            ks.put_string(&key, &value, Ttl::Clear);
+            content.insert((db, name), value);
+        }
+        ks.release();
+    }
+
+    #[test]
+    fn snapshot_has_each_key_once_as_it_was_at_the_beginning() {
+        let (store, mut rng, mut content) = (Store::new(1), fastrand::Rng::with_seed(7), Content::new());
+        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
+        for _ in 0..2 {
+            (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
+            let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, |_| true));
+            let (mut writer, mut records) = (Writer::begin(Vec::new(), None).unwrap(), Records::default());
+            while snapshot.step(&mut records).unwrap() {
+                (0..30).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
+            }
+            writer.write(&mut records).unwrap();
+            snapshot.take_ahead(&mut records);
+            writer.write(&mut records).unwrap();
+            let mut saved = Content::new();
+            file::read(&mut &writer.finish().unwrap()[..], &EncodingLimits::default(), |record| {
+                let Record::Key { db, key, value: Restored::String(value), .. } = record else { panic!("{record:?}") };
+                assert_eq!(saved.insert((db, key.to_vec()), value.to_vec()), None);
+                Ok::<_, FileError>(())
+            })
+            .unwrap();
+            assert!(saved == wanted && saved != content);
+        }
+    }
+
+    #[test]
+    fn swapped_databases_end_the_snapshot() {
+        let store = Store::new(1);
+        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
+        let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+        ks.swap_databases(0, 1);
+        ks.release();
+        assert_eq!(snapshot.step(&mut Records::default()), Err(Disturbed));
+    }
+}

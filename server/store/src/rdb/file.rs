@@ -1,0 +1,444 @@
+//! RDB files.
+//!
+//! ```text
+//! REDIS0011 | records | 0xff | CRC-64 of all before (8 bytes, little endian; 0: none)
+//! a key:  [0xfe database] [0xfc deadline] type key value
+//! ```
+//! The header decides what the type bytes from 22 on mean, because Redis and Valkey differ there.
+
+use std::io::{self, Read, Write};
+
+use super::{Format, Restored, VERSION, decode, encode, input::Input, kind, reader::Malformed};
+use crate::{entry::Value, types::limits::EncodingLimits, util::crc64};
+
+/// The first bytes of records that are not keys.
+pub(super) mod opcode {
+    pub(super) const SLOT_INFO: u8 = 244;
+    pub(in crate::rdb) const LIBRARY: u8 = 245;
+    pub(super) const MODULE_AUX: u8 = 247;
+    pub(super) const IDLE: u8 = 248;
+    pub(super) const FREQUENCY: u8 = 249;
+    pub(super) const AUX: u8 = 250;
+    pub(super) const SIZE: u8 = 251;
+    pub(super) const DEADLINE_MS: u8 = 252;
+    pub(super) const DEADLINE_S: u8 = 253;
+    pub(super) const SELECT: u8 = 254;
+    pub(super) const END: u8 = 255;
+    /// Lower bytes are types of values.
+    pub(super) const FIRST: u8 = 240;
+}
+
+/// Earlier versions have no checksum.
+const VERSION_WITH_CHECKSUM: u16 = 5;
+
+/// A part of a file.
+#[derive(Debug)]
+pub enum Record<'a> {
+    /// A field that any reader may ignore.
+    Aux {
+        /// Its name.
+        name: &'a [u8],
+        /// Its content.
+        value: &'a [u8],
+    },
+    /// About how many keys a database has. It may be wrong.
+    Size {
+        /// The database.
+        db: usize,
+        /// The number of keys.
+        keys: usize,
+    },
+    /// The text of a library of functions.
+    Library(&'a [u8]),
+    /// A key. Its deadline may have passed.
+    Key {
+        /// Its database, which may be one that does not exist here.
+        db: usize,
+        /// Its name.
+        key: &'a [u8],
+        /// Unix time in ms.
+        deadline_ms: Option<u64>,
+        /// Its value.
+        value: Restored<'a>,
+    },
+    /// Data that only a module can read.
+    Module {
+        /// The name of the module's type.
+        name: String,
+        /// `None`: the data belongs to no key, as the definition of an index.
+        key: Option<&'a [u8]>,
+    },
+}
+
+/// Why a file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Fault {
+    /// It has another header.
+    #[error("it is not an RDB file")]
+    Foreign,
+    /// A later version has written it.
+    #[error("its format has version {0}; those of Redis up to 8.8 and of Valkey up to 9.1 can be read")]
+    Version(u16),
+    /// It ends before its last record.
+    #[error("it is cut off")]
+    Cut,
+    /// A record does not follow the format.
+    #[error("it is damaged")]
+    Damaged,
+    /// Its bytes have changed since it was written.
+    #[error("its checksum is wrong")]
+    Checksum,
+    /// A record has this first byte. The length of such a record is unknown, so nothing after it can be read.
+    #[error("it is damaged, or has a type of data that does not exist here ({0})")]
+    Type(u8),
+    /// The source has failed.
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+/// A fault and its place.
+#[derive(Debug, thiserror::Error)]
+#[error("{fault}{place}")]
+pub struct FileError {
+    /// The fault.
+    pub fault: Fault,
+    /// The byte and the key, as the end of a sentence.
+    place: String,
+}
+
+/// A key as it appears in messages.
+#[must_use]
+pub fn shown(key: &[u8]) -> String {
+    const LEN_MAX: usize = 100;
+    format!("'{}{}'", key[..key.len().min(LEN_MAX)].escape_ascii(), if key.len() > LEN_MAX { "…" } else { "" })
+}
+
+/// Reads a file to its end, and calls `visit` for each record. Leaves out empty collections, as Redis does. Returns the
+/// bytes that it has read beyond the file.
+///
+/// The checksum is at the end, so `visit` may get damaged records before the error.
+///
+/// # Errors
+/// The first error of `visit`, or a [`FileError`].
+pub fn read<E: From<FileError>>(
+    source: &mut dyn Read,
+    limits: &EncodingLimits,
+    mut visit: impl FnMut(Record<'_>) -> Result<(), E>,
+) -> Result<Vec<u8>, E> {
+    let mut file = File { input: Input::of_stream(source), db: 0, key: Vec::new(), is_in_key: false, name: Vec::new() };
+    let version = file.header().map_err(|fault| file.error(fault))?;
+    loop {
+        match file.next(version, limits) {
+            Ok(Next::Record(record)) => visit(record)?,
+            Ok(Next::Nothing) => {}
+            Ok(Next::End) => return Ok(file.input.rest().to_vec()),
+            Err(fault) => return Err(file.error(fault).into()),
+        }
+    }
+}
+
+impl From<Malformed> for Fault {
+    fn from(_: Malformed) -> Self {
+        Self::Damaged
+    }
+}
+
+/// A file that is being read.
+struct File<'a> {
+    input: Input<'a>,
+    db: usize,
+    /// The last key, and whether its value is being read.
+    key: Vec<u8>,
+    is_in_key: bool,
+    /// A buffer for other strings.
+    name: Vec<u8>,
+}
+
+enum Next<'a> {
+    Record(Record<'a>),
+    Nothing,
+    End,
+}
+
+impl File<'_> {
+    fn error(&mut self, fault: Fault) -> FileError {
+        let fault = match self.input.take_failure() {
+            Some(error) if error.kind() == io::ErrorKind::UnexpectedEof => Fault::Cut,
+            Some(error) => Fault::Io(error),
+            None => fault,
+        };
+        let place = match (&fault, self.input.offset()) {
+            (Fault::Foreign | Fault::Version(_) | Fault::Checksum, _) => String::new(),
+            (_, offset) if self.is_in_key => format!(" at byte {offset}, in the key {}", shown(&self.key)),
+            (_, offset) if !self.key.is_empty() => format!(" at byte {offset}, after the key {}", shown(&self.key)),
+            (_, offset) => format!(" at byte {offset}"),
+        };
+        FileError { fault, place }
+    }
+
+    fn header(&mut self) -> Result<u16, Fault> {
+        let header: [u8; 9] = self.input.array()?;
+        let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY")).ok_or(Fault::Foreign)?;
+        let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Fault::Foreign)?;
+        match Format::of_version(version) {
+            Some(format) if (format == Format::Valkey) == header.starts_with(b"VALKEY") => Ok(version),
+            _ => Err(Fault::Version(version)),
+        }
+    }
+
+    fn next(&mut self, version: u16, limits: &EncodingLimits) -> Result<Next<'_>, Fault> {
+        self.is_in_key = false;
+        let (input, mut deadline_ms) = (&mut self.input, None);
+        let first = loop {
+            match input.byte()? {
+                opcode::DEADLINE_MS => deadline_ms = Some(input.time()?.unwrap_or(0)),
+                opcode::DEADLINE_S => deadline_ms = Some(u64::from(u32::from_le_bytes(input.array()?)) * 1000),
+                opcode::IDLE => input.skip_numbers(1)?,
+                opcode::FREQUENCY => _ = input.byte()?,
+                opcode::SLOT_INFO => input.skip_numbers(3)?,
+                opcode::SELECT => self.db = input.len()?,
+                first => break first,
+            }
+        };
+        let record = match first {
+            opcode::AUX => {
+                input.string_into(&mut self.name)?;
+                let name_len = self.name.len();
+                self.name.extend_from_slice(&input.string()?);
+                let (name, value) = self.name.split_at(name_len);
+                Record::Aux { name, value }
+            }
+            opcode::SIZE => {
+                let (keys, _with_deadlines) = (input.len()?, input.number()?);
+                Record::Size { db: self.db, keys }
+            }
+            opcode::LIBRARY => {
+                input.string_into(&mut self.name)?;
+                Record::Library(&self.name)
+            }
+            opcode::MODULE_AUX => Record::Module { name: skip_module(input)?, key: None },
+            opcode::END if version < VERSION_WITH_CHECKSUM => return Ok(Next::End),
+            opcode::END => {
+                let is_right = [input.checksum(), 0].contains(&u64::from_le_bytes(input.array()?));
+                return if is_right { Ok(Next::End) } else { Err(Fault::Checksum) };
+            }
+            opcode::FIRST.. => return Err(Fault::Type(first)),
+            kind => {
+                input.string_into(&mut self.key)?;
+                self.is_in_key = true;
+                let format = Format::of_version(version).unwrap_or(Format::Redis);
+                match kind {
+                    kind::MODULE => Record::Module { name: skip_module(input)?, key: Some(&self.key) },
+                    _ if !format.has(kind) => return Err(Fault::Type(kind)),
+                    _ => match decode::value(input, kind, format, limits)? {
+                        Some(value) => Record::Key { db: self.db, key: &self.key, deadline_ms, value },
+                        None => return Ok(Next::Nothing),
+                    },
+                }
+            }
+        };
+        Ok(Next::Record(record))
+    }
+}
+
+/// Skips a module's data: the id of its type, and values with a tag each. Returns the name of the type.
+fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    // Nine letters of six bits, and ten bits for a version.
+    let id = input.number()?;
+    loop {
+        match input.number()? {
+            0 => return Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % 64])).collect()),
+            1 | 2 => input.skip_numbers(1)?,
+            3 => _ = input.bytes(size_of::<f32>())?,
+            4 => _ = input.bytes(size_of::<f64>())?,
+            5 => _ = input.string()?,
+            _ => return Err(Malformed),
+        }
+    }
+}
+
+/// Encoded records. They name their database themselves, so they can follow any others.
+#[derive(Debug, Default)]
+pub struct Records {
+    bytes: Vec<u8>,
+    db: Option<usize>,
+    keys: u64,
+}
+
+impl Records {
+    /// Their length in bytes.
+    #[must_use]
+    pub fn bytes_len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Appends [`Record::Aux`].
+    pub fn aux(&mut self, name: &str, value: &[u8]) {
+        self.bytes.push(opcode::AUX);
+        encode::text(&mut self.bytes, name.as_bytes());
+        encode::text(&mut self.bytes, value);
+    }
+
+    /// Appends [`Record::Size`].
+    pub fn size(&mut self, db: usize, keys: usize) {
+        self.select(db);
+        self.bytes.push(opcode::SIZE);
+        encode::len(&mut self.bytes, keys);
+        encode::len(&mut self.bytes, 0);
+    }
+
+    /// Appends [`Record::Library`].
+    pub fn library(&mut self, text: &[u8]) {
+        self.bytes.push(opcode::LIBRARY);
+        encode::text(&mut self.bytes, text);
+    }
+
+    /// Appends a key, without the fields that have expired by `now_ms`. Appends nothing if none remains.
+    pub fn key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
+        self.select(db);
+        let (len, (format, now_ms)) = (self.bytes.len(), how);
+        if let Some(deadline_ms) = deadline_ms {
+            self.bytes.push(opcode::DEADLINE_MS);
+            self.bytes.extend_from_slice(&deadline_ms.min(i64::MAX as u64).to_le_bytes());
+        }
+        match encode::value(&mut self.bytes, Some(key), value, format, now_ms) {
+            Some(_) => self.keys += 1,
+            None => self.bytes.truncate(len),
+        }
+    }
+
+    fn select(&mut self, db: usize) {
+        if self.db.replace(db) != Some(db) {
+            self.bytes.push(opcode::SELECT);
+            encode::len(&mut self.bytes, db);
+        }
+    }
+}
+
+/// Writes a file.
+pub struct Writer<W> {
+    sink: W,
+    checksum: crc64::Digest,
+    keys: u64,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes the header. Without a format both Redis 7.2 and Valkey read the file, and no hash may have field deadlines.
+    ///
+    /// # Errors
+    /// The sink's.
+    pub fn begin(sink: W, format: Option<Format>) -> io::Result<Self> {
+        let header = match format.map_or(VERSION, Format::version) {
+            version if format == Some(Format::Valkey) => format!("VALKEY{version:03}"),
+            version => format!("REDIS{version:04}"),
+        };
+        let mut writer = Self { sink, checksum: crc64::digest(), keys: 0 };
+        writer.put(header.as_bytes())?;
+        Ok(writer)
+    }
+
+    /// Writes the records, and empties them.
+    ///
+    /// # Errors
+    /// The sink's.
+    pub fn write(&mut self, records: &mut Records) -> io::Result<()> {
+        self.put(&records.bytes)?;
+        self.keys += std::mem::take(&mut records.keys);
+        records.bytes.clear();
+        records.db = None;
+        Ok(())
+    }
+
+    /// The number of keys so far.
+    #[must_use]
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// Writes the end, and returns the sink.
+    ///
+    /// # Errors
+    /// The sink's.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.put(&[opcode::END])?;
+        self.sink.write_all(&self.checksum.finalize().to_le_bytes())?;
+        Ok(self.sink)
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.checksum.update(bytes);
+        self.sink.write_all(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{object::Typed, string::StringRef, types::hash::Hash};
+
+    fn file(format: Format) -> Vec<u8> {
+        let (mut records, mut hash) = (Records::default(), Hash::default());
+        hash.insert(b"f", b"v", 0, &EncodingLimits::default());
+        hash.insert(b"g", b"w", 0, &EncodingLimits::default());
+        hash.set_deadline(b"f", 7000, 0);
+        records.aux("a", b"b");
+        records.library(b"#!lua");
+        records.key(0, b"text", Some(5000), Value::String(StringRef::Whole(&[b'x'; 70])), (format, 1));
+        records.key(9, b"hash", None, Value::Object(&hash.into_object()), (format, 1));
+        let mut writer = Writer::begin(Vec::new(), Some(format)).unwrap();
+        writer.write(&mut records).unwrap();
+        writer.finish().unwrap()
+    }
+
+    fn records(mut source: impl Read) -> Result<Vec<String>, FileError> {
+        let mut seen = Vec::new();
+        read(&mut source, &EncodingLimits::default(), |record| {
+            seen.push(match record {
+                Record::Key { db, key, deadline_ms, value } => {
+                    format!("{db} {} {deadline_ms:?} {}", shown(key), value.digest(0))
+                }
+                other => format!("{other:?}"),
+            });
+            Ok::<_, FileError>(())
+        })?;
+        Ok(seen)
+    }
+
+    #[test]
+    fn both_formats_are_read_alike_however_the_bytes_arrive() {
+        let (redis, valkey) = (file(Format::Redis), file(Format::Valkey));
+        assert!(redis.starts_with(b"REDIS0012") && valkey.starts_with(b"VALKEY080"));
+        let wanted = records(&redis[..]).unwrap();
+        assert!(wanted.len() == 4 && wanted[2].starts_with("0 'text' Some(5000)") && wanted[3].starts_with("9 'hash'"));
+        for at in 0..valkey.len() {
+            assert_eq!(records(valkey[..at].chain(&valkey[at..])).unwrap(), wanted);
+        }
+    }
+
+    #[test]
+    fn every_cut_and_every_changed_bit_is_an_error() {
+        let whole = file(Format::Redis);
+        for at in 0..whole.len() {
+            assert!(matches!(records(&whole[..at]).unwrap_err().fault, Fault::Cut), "{at}");
+        }
+        // An earlier version in the header has no checksum.
+        for bit in 9 * 8..whole.len() * 8 {
+            let mut changed = whole.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(records(&changed[..]).is_err(), "{bit}");
+        }
+        assert!(records(&whole[..60]).unwrap_err().to_string().ends_with("in the key 'text'"));
+    }
+
+    proptest! {
+        #[test]
+        fn no_damage_causes_a_panic(changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..6)) {
+            let mut bytes = file(Format::Redis);
+            changes.iter().for_each(|(at, byte)| *at.get_mut(&mut bytes) = *byte);
+            let _ = records(&bytes[..]);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Decodes lengths and strings, from a payload in memory or from a stream of bytes.
+
+use std::{
+    borrow::Cow,
+    io::{self, Read},
+};
+
+use super::{lzf, reader::Malformed};
+use crate::util::crc64;
+
+/// The limit for all decompressed strings of a payload together: as much as a client may send at once.
+const EXPANDED_LEN_MAX: usize = 512 * 1024 * 1024;
+/// The longest string of a file. No server writes a longer one, so the length is damaged.
+const STRING_LEN_MAX: usize = u32::MAX as usize;
+/// The bytes that are read from a stream at once.
+const READ_LEN: usize = 256 * 1024;
+
+/// The bytes that remain to be decoded. A slice that it returns is valid until the next call.
+pub(super) struct Input<'a> {
+    buffer: Cow<'a, [u8]>,
+    /// The bytes of the buffer from `at` to `end` have not been decoded.
+    at: usize,
+    end: usize,
+    stream: Option<Stream<'a>>,
+    /// How many more bytes may be decompressed.
+    expansion_left: usize,
+}
+
+struct Stream<'a> {
+    source: &'a mut dyn Read,
+    /// The checksum and the number of the bytes that have left the buffer.
+    checksum: crc64::Digest,
+    passed: u64,
+    failure: Option<io::Error>,
+}
+
+enum Length {
+    Plain(u64),
+    /// A string with this encoding follows.
+    Encoded(u8),
+}
+
+impl<'a> Input<'a> {
+    pub(super) fn of_payload(bytes: &'a [u8]) -> Self {
+        Self { buffer: Cow::Borrowed(bytes), at: 0, end: bytes.len(), stream: None, expansion_left: EXPANDED_LEN_MAX }
+    }
+
+    /// Waits for no byte that it does not need, so the source may be a socket.
+    pub(super) fn of_stream(source: &'a mut dyn Read) -> Self {
+        let stream = Some(Stream { source, checksum: crc64::digest(), passed: 0, failure: None });
+        Self { buffer: Cow::Owned(Vec::new()), at: 0, end: 0, stream, expansion_left: usize::MAX }
+    }
+
+    /// The bytes that were read and not decoded.
+    pub(super) fn rest(&self) -> &[u8] {
+        &self.buffer[self.at..self.end]
+    }
+
+    /// The number of decoded bytes.
+    pub(super) fn offset(&self) -> u64 {
+        self.stream.as_ref().map_or(0, |stream| stream.passed) + self.at as u64
+    }
+
+    /// The checksum of the decoded bytes.
+    pub(super) fn checksum(&self) -> u64 {
+        let mut checksum = self.stream.as_ref().map_or_else(crc64::digest, |stream| stream.checksum.clone());
+        checksum.update(&self.buffer[..self.at]);
+        checksum.finalize()
+    }
+
+    /// The stream's error, if that was the cause of [`Malformed`].
+    pub(super) fn take_failure(&mut self) -> Option<io::Error> {
+        self.stream.as_mut()?.failure.take()
+    }
+
+    #[inline]
+    pub(super) fn bytes(&mut self, len: usize) -> Result<&[u8], Malformed> {
+        if self.end - self.at < len {
+            self.fill(len)?;
+        }
+        self.at += len;
+        Ok(&self.buffer[self.at - len..self.at])
+    }
+
+    /// Reads until `len` bytes are there. The buffer grows only with bytes that have arrived.
+    #[cold]
+    fn fill(&mut self, len: usize) -> Result<(), Malformed> {
+        let stream = self.stream.as_mut().filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
+        let buffer = self.buffer.to_mut();
+        stream.checksum.update(&buffer[..self.at]);
+        stream.passed += self.at as u64;
+        buffer.copy_within(self.at..self.end, 0);
+        (self.at, self.end) = (0, self.end - self.at);
+        if buffer.len() > 4 * READ_LEN {
+            buffer.truncate(self.end);
+            buffer.shrink_to_fit();
+        }
+        while self.end < len {
+            buffer.resize(buffer.len().max(self.end + READ_LEN), 0);
+            match stream.source.read(&mut buffer[self.end..]) {
+                Ok(read @ 1..) => self.end += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                ended => {
+                    stream.failure = Some(ended.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into()));
+                    return Err(Malformed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        self.bytes(N)?.try_into().map_err(|_| Malformed)
+    }
+
+    #[inline]
+    pub(super) fn byte(&mut self) -> Result<u8, Malformed> {
+        let [byte] = self.array()?;
+        Ok(byte)
+    }
+
+    /// A Unix time in ms. `None`: it is negative.
+    pub(super) fn time(&mut self) -> Result<Option<u64>, Malformed> {
+        Ok(u64::try_from(i64::from_le_bytes(self.array()?)).ok())
+    }
+
+    /// A number of elements. Do not allocate memory for it before the elements are read.
+    pub(super) fn len(&mut self) -> Result<usize, Malformed> {
+        usize::try_from(self.number()?).map_err(|_| Malformed)
+    }
+
+    /// A number in the format of lengths.
+    pub(super) fn number(&mut self) -> Result<u64, Malformed> {
+        match self.length()? {
+            Length::Plain(number) => Ok(number),
+            Length::Encoded(_) => Err(Malformed),
+        }
+    }
+
+    /// Skips so many numbers.
+    pub(super) fn skip_numbers(&mut self, count: usize) -> Result<(), Malformed> {
+        (0..count).try_for_each(|_| self.number().map(drop))
+    }
+
+    fn length(&mut self) -> Result<Length, Malformed> {
+        let first = self.byte()?;
+        let low = u64::from(first & 0x3f);
+        Ok(match first >> 6 {
+            0 => Length::Plain(low),
+            1 => Length::Plain(low << 8 | u64::from(self.byte()?)),
+            2 if first == 0x80 => Length::Plain(u64::from(u32::from_be_bytes(self.array()?))),
+            2 if first == 0x81 => Length::Plain(u64::from_be_bytes(self.array()?)),
+            3 => Length::Encoded(first & 0x3f),
+            _ => return Err(Malformed),
+        })
+    }
+
+    /// A byte string, which may be encoded as an integer or compressed.
+    pub(super) fn string(&mut self) -> Result<Cow<'_, [u8]>, Malformed> {
+        let integer = match self.length()? {
+            Length::Plain(len) => {
+                return self.bytes(usize::try_from(len).map_err(|_| Malformed)?).map(Cow::Borrowed);
+            }
+            Length::Encoded(0) => i32::from(self.byte()? as i8),
+            Length::Encoded(1) => i32::from(i16::from_le_bytes(self.array()?)),
+            Length::Encoded(2) => i32::from_le_bytes(self.array()?),
+            Length::Encoded(3) => return self.compressed().map(Cow::Owned),
+            Length::Encoded(_) => return Err(Malformed),
+        };
+        Ok(Cow::Owned(itoa::Buffer::new().format(integer).as_bytes().to_vec()))
+    }
+
+    /// Replaces the content of `buffer` with the next string.
+    pub(super) fn string_into(&mut self, buffer: &mut Vec<u8>) -> Result<(), Malformed> {
+        let string = self.string()?;
+        buffer.clear();
+        buffer.extend_from_slice(&string);
+        Ok(())
+    }
+
+    fn compressed(&mut self) -> Result<Vec<u8>, Malformed> {
+        let (compressed_len, len) = (self.len()?, self.len()?);
+        self.expansion_left =
+            self.expansion_left.checked_sub(len).filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
+        lzf::decompress(self.bytes(compressed_len)?, len).ok_or(Malformed)
+    }
+}

@@ -1,0 +1,71 @@
+//! The state of a running snapshot, in the store and in each shard. [`crate::keyspace::snapshot`] takes it.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use hashbrown::HashSet;
+use parking_lot::Mutex;
+
+use crate::{
+    entry::{EntryRef, Marks},
+    rdb::{Format, file::Records},
+    replicate::ShardSlots,
+};
+
+/// The name of an auxiliary field that gives the [`Marks`] of the next key, as one byte.
+pub const MARKS_FIELD: &str = "rondache-marks";
+
+/// The store's part of the running snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct Running {
+    /// Set while all shards are locked, so a write sees it.
+    pub(crate) is_on: AtomicBool,
+    pub(crate) is_disturbed: AtomicBool,
+    /// The keys that writes have saved. A leaf lock. Bound: each key once; the walk takes them at every step.
+    pub(crate) ahead: Mutex<Records>,
+}
+
+impl Running {
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Records that keys have changed their places, which the walk cannot follow.
+    pub(crate) fn disturb(&self) {
+        self.is_disturbed.store(true, Relaxed);
+    }
+}
+
+/// The keys of a shard that the snapshot still needs.
+#[derive(Debug)]
+pub(crate) struct Unsaved {
+    pub(crate) slots: ShardSlots,
+    /// The first database and position that the walk has not passed.
+    pub(crate) cursor: (usize, u32),
+    /// The keys beyond the cursor that were written since the snapshot began, by [`name_of`].
+    pub(crate) written: HashSet<u64>,
+    pub(crate) format: Format,
+    pub(crate) began_ms: u64,
+}
+
+pub(crate) fn name_of(db: usize, hash: u64) -> u64 {
+    hash ^ db as u64
+}
+
+impl Unsaved {
+    pub(crate) fn put(&self, records: &mut Records, db: usize, entry: EntryRef<'_>) {
+        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.began_ms) {
+            return;
+        }
+        if !entry.marks().is_empty() && entry.value().as_string().is_some() {
+            records.aux(MARKS_FIELD, &[entry.marks().bits()]);
+        }
+        records.key(db, entry.key(), entry.deadline_ms(), entry.value(), (self.format, self.began_ms));
+    }
+}
+
+/// The marks in the value of a [`MARKS_FIELD`].
+#[must_use]
+pub fn marks_of(value: &[u8]) -> Marks {
+    Marks::from_bits_truncate(value.first().copied().unwrap_or(0))
+}
