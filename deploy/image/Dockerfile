@@ -25,7 +25,10 @@ RUN apt-get update \
     && groupadd --gid 10001 rondache \
     && useradd --uid 10001 --gid 10001 --home-dir /data --no-create-home rondache \
     # The group is root because OpenShift runs containers as any user of that group.
-    && install -d -o 10001 -g 0 -m 770 /data
+    && install -d -o 10001 -g 0 -m 770 /data \
+    && ln -s rondache /usr/local/bin/redis-server \
+    && ln -s rondache /usr/local/bin/valkey-server \
+    && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
 COPY --from=binary /rondache /usr/local/bin/
 COPY deploy/image/healthcheck deploy/image/entrypoint /usr/local/bin/
 
