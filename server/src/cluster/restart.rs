@@ -52,7 +52,7 @@ impl Run {
     }
 }
 
-/// What a member's snapshot says about itself.
+/// The metadata of a member's snapshot: its cluster, time, members and slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) cluster: ClusterId,
@@ -85,7 +85,7 @@ impl Header {
     }
 }
 
-/// What a node has from before its start.
+/// A node's last run and its snapshot, as it reports them to the other members after its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// Its last run that served clients.

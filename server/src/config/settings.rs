@@ -276,7 +276,7 @@ pub struct ProcessSettings {
     pub log_file: String,
 }
 
-/// What only a node has that was started in the place of a Redis.
+/// The extra settings of a node that was started as `redis-server`, as `valkey-server`, or with a redis.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AsRedis {
     /// The format of its snapshots, if they have hashes with field deadlines.

@@ -36,7 +36,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// The keys by which a loss at the destination is detected.
 const SAMPLE_LEN: usize = 1000;
 
-/// What all sources of a transfer share.
+/// The state of a transfer that the copiers of all its sources share.
 pub(super) struct Job<'a> {
     pub(super) transfer: &'a Transfer,
     pub(super) report: Report,

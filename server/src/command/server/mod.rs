@@ -62,7 +62,7 @@ fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `FLUSHALL [ASYNC | SYNC]`
 fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     flush(ctx, args, None)?;
-    // As in Redis, a crash must not bring the keys back.
+    // Until the next save, a crash would bring the keys back. So it begins now.
     if !ctx.settings.snapshots.points.is_empty() {
         ctx.node.snapshots.request(&mut ctx.node.snapshots.state.lock());
     }

@@ -114,7 +114,7 @@ pub(crate) struct Found {
     pub(crate) header: Option<Header>,
 }
 
-/// What a node finds in its `dir` at its start.
+/// The snapshot and the record of the last run, read from `dir` at the start.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
     /// Whether it has neither seeds nor former members.
