@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws the README's chart from one run of the benchmark:
+"""Draws the first chart of docs/benchmarks.md from one run of the benchmark:
 
     target/dist/rondache-bench compare --server valkey=/path/to/valkey-server --rounds 3 \\
         --cells get:1,get:16,set:16,memory --output csv | benches/scripts/against-others.py > docs/against-others.svg

@@ -15,7 +15,7 @@ const VALUE: &[u8] = &[b'v'; 4000];
 
 fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
     // With `write-acks`, the writes on their way to a replica are limited on a busy machine, too.
-    ClusterProcess::start(count, &[&["--threads", "2", "--write-acks", "1"], arguments].concat())
+    ClusterProcess::start(count, &[&["--threads", "2", "--write-acks", "1", "--compression", "no"], arguments].concat())
 }
 
 fn configure(node: &NodeProcess, name: &str, value: &str) {
@@ -130,7 +130,8 @@ fn owner_that_cannot_evict_refuses_writes_while_its_replica_is_full() {
 
 #[test]
 fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
-    let mut cluster = ClusterProcess::start(2, &["--replicas", "0", "--maxmemory-policy", "noeviction"]);
+    let mut cluster =
+        ClusterProcess::start(2, &["--replicas", "0", "--maxmemory-policy", "noeviction", "--compression", "no"]);
     write(&cluster.nodes[0], 0..16_000, set).expect("there is no limit");
     let limit = info(&cluster.nodes[1], "used_memory") + 8 * MIB;
     configure(&cluster.nodes[1], "maxmemory", &limit.to_string());

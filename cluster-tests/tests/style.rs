@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The prefixes of paths that may use `unsafe`: the store's core, and the allocator's options in `main.rs`.
-const UNSAFE_ALLOWED: [&str; 2] = ["server/store/src/", "server/src/main.rs"];
+const UNSAFE_ALLOWED: [&str; 3] = ["server/store/src/", "server/src/main.rs", "server/src/allocator.rs"];
 
 /// Markers of unfinished work. They are assembled here, so that this file does not contain them.
 fn unfinished() -> [String; 4] {
@@ -138,7 +138,13 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
     // thread.
-    let exempt = ["server/src/memory/", "server/src/main.rs", "server/src/cli/", "server/src/simulation/"];
+    let exempt = [
+        "server/src/memory/",
+        "server/src/main.rs",
+        "server/src/allocator.rs",
+        "server/src/cli/",
+        "server/src/simulation/",
+    ];
     let is_node = |source: &&Source| {
         source.path.starts_with("server/src/")
             && !source.path.ends_with("tests.rs")

@@ -40,7 +40,10 @@ pub use self::{
 /// What the `rondache` program needs besides a node. It may change in any version.
 #[doc(hidden)]
 pub mod program {
+    pub use rondache_store::compact::Pages;
+
     pub use crate::{
+        memory::Allocator,
         report::logging,
         runtime::{limits, member::finish_merge, reload::reload, start, systemd},
         system::os,

@@ -1,5 +1,7 @@
 //! The `rondache` binary: parses its command line, and runs a node until a signal ends it, or one of the tools.
 
+mod allocator;
+
 use std::{
     env,
     error::Error,
@@ -8,7 +10,6 @@ use std::{
     os::unix::process::CommandExt,
     path::PathBuf,
     process::{Command, ExitCode, Stdio},
-    ptr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -26,17 +27,6 @@ use tokio::{
     runtime::Runtime,
     signal::unix::{Signal, SignalKind, signal},
 };
-
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// The allocator's options.
-#[allow(unsafe_code, reason = "jemalloc finds its options by this symbol")]
-// SAFETY: the name is the one that jemalloc declares for this purpose, and the value is the C string that it expects.
-#[unsafe(export_name = "_rjem_malloc_conf")]
-pub static MALLOC_CONF: Option<&'static std::ffi::c_char> =
-    // SAFETY: a C string has at least its terminator.
-    Some(unsafe { &*os::ALLOCATOR_OPTIONS.as_ptr() });
 
 /// The exit code for wrong usage that shells expect.
 const EXIT_USAGE: u8 = 2;
@@ -83,17 +73,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns pages to the system that have been free for a moment, or all free ones. The allocator itself would keep up to
-/// 4 MB in each arena.
-#[allow(unsafe_code, reason = "the allocator's own interface")]
-fn return_free_pages(returns_all: bool) {
-    let name = if returns_all { c"arena.4096.purge" } else { c"arena.4096.decay" };
-    // SAFETY: the name is a C string, and what it names takes and returns no value. 4096 stands for all arenas.
-    unsafe {
-        tikv_jemalloc_sys::mallctl(name.as_ptr(), ptr::null_mut(), ptr::null_mut(), ptr::null_mut(), 0);
-    }
-}
-
 /// Resolves names only by /etc/hosts and DNS. A static glibc would load the other plugins that /etc/nsswitch.conf names,
 /// which belong to the machine's own glibc, and may crash with it.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -128,7 +107,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let starts_small = os::allow_huge_pages(false);
     let running = Node::start(settings.clone())?;
     let node = running.node().clone();
-    node.memory.own_process(starts_small, return_free_pages);
+    node.memory.own_process(starts_small, &allocator::Jemalloc);
     signals.runtime.spawn(systemd::report(node.clone()));
     signals.runtime.spawn(reload_at(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();

@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::error::{BenchError, Result};
 use crate::output::{self, Cell, Format, Table, note, progress};
@@ -16,7 +16,7 @@ use crate::proc::{Server, ServerSpec};
 use crate::sim::PolicyKind;
 use crate::trace::{self, Trace};
 
-use super::lookaside::{LookAside, Replayed};
+use super::lookaside::{LookAside, Replayed, spread};
 use super::servers::{ServerArgs, memory_limit, parse_bytes, rss_limit_bytes};
 
 /// Memory that a process needs besides its entries.
@@ -29,6 +29,35 @@ const VALUE_BYTES_MIN: u64 = 256;
 const VALUE_BYTES_MAX: u64 = 8192;
 /// Policies that servers of the Redis family are measured with. The better one is the reference.
 const REDIS_POLICIES: [&str; 2] = ["allkeys-lru", "allkeys-lfu"];
+
+/// How the sizes of random values vary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Sizes {
+    /// All are equal
+    Equal,
+    /// From an eighth of the value size to four times of it, by key
+    Mixed,
+    /// A quarter of the value size in the first half of the trace. Then values that are loaded have four times of it,
+    /// apart from those of every fourth key
+    Changing,
+}
+
+impl Sizes {
+    const FACTOR_MAX: usize = 4;
+
+    fn apply(self, trace: &mut Trace, size: usize) {
+        let half = trace.accesses.len() / 2;
+        for (at, access) in trace.accesses.iter_mut().enumerate() {
+            let size = match self {
+                Self::Equal => size,
+                Self::Mixed => (size * Self::FACTOR_MAX) >> spread(access.key, 6),
+                Self::Changing if at >= half && spread(access.key, 4) > 0 => size * Self::FACTOR_MAX,
+                Self::Changing => size / 4,
+            };
+            access.size = u32::try_from(size).ok();
+        }
+    }
+}
 
 /// Arguments of `hitratio`.
 #[derive(Debug, Clone, Args)]
@@ -50,6 +79,18 @@ pub struct HitRatioArgs {
     /// Value size in bytes (default: by trace, so that its footprint is about 160 MiB)
     #[arg(long)]
     value_size: Option<usize>,
+    /// How the sizes vary; each kind is a run of its own
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "equal")]
+    sizes: Vec<Sizes>,
+    /// A file with real values, one on each line, such as benches/scripts/values.py prints
+    #[arg(long, conflicts_with_all = ["sizes", "value_size"])]
+    values: Option<PathBuf>,
+    /// The other servers get this many times the memory
+    #[arg(long, default_value_t = 1.0)]
+    others_memory: f64,
+    /// At most this many accesses per second
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// Requests in flight together
     #[arg(long, default_value_t = 16)]
     window: usize,
@@ -66,13 +107,18 @@ pub struct HitRatioArgs {
 /// # Errors
 /// Unreadable traces, servers that do not start, or the connection's errors.
 pub fn run(args: &HitRatioArgs) -> Result<()> {
+    let unreadable = |error| BenchError::Usage(format!("cannot read the values: {error}"));
+    let text = args.values.as_ref().map(std::fs::read).transpose().map_err(unreadable)?.unwrap_or_default();
+    let values: Vec<&[u8]> = text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()).collect();
+    let args = &HitRatioArgs { value_size: text.len().checked_div(values.len()).or(args.value_size), ..args.clone() };
     let servers = args.servers.choose()?;
     let placement = args.servers.placement()?;
     let mut table = Table::new(
-        "hit ratio at equal maxmemory, cold start",
+        "hit ratio, cold start",
         &[
             "trace",
             "value B",
+            "sizes",
             "maxmemory MiB",
             "server",
             "policy",
@@ -92,18 +138,22 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
     if files.is_empty() {
         return Err(BenchError::Usage(format!("{} has no traces to replay", args.traces.display())));
     }
-    for file in files {
-        let trace = Trace::load(&file, None)?;
+    for (file, &sizes) in files.iter().flat_map(|file| args.sizes.iter().map(move |sizes| (file, sizes))) {
+        let mut trace = Trace::load(file, None)?;
+        let size = args.value_size_for(&trace);
+        sizes.apply(&mut trace, size);
         for maxmemory_bytes in args.limits(&trace) {
             for spec in &servers {
+                let factor = if spec.dialect == Dialect::Rondache { 1.0 } else { args.others_memory };
+                let maxmemory_bytes = (maxmemory_bytes as f64 * factor) as u64;
                 for policy in args.policies(spec) {
                     let Some(limited) = memory_limit(spec, maxmemory_bytes, policy.as_deref()) else {
                         note(&format!("{} cannot be given a memory limit; left out", spec.name));
                         continue;
                     };
                     let server = Server::start(&limited, &placement)?;
-                    let replayed = replay(args, &server, &trace)?;
-                    table.row(row(args, &trace, maxmemory_bytes, &limited, &replayed));
+                    let replayed = replay(args, &server, &trace, &values)?;
+                    table.row(row(args, (&trace, sizes), maxmemory_bytes, &limited, &replayed));
                 }
             }
         }
@@ -111,12 +161,14 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
     output::print(&[table], args.output)
 }
 
-fn replay(args: &HitRatioArgs, server: &Server, trace: &Trace) -> Result<Replayed> {
+fn replay(args: &HitRatioArgs, server: &Server, trace: &Trace, values: &[&[u8]]) -> Result<Replayed> {
     let look_aside = LookAside {
         window: args.window,
         connections: 1,
         value_size: args.value_size_for(trace),
-        trace_sizes_max: None,
+        trace_sizes_max: Some(args.value_size_for(trace) * Sizes::FACTOR_MAX),
+        values,
+        rate: args.rate,
         samples: 400,
     };
     let bar = progress::bar(&format!("{} {}", trace.name, server.spec.name), Some(trace.accesses.len() as u64));
@@ -149,7 +201,13 @@ impl HitRatioArgs {
     }
 }
 
-fn row(args: &HitRatioArgs, trace: &Trace, maxmemory_bytes: u64, spec: &ServerSpec, replayed: &Replayed) -> Vec<Cell> {
+fn row(
+    args: &HitRatioArgs,
+    (trace, sizes): (&Trace, Sizes),
+    maxmemory_bytes: u64,
+    spec: &ServerSpec,
+    replayed: &Replayed,
+) -> Vec<Cell> {
     let after = spec.arguments.iter().skip_while(|argument| *argument != "--maxmemory-policy").nth(1);
     let policy = after.map_or("default", String::as_str);
     let hit_percent = 100.0 * replayed.hit_ratio();
@@ -159,6 +217,7 @@ fn row(args: &HitRatioArgs, trace: &Trace, maxmemory_bytes: u64, spec: &ServerSp
     vec![
         trace.name.as_str().into(),
         (args.value_size_for(trace) as u64).into(),
+        if args.values.is_some() { "real".into() } else { format!("{sizes:?}").to_lowercase().as_str().into() },
         Cell::mib(maxmemory_bytes),
         spec.name.as_str().into(),
         policy.into(),

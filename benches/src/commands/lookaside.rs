@@ -11,7 +11,7 @@ use crate::trace::{Access, Trace};
 
 /// How a trace is replayed.
 #[derive(Debug, Clone)]
-pub struct LookAside {
+pub struct LookAside<'a> {
     /// Requests in flight together. A key that occurs twice ends a window early, so that order is kept per key.
     pub window: usize,
     /// Connections that a window is spread over, by key.
@@ -22,6 +22,10 @@ pub struct LookAside {
     pub trace_sizes_max: Option<usize>,
     /// Samples of entries and memory over the run.
     pub samples: usize,
+    /// Real values, of which each key always gets the same. Empty: random ones.
+    pub values: &'a [&'a [u8]],
+    /// At most this many accesses per second.
+    pub rate: Option<u32>,
 }
 
 /// The result of a replay.
@@ -47,7 +51,7 @@ impl Replayed {
 }
 
 struct Run<'a> {
-    options: &'a LookAside,
+    options: &'a LookAside<'a>,
     clients: Vec<Client>,
     /// Requests for each connection: SETs of the window before, then this window's GETs.
     out: Vec<Vec<u8>>,
@@ -59,7 +63,7 @@ struct Run<'a> {
     result: Replayed,
 }
 
-impl LookAside {
+impl LookAside<'_> {
     /// Replays `trace` on the server behind `sampler`; `pid` is its process, if it runs on this machine.
     ///
     /// # Errors
@@ -79,6 +83,9 @@ impl LookAside {
         let mut at = 0;
         while at < trace.accesses.len() {
             at += run.window(&trace.accesses[at..])?;
+            if let Some(rate) = self.rate {
+                std::thread::sleep((std::time::Duration::from_secs(at as u64) / rate).saturating_sub(start.elapsed()));
+            }
             if at >= next_sample {
                 next_sample = at + sample_every;
                 entries.push(sampler.dbsize()? as f64);
@@ -107,7 +114,7 @@ impl LookAside {
 }
 
 impl<'a> Run<'a> {
-    fn new(options: &'a LookAside, sampler: &Client) -> Result<Self> {
+    fn new(options: &'a LookAside<'a>, sampler: &Client) -> Result<Self> {
         if options.window == 0 || options.connections == 0 {
             return Err(BenchError::Usage("window and connections must be at least 1".to_owned()));
         }
@@ -132,7 +139,7 @@ impl<'a> Run<'a> {
     fn window(&mut self, accesses: &[Access]) -> Result<usize> {
         let mut taken = 0;
         for access in accesses.iter().take(self.options.window) {
-            let connection = connection_of(access.key, self.clients.len());
+            let connection = spread(access.key, self.clients.len());
             if self.asked[connection].iter().any(|other| other.key == access.key) {
                 break;
             }
@@ -183,12 +190,15 @@ impl<'a> Run<'a> {
     }
 
     fn push_set(&mut self, connection: usize, access: &Access) {
-        let size = self.options.size_of(access);
+        let value = match self.options.values {
+            [] => self.values.cut(self.options.size_of(access), &mut self.rng),
+            real => real[spread(access.key, real.len())],
+        };
         let out = &mut self.out[connection];
         out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n");
         push_key(out, access.key);
-        push_bulk_header(out, size);
-        out.extend_from_slice(self.values.cut(size, &mut self.rng));
+        push_bulk_header(out, value.len());
+        out.extend_from_slice(value);
         out.extend_from_slice(b"\r\n");
         self.sets[connection] += 1;
     }
@@ -210,7 +220,7 @@ fn push_key(out: &mut Vec<u8>, key: u64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Neighbouring keys go to different connections.
-fn connection_of(key: u64, connections: usize) -> usize {
-    (key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) as usize % connections
+/// A number below `count`. Neighbouring keys get different ones.
+pub(super) fn spread(key: u64, count: usize) -> usize {
+    (key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) as usize % count
 }

@@ -35,8 +35,10 @@ pub struct ReplayOptions {
 
 impl ReplayOptions {
     /// The replay that the options describe.
-    pub fn look_aside(&self) -> LookAside {
+    pub fn look_aside(&self) -> LookAside<'static> {
         LookAside {
+            values: &[],
+            rate: None,
             window: self.window,
             connections: self.connections,
             value_size: self.value_size,

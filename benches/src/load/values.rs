@@ -4,8 +4,9 @@ use std::str::FromStr;
 
 use crate::net::encode::push_bulk_header;
 
-/// Bytes beyond the largest value, so that cuts start at varying places.
-const POOL_SLACK_BYTES: usize = 64 << 10;
+/// Bytes beyond the largest value, so that cuts start at varying places. A dictionary for compression must not be
+/// able to hold them.
+const POOL_SLACK_BYTES: usize = 4 << 20;
 
 /// An inclusive range of value sizes: `64` or `64-1024`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

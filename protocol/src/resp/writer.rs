@@ -144,6 +144,11 @@ impl<'a> ReplyWriter<'a> {
         self.buf.extend_from_slice(reply);
     }
 
+    /// As [`raw`](Self::raw), for bytes that `append` appends to the buffer.
+    pub fn raw_with(&mut self, append: impl FnOnce(&mut Vec<u8>)) {
+        append(self.buf);
+    }
+
     /// `+OK`.
     #[inline]
     pub fn ok(&mut self) {

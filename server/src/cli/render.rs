@@ -41,6 +41,12 @@ pub fn status(status: &ClusterStatus) -> String {
         let all = takeovers.firm + takeovers.provisional;
         let _ = writeln!(text, "failovers: this node has taken over {all} slots, {} of them empty", takeovers.cold);
     }
+    if let saved @ 1.. = status.members.iter().filter_map(|member| member.saved_bytes).sum() {
+        let used: u64 = status.members.iter().filter_map(|member| member.memory_bytes).sum();
+        let factor = (used + saved) as f64 / used.max(1) as f64;
+        let _ =
+            writeln!(text, "compression: saves {}, so the memory holds {factor:.1} times as much", human_size(saved));
+    }
     match status.headroom_bytes {
         Some(bytes) if bytes < 0 => {
             let _ = writeln!(text, "memory: short by {} if the largest node dies", human_size(bytes.unsigned_abs()));

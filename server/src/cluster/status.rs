@@ -134,6 +134,8 @@ pub struct MemberStatus {
     pub(crate) memory_bytes: Option<u64>,
     /// Its `maxmemory`, if known. 0: no limit.
     pub(crate) memory_bytes_max: Option<u64>,
+    /// Memory that compression saves there, if known.
+    pub(crate) saved_bytes: Option<u64>,
     /// The largest delay of the replicas that it feeds (ms), if known.
     pub(crate) lag_ms: Option<u64>,
     /// How far its clock is ahead of this node's (ms), if known.
@@ -259,6 +261,7 @@ impl ClusterStatus {
             reads: None,
             memory_bytes: None,
             memory_bytes_max: None,
+            saved_bytes: None,
             lag_ms: None,
             clock_skew_ms: None,
         };
@@ -532,6 +535,8 @@ pub struct Report {
     pub(crate) memory_bytes: u64,
     /// Its `maxmemory`; 0: no limit.
     pub(crate) memory_bytes_max: u64,
+    /// Memory that compression saves there.
+    pub(crate) saved_bytes: u64,
     /// The largest lag of the replicas that it feeds, in ms.
     pub(crate) lag_ms: u64,
     /// The bytes that it has sent to fill replicas, since its start.

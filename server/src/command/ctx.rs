@@ -1,13 +1,10 @@
 //! The context of a command handler.
 
-use std::borrow::Cow;
-
-use hashbrown::HashMap;
 use rondache_protocol::{
     command::{CommandSpec, Flags, keys_of},
     resp::writer::ReplyWriter,
 };
-use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait};
+use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait, string::StringRef};
 use tokio_util::sync::CancellationToken;
 
 use super::{long_replies::StringReplies, timing};
@@ -105,23 +102,17 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The strings at the keys from argument `from` on, by key. A long string has to be copied, so each is there once,
-    /// however often its key is named.
+    /// The strings at the keys from argument `from` on, `None` for a missing key. Joining one may need far more memory
+    /// than it has in the store, so callers join one at a time.
     ///
     /// # Errors
     /// A key has another type.
-    pub(crate) fn strings_from<'a>(
+    pub(crate) fn strings_from(
         &self,
-        args: &Args<'a>,
+        args: &Args<'_>,
         from: usize,
-    ) -> Result<HashMap<&'a [u8], Cow<'_, [u8]>>, CommandError> {
-        let mut strings = HashMap::new();
-        for key in (from..args.len()).map(|index| self.key(args, index)) {
-            if let Some(string) = self.ks.read_string(&key)? {
-                strings.entry(key.bytes).or_insert_with(|| string.joined());
-            }
-        }
-        Ok(strings)
+    ) -> Result<Vec<Option<StringRef<'_>>>, CommandError> {
+        (from..args.len()).map(|index| Ok(self.ks.read_string(&self.key(args, index))?)).collect()
     }
 
     /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it

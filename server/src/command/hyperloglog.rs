@@ -116,8 +116,7 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
 }
 
 fn count_union(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<u64, CommandError> {
-    let hlls: Vec<_> = ctx.strings_from(args, 1)?.into_values().collect();
-    Ok(hyperloglog::count_many(&hlls)?)
+    Ok(hyperloglog::count_many(ctx.strings_from(args, 1)?.into_iter().flatten().map(|hll| hll.joined()))?)
 }
 
 /// `PFMERGE destination [source …]`
@@ -127,9 +126,8 @@ fn pfmerge(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(hll) => hll.into_owned(),
         None => hyperloglog::create(),
     };
-    let sources: Vec<_> = ctx.strings_from(args, 2)?.into_values().collect();
-    hyperloglog::merge(&mut union, &sources, ctx.settings.hll_sparse_bytes_max)?;
-    drop(sources);
+    let sources = ctx.strings_from(args, 2)?.into_iter().flatten().map(|hll| hll.joined());
+    hyperloglog::merge(&mut union, sources, ctx.settings.hll_sparse_bytes_max)?;
     ctx.ks.put_string(&destination, &union, Ttl::Keep);
     // Redis reports a merge with the event of an addition.
     ctx.changed(&destination, EventClass::STRING, "pfadd");

@@ -73,6 +73,11 @@ impl StringReplies<'_> {
                 [begin, rest, CRLF].into_iter().for_each(|piece| reply.raw(piece));
             }
             StringRef::Long(string) => self.long(reply, string),
+            StringRef::Compressed(_) => {
+                reply.bulk_header(string.len());
+                reply.raw_with(|out| string.append_to(out));
+                reply.raw(CRLF);
+            }
         }
     }
 

@@ -230,6 +230,8 @@ pub struct Settings {
     pub busy_reply_ms: u64,
     /// `latency-monitor-threshold` in ms; 0: off.
     pub latency_threshold_ms: u64,
+    /// `compression`
+    pub compresses: bool,
     /// `lazyfree-lazy-expire`
     pub frees_expired_lazily: bool,
     /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
@@ -433,6 +435,7 @@ impl Default for Settings {
             reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
             busy_reply_ms: 5000,
             latency_threshold_ms: 0,
+            compresses: true,
             frees_expired_lazily: true,
             payload_checks: rdb::Checks::ALL,
             hll_sparse_bytes_max: 3000,

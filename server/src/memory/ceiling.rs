@@ -48,10 +48,13 @@ impl Memory {
     /// Records bytes for which keys have to be evicted, or that an owner has sent.
     pub(crate) fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
-        if ceiling.bytes_and_reserve.get().is_some()
-            && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= STEP_BYTES
-                || self.held().by_keys() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES)
-        {
+        let has_grown = || {
+            ceiling.bytes_and_reserve.get().is_some()
+                && self.held().by_keys() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES
+        };
+        if self.is_limited() && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= STEP_BYTES || has_grown()) {
+            ceiling.written_bytes.store(0, Relaxed);
+            self.compaction.thread.get().inspect(|thread| thread.unpark());
             self.measure_ceiling();
         }
     }
@@ -70,16 +73,15 @@ impl Memory {
         // Another thread is measuring, or will at the next step.
         let Some(mut limit) = self.limit.try_lock() else { return };
         let Some(mut resident) = os::private_bytes() else { return };
-        if let Some(return_free_pages) = self.return_free_pages.get().filter(|_| resident > ceiling) {
+        if let Some(allocator) = self.allocator.get().filter(|_| resident > ceiling) {
             // A huge page is resident as a whole, also if only a part of it is in use.
             os::allow_huge_pages(false);
-            return_free_pages(true);
+            allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);
         }
         self.ceiling.is_breached.store(resident > ceiling + reserve / 2, Relaxed);
         let used = self.held().by_keys();
         self.ceiling.measured_at_bytes.store(used, Relaxed);
-        self.ceiling.written_bytes.store(0, Relaxed);
         let cap = (used + ceiling).saturating_sub(resident).max(ceiling / RESERVE_SHARE);
         limit.set_cap(cap);
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());

@@ -2,7 +2,8 @@
 //!
 //! The memory that the threads have allocated is known exactly, but the process uses more: a page stays resident as
 //! long as any block in it is in use, and after evictions many pages are half empty. Usually new entries fill the gaps.
-//! Where they do not, for example because values become larger, the limit is lowered by the excess.
+//! Where they do not, for example because values become larger, the compactor closes them, and the limit leaves it a
+//! reserve meanwhile. For gaps that it cannot close, the limit is lowered by the excess.
 //!
 //! ```text
 //! resident   = allocated + gaps
@@ -33,6 +34,10 @@ const PERCENT_MIN: u64 = 70;
 /// The excess is averaged over about this many measurements.
 const LOOKS: u64 = 16;
 
+/// The reserve is this part of `maxmemory`, and is held for this many measurements.
+const RESERVE_SHARE: u64 = 32;
+const RESERVE_LOOKS: u32 = 100;
+
 /// Computes the limit in force.
 #[derive(Debug, Default)]
 pub(super) struct Limit {
@@ -43,6 +48,7 @@ pub(super) struct Limit {
     resident_bytes: u64,
     tolerated_bytes: u64,
     excess_bytes: u64,
+    reserve_looks: u32,
     /// What the container's limit allows: see `ceiling`.
     cap_bytes: Option<u64>,
 }
@@ -66,11 +72,17 @@ impl Limit {
     /// Records the resident memory. Called at regular intervals.
     pub(super) fn look(&mut self, resident_bytes: u64) {
         self.resident_bytes = resident_bytes;
+        self.reserve_looks = self.reserve_looks.saturating_sub(1);
         // Tolerate less as soon as pages were returned to the system, but leave room for small fluctuations.
         let lowered = self.tolerated_bytes.min(resident_bytes + resident_bytes / 32);
         self.tolerated_bytes = lowered.max(self.goal());
         let excess = resident_bytes.saturating_sub(self.tolerated_bytes);
         self.excess_bytes = (self.excess_bytes * (LOOKS - 1) + excess) / LOOKS;
+    }
+
+    /// Called while the process grows faster than it is defragmented.
+    pub(super) fn hold_reserve(&mut self) {
+        self.reserve_looks = RESERVE_LOOKS;
     }
 
     pub(super) fn set_cap(&mut self, bytes: u64) {
@@ -91,7 +103,9 @@ impl Limit {
             return 0;
         }
         let least = self.maxmemory_bytes / 100 * PERCENT_MIN;
-        self.maxmemory_bytes.saturating_sub(2 * self.excess_bytes).max(least) + self.allowance_bytes()
+        let reserve_bytes = if self.reserve_looks > 0 { self.maxmemory_bytes / RESERVE_SHARE } else { 0 };
+        self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
+            + self.allowance_bytes()
     }
 
     /// The allowance ends gradually, so that a higher `maxmemory` never gives a lower limit.

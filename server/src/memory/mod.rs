@@ -6,6 +6,7 @@
 //! | `limit` | how much they may allocate |
 //! | `ceiling` | keeps the process below its container's limit |
 //! | `pressure` | divides eviction between the node's own keys and its replicas |
+//! | `compaction` | when strings are compressed and blocks are moved, and at what pace |
 //! | `freeing` | frees flushed keys and large collections in the background |
 //!
 //! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
@@ -13,6 +14,7 @@
 //! the control thread evicts keys (`runtime/evicting.rs`).
 
 mod ceiling;
+pub(crate) mod compaction;
 mod freeing;
 mod limit;
 mod meters;
@@ -30,12 +32,15 @@ use rondache_protocol::{
 };
 use rondache_store::{
     Store,
+    compact::Pages,
     evict::{Candidates, Scope, sampled::Criterion},
     keyspace::Keyspace,
 };
 use tikv_jemalloc_ctl::{epoch, stats};
 
-use self::{ceiling::Ceiling, freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure};
+use self::{
+    ceiling::Ceiling, compaction::Compaction, freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure,
+};
 use crate::{
     config::settings::{EvictionPolicy, Settings},
     system::os,
@@ -50,6 +55,9 @@ const LONG_EVICTION_KEYS: u64 = 1024;
 /// The largest step by which the limit in force falls.
 const PORTION_BYTES: u64 = 256 * 1024;
 
+/// A lower limit waits this many ticks for compression to make progress.
+const GRACE_TICKS: u64 = 10;
+
 /// Writes that wait for replicas may use this part of `maxmemory` in addition to it …
 const BACKLOG_SHARE: u64 = 8;
 /// … and at least this many bytes.
@@ -61,6 +69,14 @@ const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 /// A reply may always have this many bytes.
 pub(crate) const REPLY_BYTES_ALLOWED: usize = 64 * 1024 * 1024;
 
+/// The allocator of a process that belongs to one node.
+pub trait Allocator: Pages + Sync + std::fmt::Debug {
+    /// Returns free pages to the system: those that have been free for a moment, or all.
+    fn return_free_pages(&self, returns_all: bool);
+    /// Makes the calling thread return each freed block to its page. It would otherwise get the same block again.
+    fn bypass_thread_cache(&self);
+}
+
 /// The node's memory.
 #[derive(Debug, Default)]
 pub struct Memory {
@@ -71,6 +87,8 @@ pub struct Memory {
     limit: Mutex<Limit>,
     /// The limit in force. 0: no limit. Only written while `limit` is locked.
     limit_bytes: AtomicU64,
+    /// For so many more ticks a lower limit waits for compression.
+    grace_ticks: AtomicU64,
     /// The limit for the buffers of all clients together. 0: no limit.
     client_bytes_max: AtomicU64,
     /// Whether the last attempt to evict a key has failed.
@@ -81,8 +99,9 @@ pub struct Memory {
     peak_bytes: AtomicU64,
     /// Whether huge pages are to be enabled once the node uses enough memory.
     awaits_huge_pages: AtomicBool,
-    /// Returns free pages to the system: those that have been free for a moment, or with `true` all.
-    return_free_pages: OnceLock<fn(bool)>,
+    /// Not set if the node shares its process.
+    allocator: OnceLock<&'static dyn Allocator>,
+    pub(crate) compaction: Compaction,
 }
 
 impl Memory {
@@ -110,6 +129,7 @@ impl Memory {
                 before => wanted.max(used.min(before)),
             };
             self.limit_bytes.store(now, Relaxed);
+            self.grace_ticks.store(GRACE_TICKS, Relaxed);
         }
         let scope = match settings.maxmemory_policy {
             EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
@@ -212,12 +232,11 @@ impl Memory {
     }
 
     /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
-    /// huge pages are disabled, and are to be enabled when they are useful. `return_free_pages` is called every 100 ms.
-    pub fn own_process(&self, awaits_huge_pages: bool, return_free_pages: fn(bool)) {
+    /// huge pages are disabled, and are to be enabled when they are useful.
+    pub fn own_process(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
         os::container_bytes().into_iter().for_each(|bytes| self.ceiling.fit(bytes));
         self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
-        // It is always the same function, so a second call changes nothing.
-        let _ = self.return_free_pages.set(return_free_pages);
+        self.allocator.get_or_init(|| allocator);
     }
 
     /// Measures the used and the resident memory. Called every 100 ms.
@@ -228,19 +247,29 @@ impl Memory {
             // The node works without them, too.
             os::allow_huge_pages(true);
         }
-        if let Some(return_free_pages) = self.return_free_pages.get() {
-            return_free_pages(false);
+        if let Some(allocator) = self.allocator.get() {
+            allocator.return_free_pages(false);
         }
         self.measure_ceiling();
         self.tick_pressure();
-        if !self.is_limited() || epoch::advance().is_err() {
-            return;
-        }
-        let (Ok(active), Ok(allocated)) = (stats::active::read(), stats::allocated::read()) else { return };
+        let Some(gap_bytes) = self.is_limited().then(gap_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
-        limit.look(held.by_keys() + active.saturating_sub(allocated) as u64);
+        limit.look(held.by_keys() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+    }
+
+    /// Lowers the limit in force by the room that compression has made. As long as that goes on, no key is evicted for a
+    /// lower `maxmemory`.
+    fn follow_compression(&self) {
+        let limit = self.limit.lock();
+        let now = self.limit_bytes.load(Relaxed);
+        let margin = if self.pressure.has_owners() { 2 * pressure::margin_bytes(now) } else { 0 };
+        let next = (self.held().by_keys() + margin).max(limit.bytes());
+        if next < now {
+            self.limit_bytes.store(next, Relaxed);
+            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+        }
     }
 
     /// Lowers the limit in force by one step. Returns whether the caller has to evict, and then to call this again.
@@ -248,6 +277,11 @@ impl Memory {
         let limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
         if now <= wanted {
+            return false;
+        }
+        if self.compaction.may_gain.load(Relaxed)
+            && self.grace_ticks.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        {
             return false;
         }
         if self.pressure.has_owners() {
@@ -275,6 +309,12 @@ impl ReplyLimit for Memory {
         };
         REPLY_BYTES_ALLOWED.saturating_add(bytes as usize)
     }
+}
+
+/// The free bytes in the allocator's pages that are in use.
+fn gap_bytes() -> Option<u64> {
+    epoch::advance().ok()?;
+    Some(stats::active::read().ok()?.saturating_sub(stats::allocated::read().ok()?) as u64)
 }
 
 /// The keys that a policy may evict. `None`: it evicts nothing.

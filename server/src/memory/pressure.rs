@@ -92,6 +92,11 @@ impl Pressure {
         self.demand.receiver_count() > 0
     }
 
+    /// Lets each incoming stream tell its owner of this node's state.
+    pub(super) fn repeat_demand(&self) {
+        self.demand.send_modify(|_| {});
+    }
+
     pub(super) fn note_evicted_by_write(&self) {
         if self.has_owners() {
             self.evicted_by_writes.fetch_add(1, Relaxed);

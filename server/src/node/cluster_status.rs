@@ -42,6 +42,7 @@ impl Node {
             me.reads = Some(self.reads());
             me.memory_bytes = Some(self.memory.used_bytes());
             me.memory_bytes_max = Some(self.settings.load().maxmemory_bytes);
+            me.saved_bytes = Some(self.store.savings().saved_bytes());
             if is_leaving {
                 me.state = MemberState::Leaving;
             }

@@ -288,7 +288,10 @@ impl Replication {
             match ack? {
                 Ack::Applied { position } => outgoing.acknowledge(position),
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
-                Ack::Shed { share, is_full } => self.shed(outgoing, share, is_full),
+                Ack::Shed { share, is_full, is_behind } => {
+                    outgoing.is_replica_behind.store(is_behind, Relaxed);
+                    self.shed(outgoing, share, is_full);
+                }
             }
         }
         self.forward_events(outgoing);

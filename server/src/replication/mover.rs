@@ -125,7 +125,8 @@ impl Mover {
             return Step::Wait(wait_ms);
         }
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
-        if self.replication.outgoing(to, slot).lag(now_ms).bytes > backlog_max {
+        let outgoing = self.replication.outgoing(to, slot);
+        if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_behind.load(Relaxed) {
             // Put this replica at the end of the queue: the stream of another one may have room.
             let mut fills = self.replication.fills.lock();
             let others = fills.len();

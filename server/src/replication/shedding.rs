@@ -1,5 +1,7 @@
 //! Carries a replica's need for memory to the owners. `memory/pressure.rs` decides how much is evicted.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::watch;
@@ -21,7 +23,9 @@ pub(super) struct ShedRequests {
 
 impl ShedRequests {
     pub(super) fn new(node: &Node) -> Self {
-        let demand = node.memory.demand();
+        let mut demand = node.memory.demand();
+        // The last connection may have lost the latest request.
+        demand.mark_changed();
         let sent_shares = demand.borrow().shares;
         Self { demand, sent_shares }
     }
@@ -40,8 +44,9 @@ impl ShedRequests {
         }
         let demand = self.demand.borrow_and_update();
         if demand.has_changed() {
+            let is_behind = node.memory.compaction.is_behind.load(Relaxed);
             let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
-            put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full });
+            put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full, is_behind });
         }
     }
 }

@@ -10,11 +10,13 @@
 //! | [`member`] | connects the cluster's state machines with store and sockets |
 //! | [`snapshots`] | saves and loads the keys |
 //! | [`expiring`], `evicting` | remove keys in the background |
+//! | `compacting` | compresses strings, and defragments memory |
 //! | [`topology_push`] | notifies clients of new routes |
 //! | [`periodic`] | samples rates, and checks the certificates' files |
 //! | [`local`] | requests of a service that embeds the node |
 
 mod advertise;
+mod compacting;
 pub(crate) mod evicting;
 pub(crate) mod expiring;
 pub mod limits;

@@ -20,7 +20,7 @@ use rustix::fs::Access;
 use tokio::task::JoinSet;
 
 use super::{
-    advertise, evicting, expiring, limits,
+    advertise, compacting, evicting, expiring, limits,
     local::LocalNode,
     member::{self, saved_catalog::CatalogFile},
     periodic,
@@ -198,11 +198,13 @@ impl Node {
         node.apply_settings();
         let settings = node.settings.load();
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
-        threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(|error| {
+        let give_up = |error| {
             // The workers are already running.
             node.shutdown.cancel();
             StartError::Thread(error)
-        })?);
+        };
+        threads.push(compacting::spawn(&node).map_err(give_up)?);
+        threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(give_up)?);
         node.store.prepare_slots();
         node.memory.note_empty();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());

@@ -160,7 +160,7 @@ impl Keyspace<'_> {
     pub fn flush(&mut self, db: Option<usize>) -> Flushed {
         let mut dropped = Dropped::default();
         let now_ms = self.now_ms();
-        let evictor = &self.store().evictor;
+        let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
         let mut flushed_slots = Vec::with_capacity(SHARDS * size_of::<u16>());
@@ -171,6 +171,9 @@ impl Keyspace<'_> {
         self.for_each_shard_of(db, |shard_index, shard| {
             let slots = shard.served_slots();
             flushed_slots.extend_from_slice(&slots.bits().to_le_bytes());
+            if db.is_none() {
+                compaction.note_flush();
+            }
             if slots.is_empty() {
                 return;
             }

@@ -7,7 +7,8 @@
 //! - header: flags (8 bits), access clock (24 bits), key length (16), length of an embedded string (16);
 //! - deadline: Unix time in ms, only if the key has a TTL;
 //! - long key: the key's length, only if it does not fit into 16 bits;
-//! - payload: a reference to a long string, the collection, or the rest of a split value, 8-byte aligned.
+//! - payload: a reference to a long string, the collection, the rest of a split value, or a reference to the
+//!   dictionary of a compressed string, 8-byte aligned.
 //!
 //! A string of up to [`EMBEDDED_LEN_MAX`] bytes is embedded. So a lookup loads one cache line for the bucket and one or
 //! two for the entry.
@@ -34,6 +35,7 @@ use std::{
 use bitflags::bitflags;
 
 use crate::{
+    compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary},
     object::{Kind, Object},
     size_class::{round_down, round_up},
     string::{LongString, SharedString, StringRef},
@@ -57,9 +59,12 @@ const KIND_SHARED: u32 = 1;
 const KIND_OBJECT: u32 = 2;
 /// The value is embedded up to the block's end. The payload is the rest.
 const KIND_SPLIT: u32 = 3;
+/// The flags have no room for a fifth kind. It is stored as [`KIND_SHARED`], which never has embedded bytes itself.
+const KIND_COMPRESSED: u32 = 4;
+const _: () = assert!(size_of::<Arc<Dictionary>>() == size_of::<SharedString>());
 const HAS_DEADLINE: u32 = 1 << 2;
 const LONG_KEY: u32 = 1 << 3;
-const EDITED: u32 = 1 << 4;
+const RAW: u32 = 1 << 4;
 const MARKS_SHIFT: u32 = 5;
 const ACCESS_SHIFT: u32 = 8;
 
@@ -98,7 +103,7 @@ pub const ACCESS_MAX: u32 = (1 << ACCESS_BITS) - 1;
 /// An owned entry: outside of the table, or on its way into or out of it.
 pub(crate) struct EntryBox(NonNull<u8>);
 
-// SAFETY: an entry owns its block, and everything in it (bytes, `Arc<Vec<u8>>`, `Object`) is `Send`.
+// SAFETY: an entry owns its block, and everything in it (bytes, `Arc`s, `Object`) is `Send`.
 unsafe impl Send for EntryBox {}
 // SAFETY: shared access changes only the header word, which is atomic.
 unsafe impl Sync for EntryBox {}
@@ -114,6 +119,18 @@ impl EntryBox {
     /// Builds an entry. `access` is the 24-bit access clock.
     #[inline]
     pub(crate) fn new(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
+        #[cfg(feature = "testing")]
+        if let Payload::Bytes(bytes) = payload
+            && let Some((dictionary, form)) = crate::compressed::compress_for_test(bytes)
+        {
+            let payload = Payload::Compressed(Compressed { dictionary, form: &form });
+            return Self::build(key, payload, None, deadline_ms, access);
+        }
+        Self::plain(key, payload, deadline_ms, access)
+    }
+
+    #[inline]
+    fn plain(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
         if let Payload::Bytes(bytes) = payload
             && bytes.len() <= EMBEDDED_LEN_MAX
         {
@@ -131,7 +148,12 @@ impl EntryBox {
         Self::build(key, payload, None, deadline_ms, access)
     }
 
-    /// Moves a split value into one block, so that it can be changed in place.
+    /// Builds an entry that is like `old`, with another form of its value.
+    pub(crate) fn replacing(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
+        Self::new(old.key(), payload, old.deadline_ms(), old.access()).marked(old.marks())
+    }
+
+    /// Makes a split or compressed string one piece, so that it can be changed in place.
     pub(crate) fn join(self) -> Self {
         let view = self.as_ref();
         let value = view.value().as_bytes().unwrap_or_default();
@@ -154,6 +176,10 @@ impl EntryBox {
             }
             Payload::Shared(_) => (KIND_SHARED, size_of::<SharedString>(), 0),
             Payload::Object(_) => (KIND_OBJECT, size_of::<Object>(), 0),
+            Payload::Compressed(Compressed { form, .. }) => {
+                assert!((1..=COMPRESSED_LEN_MAX).contains(&form.len()));
+                (KIND_SHARED, size_of::<Arc<Dictionary>>(), form.len())
+            }
         };
         let flags = kind | layout_flags(key, deadline_ms);
         let long_key = flags & LONG_KEY != 0;
@@ -185,6 +211,11 @@ impl EntryBox {
                 }
                 Payload::Shared(shared) => payload_place.cast::<SharedString>().write(shared),
                 Payload::Object(object) => payload_place.cast::<Object>().write(object),
+                Payload::Compressed(Compressed { dictionary, form }) => {
+                    dictionary.count(form);
+                    payload_place.cast::<Arc<Dictionary>>().write(dictionary.clone());
+                    ptr::copy_nonoverlapping(form.as_ptr(), key_place.add(key.len()), form.len());
+                }
             }
             Self(block)
         }
@@ -221,7 +252,7 @@ impl EntryBox {
     /// A long string's bytes, for changes. They are copied first if a reply still uses them.
     pub(crate) fn shared_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.as_ref();
-        if view.flags() & KIND_MASK != KIND_SHARED {
+        if view.kind() != KIND_SHARED {
             return None;
         }
         // SAFETY: the flags say that a `SharedString` stands at the payload's place, and access is unique.
@@ -245,7 +276,7 @@ impl EntryBox {
     #[must_use]
     pub(crate) fn overwrite(&mut self, bytes: &[u8]) -> bool {
         let view = self.as_ref();
-        match view.flags() & KIND_MASK {
+        match view.kind() {
             KIND_SPLIT => {}
             KIND_SHARED => {
                 // SAFETY: the flags say that a `SharedString` stands at the payload's place, and access is unique.
@@ -319,7 +350,7 @@ impl EntryBox {
     /// Moves key and value to a new block, with or without a deadline, and optionally with another key.
     pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline_ms: Option<u64>) -> Self {
         let view = self.as_ref();
-        let (access, edited, marks) = (view.access(), view.was_edited(), view.marks());
+        let (access, is_raw, marks) = (view.access(), view.is_raw(), view.marks());
         let owned_key;
         let key = match key {
             Some(key) => key,
@@ -329,57 +360,87 @@ impl EntryBox {
             }
         };
         let built = match view.value() {
-            Value::String(StringRef::Whole(bytes)) if edited => {
+            Value::String(StringRef::Whole(bytes)) if is_raw => {
                 Self::undivided(key, Payload::Bytes(bytes), deadline_ms, access)
             }
             Value::String(string @ (StringRef::Whole(_) | StringRef::Split(..))) => {
                 Self::new(key, Payload::Bytes(&string.joined()), deadline_ms, access)
             }
+            Value::String(StringRef::Compressed(compressed)) => {
+                Self::new(key, Payload::Compressed(compressed), deadline_ms, access)
+            }
             _ => {
-                let (_, payload) = self.take_payload();
+                let payload = match self.into_value() {
+                    Taken::String(string) => Payload::Shared(string),
+                    Taken::Object(object) => Payload::Object(object),
+                };
                 Self::new(key, payload, deadline_ms, access)
             }
         };
-        if edited {
-            built.mark_edited();
+        if is_raw {
+            built.as_ref().mark_raw();
         }
         built.marked(marks)
     }
 
-    /// Returns the deadline and the value. An embedded value is copied.
-    pub(crate) fn take_payload(self) -> (Option<u64>, Payload<'static>) {
+    /// Returns the value. An embedded or compressed one is copied.
+    pub(crate) fn into_value(self) -> Taken {
+        let kind = self.as_ref().kind();
+        if kind != KIND_SHARED && kind != KIND_OBJECT {
+            let bytes = self.as_ref().value().as_bytes().unwrap_or_default();
+            return Taken::String(Arc::new(LongString::copied(&bytes)));
+        }
         let this = ManuallyDrop::new(self);
         let view = this.as_ref();
-        let deadline_ms = view.deadline_ms();
-        let place = payload_at(view.flags());
-        // SAFETY: the payload is read out exactly once, and then only the block is freed, not its content.
+        // SAFETY: the kind says what stands at the payload's place. It is moved out once, and the block is freed without
+        // being dropped.
         unsafe {
-            let payload = match view.flags() & KIND_MASK {
-                KIND_SHARED => Payload::Shared(this.0.as_ptr().add(place).cast::<SharedString>().read()),
-                KIND_OBJECT => Payload::Object(this.0.as_ptr().add(place).cast::<Object>().read()),
-                kind => {
-                    let bytes = view.value().as_bytes().unwrap_or_default();
-                    let string = Arc::new(LongString::copied(&bytes));
-                    if kind == KIND_SPLIT {
-                        ptr::drop_in_place(this.0.as_ptr().add(place).cast::<Rest>());
-                    }
-                    Payload::Shared(string)
-                }
+            let place = this.0.as_ptr().add(payload_at(view.flags()));
+            let value = match kind {
+                KIND_SHARED => Taken::String(place.cast::<SharedString>().read()),
+                _ => Taken::Object(place.cast::<Object>().read()),
             };
             free(this.0, view.block_size());
-            (deadline_ms, payload)
+            value
         }
     }
 
-    /// Records that the string was changed in place, so that `OBJECT ENCODING` reports `raw`.
-    pub(crate) fn mark_edited(&self) {
-        self.as_ref().header().fetch_or(EDITED, Relaxed);
+    /// Allocates those of the entry's blocks anew for which `must_move` holds. It gets a block's address and length.
+    pub(crate) fn relocate(mut self, mut must_move: impl FnMut(*const u8, usize) -> bool) -> Self {
+        let (kind, size, place) = (self.as_ref().kind(), self.as_ref().block_size(), payload_at(self.as_ref().flags()));
+        if kind == KIND_SPLIT {
+            // SAFETY: the kind says that a `Rest` stands at the payload's place, and `self` is owned.
+            let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<Rest>() };
+            if !rest.is_empty() && must_move(rest.as_ptr(), rest.len()) {
+                *rest = rest.clone();
+            }
+        } else if kind == KIND_SHARED {
+            // SAFETY: the kind says that a `SharedString` stands at the payload's place, and `self` is owned.
+            let shared = unsafe { &mut *self.0.as_ptr().add(place).cast::<SharedString>() };
+            Arc::get_mut(shared).into_iter().for_each(|string| string.relocate(&mut must_move));
+        } else if let Some(object) = self.object_mut()
+            && object.typical_block().is_some_and(|block| !block.is_empty() && must_move(block.as_ptr(), block.len()))
+        {
+            *object = object.clone();
+        }
+        if !must_move(self.0.as_ptr(), size) {
+            return self;
+        }
+        let old = self.into_raw();
+        // SAFETY: both blocks have `size` bytes. The copy moves the payload, so the old block is freed without being
+        // dropped.
+        unsafe {
+            let new = allocate(size);
+            ptr::copy_nonoverlapping(old.as_ptr(), new.as_ptr(), size);
+            free(old, size);
+            Self(new)
+        }
     }
 
-    /// Called after the whole string was overwritten: undoes [`EntryBox::mark_edited`], and sets the marks.
+    /// Called after the whole string was overwritten: undoes [`EntryRef::mark_raw`], and sets the marks.
     #[inline]
     pub(crate) fn mark_overwritten(&self, marks: Marks) {
-        const REPLACED: u32 = EDITED | Marks::all().as_flags();
+        const REPLACED: u32 = RAW | Marks::all().as_flags();
         let flags = self.as_ref().flags();
         if flags & REPLACED != marks.as_flags() {
             self.as_ref().header().fetch_and(!REPLACED, Relaxed);
@@ -396,10 +457,14 @@ impl Drop for EntryBox {
         // SAFETY: the flags say what stands at the payload's place; it is dropped once, then the block is freed with
         // the size it was allocated with (a function of its lengths).
         unsafe {
-            match view.flags() & KIND_MASK {
+            match view.kind() {
                 KIND_SHARED => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<SharedString>()),
                 KIND_OBJECT => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<Object>()),
                 KIND_SPLIT => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<Rest>()),
+                KIND_COMPRESSED => {
+                    let dictionary = self.0.as_ptr().add(place).cast::<Arc<Dictionary>>().read();
+                    dictionary.uncount(view.embedded());
+                }
                 _ => {}
             }
             free(self.0, size);
@@ -428,6 +493,33 @@ impl<'a> EntryRef<'a> {
     fn value_len(self) -> usize {
         // SAFETY: the header holds the length at offset 6.
         usize::from(unsafe { self.block.as_ptr().add(6).cast::<u16>().read() })
+    }
+
+    #[inline]
+    fn kind(self) -> u32 {
+        match self.flags() & KIND_MASK {
+            KIND_SHARED if self.value_len() > 0 => KIND_COMPRESSED,
+            kind => kind,
+        }
+    }
+
+    /// Whether the value is a compressed string.
+    #[inline]
+    pub(crate) fn is_compressed(self) -> bool {
+        self.kind() == KIND_COMPRESSED
+    }
+
+    /// The address of the entry's block.
+    pub(crate) fn address(self) -> *const u8 {
+        self.block.as_ptr()
+    }
+
+    /// The bytes that follow the key.
+    #[inline]
+    fn embedded(self) -> &'a [u8] {
+        let start = payload_at(self.flags()) + self.payload_len() + self.key().len();
+        // SAFETY: `value_len` bytes follow the key, inside the block.
+        unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(start), self.value_len()) }
     }
 
     fn payload_len(self) -> usize {
@@ -460,16 +552,14 @@ impl<'a> EntryRef<'a> {
         unsafe {
             let payload = self.block.as_ptr().add(payload_at(flags));
             match flags & KIND_MASK {
-                KIND_SHARED => Value::String(StringRef::Long(&*payload.cast::<SharedString>())),
+                KIND_EMBEDDED => Value::String(StringRef::Whole(self.embedded())),
+                KIND_SPLIT => Value::String(StringRef::Split(self.embedded(), &*payload.cast::<Rest>())),
                 KIND_OBJECT => Value::Object(&*payload.cast::<Object>()),
-                kind => {
-                    let value = payload.add(self.payload_len() + self.key().len());
-                    let embedded = std::slice::from_raw_parts(value, self.value_len());
-                    Value::String(match kind {
-                        KIND_SPLIT => StringRef::Split(embedded, &*payload.cast::<Rest>()),
-                        _ => StringRef::Whole(embedded),
-                    })
+                _ if self.is_compressed() => {
+                    let dictionary = &*payload.cast::<Arc<Dictionary>>();
+                    Value::String(StringRef::Compressed(Compressed { dictionary, form: self.embedded() }))
                 }
+                _ => Value::String(StringRef::Long(&*payload.cast::<SharedString>())),
             }
         }
     }
@@ -507,10 +597,16 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Whether the string was changed in place (APPEND, SETRANGE, SETBIT …).
+    /// Whether the string stays plain until it is replaced: it was changed in place (APPEND, SETRANGE, SETBIT …), or it
+    /// does not shrink. Its encoding is `raw`, as that of any string that is long enough to be compressed.
     #[must_use]
-    pub fn was_edited(self) -> bool {
-        self.flags() & EDITED != 0
+    pub fn is_raw(self) -> bool {
+        self.flags() & RAW != 0
+    }
+
+    /// See [`EntryRef::is_raw`].
+    pub(crate) fn mark_raw(self) {
+        self.header().fetch_or(RAW, Relaxed);
     }
 
     /// The shield's marks.
@@ -545,7 +641,7 @@ impl<'a> EntryRef<'a> {
     #[must_use]
     pub fn memory_usage(self) -> usize {
         let behind = match self.value() {
-            Value::String(StringRef::Whole(_)) => 0,
+            Value::String(StringRef::Whole(_) | StringRef::Compressed(_)) => 0,
             Value::String(StringRef::Split(_, rest)) => round_up(rest.len()),
             Value::String(StringRef::Long(string)) => {
                 string.memory_usage() + round_up(size_of::<LongString>() + 2 * size_of::<usize>())
@@ -553,6 +649,16 @@ impl<'a> EntryRef<'a> {
             Value::Object(object) => object.memory_usage(),
         };
         self.block_size() + behind
+    }
+
+    /// As [`EntryRef::memory_usage`], but as if the value were not compressed. A compressed length would let one user
+    /// test guesses about the values of another, from which the dictionary was made.
+    #[must_use]
+    pub fn plain_memory_usage(self) -> usize {
+        let Value::String(StringRef::Compressed(compressed)) = self.value() else { return self.memory_usage() };
+        EntryBox::plain(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline_ms(), 0)
+            .as_ref()
+            .memory_usage()
     }
 }
 
@@ -605,7 +711,18 @@ pub(crate) enum Payload<'v> {
     Bytes(&'v [u8]),
     /// A long string, which is moved.
     Shared(SharedString),
+    /// A compressed string, which is copied.
+    Compressed(Compressed<'v>),
     /// A collection, which is moved.
+    Object(Object),
+}
+
+/// A value that was removed from the store.
+#[derive(Clone, Debug)]
+pub enum Taken {
+    /// A string.
+    String(SharedString),
+    /// A collection.
     Object(Object),
 }
 
@@ -723,18 +840,18 @@ mod tests {
             copy.as_ref().set_history(entry.as_ref().history());
             assert_eq!((copy.as_ref().marks(), copy.as_ref().access()), (Marks::IN_DOUBT, 9));
             assert_eq!((entry.as_ref().marks(), entry.as_ref().access()), (Marks::IN_DOUBT, 9));
-            entry.mark_edited();
+            entry.as_ref().mark_raw();
             entry.mark_overwritten(Marks::NEVER_DUE);
-            assert_eq!((entry.as_ref().marks(), entry.as_ref().was_edited()), (Marks::NEVER_DUE, false));
+            assert_eq!((entry.as_ref().marks(), entry.as_ref().is_raw()), (Marks::NEVER_DUE, false));
         }
     }
 
     #[test]
     fn changing_the_access_clock_keeps_the_flags() {
         let entry = EntryBox::new(b"k", Payload::Bytes(b"v"), Some(5), 0);
-        entry.mark_edited();
+        entry.as_ref().mark_raw();
         entry.as_ref().set_access(ACCESS_MAX);
         let view = entry.as_ref();
-        assert_eq!((view.access(), view.was_edited(), view.deadline_ms()), (ACCESS_MAX, true, Some(5)));
+        assert_eq!((view.access(), view.is_raw(), view.deadline_ms()), (ACCESS_MAX, true, Some(5)));
     }
 }

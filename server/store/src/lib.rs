@@ -10,9 +10,11 @@
 //!
 //! All keys of a slot are in one shard. So a shard's lock orders the writes to a slot, and their effects.
 //!
-//! Unsafe code is limited to `entry`, `table`, `incoming` and `prefetch`.
+//! Unsafe code is limited to `entry`, `table`, `incoming`, `prefetch` and the call of the trainer in `compact`.
 
 pub(crate) mod bucket;
+pub mod compact;
+pub mod compressed;
 pub mod databases;
 pub mod entry;
 pub mod evict;
@@ -84,6 +86,7 @@ pub struct Store {
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
+    pub(crate) compaction: compact::Shared,
     pub(crate) snapshot: snapshot::Running,
     pub(crate) changes: replicate::changes::ChangeLimits,
 }
@@ -107,6 +110,7 @@ impl Store {
             wide_shards: shield::records::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
+            compaction: Default::default(),
             snapshot: Default::default(),
             changes: Default::default(),
         }

@@ -151,6 +151,18 @@ impl Object {
         }
     }
 
+    /// The block of a collection that has only one, or one of the blocks of a small hash. `None` for the others, which
+    /// take too long to copy.
+    pub(crate) fn typical_block(&self) -> Option<&[u8]> {
+        match self {
+            Object::List(value) => value.only_block(),
+            Object::Set(value) => value.only_block(),
+            Object::ZSet(value) => value.only_block(),
+            Object::Hash(value) => value.typical_block(),
+            Object::Stream(_) => None,
+        }
+    }
+
     /// The encoding's name for `OBJECT ENCODING`.
     #[must_use]
     pub fn encoding(&self) -> &'static str {

@@ -173,11 +173,13 @@ impl Db {
     }
 }
 
-/// A bucket of one of a shard's databases.
-#[derive(Clone, Copy, Debug, Default)]
+/// A position in one of a shard's databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hand {
     pub(crate) db: usize,
     pub(crate) bucket: usize,
+    /// Without it, each eviction from a bucket would age the keys before its victim once more.
+    pub(crate) lane: usize,
 }
 
 /// The flags of clients that watch a key, by database and key.

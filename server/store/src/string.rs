@@ -7,7 +7,10 @@ use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use smallvec::SmallVec;
 
-use super::size_class::{round_down, round_up};
+use super::{
+    compressed::Compressed,
+    size_class::{round_down, round_up},
+};
 
 /// A long string. Replies that are being sent share it.
 pub type SharedString = Arc<LongString>;
@@ -87,6 +90,15 @@ impl LongString {
         }
     }
 
+    /// Allocates the last piece anew if `must_move` holds for it. The others fill pages of their own.
+    pub(super) fn relocate(&mut self, must_move: impl FnOnce(*const u8, usize) -> bool) {
+        if let Some(piece) =
+            self.pieces.last_mut().filter(|piece| !piece.is_empty() && must_move(piece.as_ptr(), piece.len()))
+        {
+            *piece = piece.clone();
+        }
+    }
+
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {
@@ -109,6 +121,8 @@ pub enum StringRef<'a> {
     Split(&'a [u8], &'a [u8]),
     /// A long string. Cloning the reference is cheap.
     Long(&'a SharedString),
+    /// A compressed string. Each access to its bytes unpacks all of them.
+    Compressed(Compressed<'a>),
 }
 
 impl Default for StringRef<'_> {
@@ -126,6 +140,7 @@ impl<'a> StringRef<'a> {
             Self::Whole(bytes) => bytes.len(),
             Self::Split(begin, rest) => begin.len() + rest.len(),
             Self::Long(string) => string.len(),
+            Self::Compressed(compressed) => compressed.len(),
         }
     }
 
@@ -141,8 +156,30 @@ impl<'a> StringRef<'a> {
     pub fn joined(self) -> Cow<'a, [u8]> {
         match self {
             Self::Whole(bytes) => Cow::Borrowed(bytes),
-            Self::Split(begin, rest) => Cow::Owned([begin, rest].concat()),
             Self::Long(string) => self.part(0..string.len()),
+            Self::Split(..) | Self::Compressed(_) => {
+                let mut bytes = Vec::with_capacity(self.len());
+                self.append_to(&mut bytes);
+                Cow::Owned(bytes)
+            }
+        }
+    }
+
+    /// Appends all bytes.
+    pub fn append_to(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Compressed(compressed) => compressed.append_to(out),
+            _ => self.pieces().for_each(|piece| out.extend_from_slice(piece)),
+        }
+    }
+
+    /// Whether the string has these bytes.
+    #[must_use]
+    pub fn equals(self, bytes: &[u8]) -> bool {
+        match self {
+            _ if self.len() != bytes.len() => false,
+            Self::Compressed(_) => *self.joined() == *bytes,
+            _ => self.pieces().try_fold(bytes, |rest, piece| rest.strip_prefix(piece)).is_some(),
         }
     }
 
@@ -150,6 +187,9 @@ impl<'a> StringRef<'a> {
     /// string.
     #[must_use]
     pub fn part(self, range: Range<usize>) -> Cow<'a, [u8]> {
+        if let Self::Compressed(_) = self {
+            return Cow::Owned(self.joined()[range].to_vec());
+        }
         let mut part = Cow::Borrowed(&[][..]);
         let mut from = 0;
         for piece in self.pieces() {
@@ -169,20 +209,16 @@ impl<'a> StringRef<'a> {
     /// The byte at an offset. `None` beyond the end.
     #[must_use]
     pub fn byte(self, offset: usize) -> Option<u8> {
-        let mut from = 0;
-        self.pieces().find_map(|piece| {
-            let at = offset - from;
-            from += piece.len().min(at);
-            piece.get(at).copied()
-        })
+        (offset < self.len()).then(|| self.part(offset..offset + 1)[0])
     }
 
-    /// The pieces in order.
-    pub fn pieces(self) -> impl Iterator<Item = &'a [u8]> + Clone {
+    /// The pieces in order. A compressed string has none.
+    fn pieces(self) -> impl Iterator<Item = &'a [u8]> {
         let (short, long) = match self {
             Self::Whole(bytes) => ([bytes, &[]], None),
             Self::Split(begin, rest) => ([begin, rest], None),
             Self::Long(string) => ([&[][..]; 2], Some(string.pieces())),
+            Self::Compressed(_) => ([&[][..]; 2], None),
         };
         short.into_iter().chain(long.into_iter().flatten())
     }

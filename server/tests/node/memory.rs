@@ -40,8 +40,12 @@ fn for_keys(connection: &mut Connection, keys: std::ops::Range<usize>, command: 
 }
 
 fn set_all(connection: &mut Connection, keys: std::ops::Range<usize>, value_len: usize) {
-    let value = vec![b'v'; value_len];
-    for_keys(connection, keys, |key| redis::cmd("SET").arg(format!("key:{key}")).arg(&value).clone());
+    for_keys(connection, keys, |key| {
+        // Random bytes, which the node cannot compress.
+        let mut value = vec![0; value_len];
+        fastrand::Rng::with_seed(key as u64).fill(&mut value);
+        redis::cmd("SET").arg(format!("key:{key}")).arg(value).clone()
+    });
 }
 
 fn key_count(connection: &mut Connection) -> usize {

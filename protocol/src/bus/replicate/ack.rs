@@ -56,6 +56,8 @@ pub enum Ack {
         share: u32,
         /// Whether the replica has no room for further writes. It repeats the request while this holds.
         is_full: bool,
+        /// Whether it has to compress first, so that the filling of new replicas is to pause.
+        is_behind: bool,
     },
 }
 
@@ -74,10 +76,10 @@ pub fn put_ack(buf: &mut Vec<u8>, ack: &Ack) {
             buf.extend_from_slice(&at.seq.to_le_bytes());
             buf.push(*reason as u8);
         }
-        Ack::Shed { share, is_full } => {
+        Ack::Shed { share, is_full, is_behind } => {
             buf.push(kind::SHED);
             buf.extend_from_slice(&share.to_le_bytes());
-            buf.push(u8::from(*is_full));
+            buf.extend([*is_full, *is_behind].map(u8::from));
         }
     }
 }
@@ -103,7 +105,7 @@ impl<'a> Acks<'a> {
                 at: SlotPosition { epoch: reader.u64()?, seq: reader.u64()? },
                 reason: Refusal::from_byte(reader.u8()?).ok_or(ReplicateError::Field(kind::REFUSED))?,
             },
-            kind::SHED => Ack::Shed { share: reader.u32()?, is_full: reader.u8()? != 0 },
+            kind::SHED => Ack::Shed { share: reader.u32()?, is_full: reader.u8()? != 0, is_behind: reader.u8()? != 0 },
             unknown => return Err(ReplicateError::UnknownKind(unknown)),
         })
     }

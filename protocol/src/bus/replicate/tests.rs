@@ -86,7 +86,7 @@ fn acknowledgements_are_decoded_unchanged() {
     let acks = [
         Ack::Applied { position: 4 },
         Ack::Refused { slot: 3, position: 2, at: SlotPosition { epoch: 1, seq: 2 }, reason: Refusal::Gap },
-        Ack::Shed { share: 1 << 20, is_full: true },
+        Ack::Shed { share: 1 << 20, is_full: true, is_behind: false },
     ];
     let mut buf = Vec::new();
     acks.iter().for_each(|ack| put_ack(&mut buf, ack));

@@ -4,6 +4,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::Read,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -35,6 +37,9 @@ const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The keys by which a loss at the destination is detected.
 const SAMPLE_LEN: usize = 1000;
+/// The destination is asked whether it keeps up after this many bytes.
+const PACED_BYTES: usize = 512 * 1024;
+const PACE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The state of a transfer that the copiers of all its sources share.
 pub(super) struct Job<'a> {
@@ -67,6 +72,8 @@ pub(super) struct Copier<'a> {
     format: Option<Format>,
     /// The keys that were counted as copied.
     counted: u64,
+    /// The bytes that were written since the destination was last asked whether it keeps up.
+    unpaced_bytes: usize,
     /// The written keys with the lowest hashes, each with its database and deadline.
     sample: BTreeMap<u64, (usize, Bytes, u64)>,
     /// The names of the streams that were written.
@@ -91,6 +98,7 @@ impl<'a> Copier<'a> {
             slots,
             format,
             counted: 0,
+            unpaced_bytes: 0,
             sample: BTreeMap::new(),
             streams: BTreeSet::new(),
         })
@@ -106,6 +114,19 @@ impl<'a> Copier<'a> {
             self.job.report.leave_out(&format!("they are in a database beyond {}", DATABASES - 1), key);
         }
         db < DATABASES
+    }
+
+    /// Pauses while the destination has to compress, because it would evict keys otherwise. One node stands for all.
+    fn pace(&mut self, bytes: usize) {
+        self.unpaced_bytes += bytes;
+        if self.unpaced_bytes >= PACED_BYTES && !self.job.transfer.is_export {
+            self.unpaced_bytes = 0;
+            // The user may lack the permission for INFO. A node is never behind for more than a few seconds.
+            while self.destination.info("memory", "compression_behind").is_ok_and(|field| field.as_deref() == Some("1"))
+            {
+                thread::sleep(PACE_PAUSE);
+            }
+        }
     }
 
     /// Writes keys to the destination, and deletes those without a payload. Returns how many it has written.
@@ -128,6 +149,7 @@ impl<'a> Copier<'a> {
             sent.push((key, payload, *deadline_ms));
             self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
         }
+        self.pace(sent.iter().filter_map(|(_, payload, _)| payload.as_ref()).map(Bytes::len).sum());
         let mut written = 0;
         for ((key, payload, deadline_ms), reply) in
             sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?)

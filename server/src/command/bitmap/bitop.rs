@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use rondache_store::{keyspace::Ttl, observer::EventClass, string::LongString};
+use rondache_store::{
+    keyspace::Ttl,
+    observer::EventClass,
+    string::{LongString, StringRef},
+};
 
 use crate::{
     command::ctx::Ctx,
@@ -53,10 +57,8 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => {}
     }
-    let strings = ctx.strings_from(args, 3)?;
-    let operands: Vec<&[u8]> = args.from(3).map(|key| strings.get(key).map_or(&[][..], |string| string)).collect();
-    let combined = combine(operation, &operands);
-    drop(strings);
+    let strings: Vec<_> = ctx.strings_from(args, 3)?.into_iter().map(Option::unwrap_or_default).collect();
+    let combined = combine(operation, &strings);
     let len = combined.len();
     let destination = ctx.key(args, 2);
     if !combined.is_empty() {
@@ -70,23 +72,23 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Combines strings. Shorter ones are padded with clear bits.
-fn combine(operation: Operation, strings: &[&[u8]]) -> Vec<u8> {
+fn combine(operation: Operation, strings: &[StringRef<'_>]) -> Vec<u8> {
     let len = strings.iter().map(|string| string.len()).max().unwrap_or(0);
     let Some((&first, others)) = strings.split_first() else { return Vec::new() };
-    let mut result = first.to_vec();
+    let mut result = first.joined().into_owned();
     result.resize(len, 0);
     match operation {
         Operation::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
-        Operation::And => others.iter().for_each(|other| and(&mut result, other)),
-        Operation::Or => others.iter().for_each(|other| zip(&mut result, other, |a, b| a | b)),
-        Operation::Xor => others.iter().for_each(|other| zip(&mut result, other, |a, b| a ^ b)),
+        Operation::And => others.iter().for_each(|other| and(&mut result, &other.joined())),
+        Operation::Or => others.iter().for_each(|other| zip(&mut result, &other.joined(), |a, b| a | b)),
+        Operation::Xor => others.iter().for_each(|other| zip(&mut result, &other.joined(), |a, b| a ^ b)),
         Operation::Diff => zip(&mut result, &any_of(others, len), |first, any| first & !any),
         Operation::Diff1 => zip(&mut result, &any_of(others, len), |first, any| !first & any),
         Operation::AndOr => zip(&mut result, &any_of(others, len), |first, any| first & any),
         Operation::One => {
             let mut twice = vec![0; len];
             for other in others {
-                for ((once, twice), byte) in result.iter_mut().zip(&mut twice).zip(*other) {
+                for ((once, twice), byte) in result.iter_mut().zip(&mut twice).zip(&*other.joined()) {
                     *twice |= *once & byte;
                     *once |= byte;
                 }
@@ -110,9 +112,9 @@ fn and(result: &mut [u8], other: &[u8]) {
     behind.fill(0);
 }
 
-fn any_of(strings: &[&[u8]], len: usize) -> Vec<u8> {
+fn any_of(strings: &[StringRef<'_>], len: usize) -> Vec<u8> {
     let mut any = vec![0; len];
-    strings.iter().for_each(|string| zip(&mut any, string, |a, b| a | b));
+    strings.iter().for_each(|string| zip(&mut any, &string.joined(), |a, b| a | b));
     any
 }
 
@@ -146,7 +148,7 @@ mod tests {
         ) {
             let strings: Vec<&[u8]> = strings.iter().map(Vec::as_slice).collect();
             for (name, operation) in OPERATIONS {
-                let result = combine(operation, &strings);
+                let result = combine(operation, &Vec::from_iter(strings.iter().map(|string| StringRef::Whole(string))));
                 prop_assert_eq!(result.len(), strings.iter().map(|string| string.len()).max().unwrap_or(0));
                 for offset in 0..result.len() * 8 {
                     let bits: Vec<bool> = strings.iter().map(|string| is_set(string, offset)).collect();

@@ -249,9 +249,9 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(crate) fn encoding(entry: EntryRef<'_>) -> &'static str {
     match entry.value() {
         Value::Object(object) => object.encoding(),
-        Value::String(_) if entry.was_edited() => "raw",
-        Value::String(StringRef::Whole(bytes)) if number::parse_i64(bytes).is_some() => "int",
-        Value::String(string) if string.len() <= EMBSTR_LEN_MAX => "embstr",
-        Value::String(_) => "raw",
+        Value::String(_) if entry.is_raw() => "raw",
+        Value::String(string) if string.len() > EMBSTR_LEN_MAX => "raw",
+        Value::String(string) if number::parse_i64(&string.joined()).is_some() => "int",
+        Value::String(_) => "embstr",
     }
 }

@@ -260,7 +260,14 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("mem_cluster_links", 0);
     report.zeros("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
-    report.field("active_defrag_running", 0);
+    let (compaction, savings) = (&ctx.node.memory.compaction, ctx.node.store.savings());
+    report.field("active_defrag_running", u8::from(compaction.is_defragmenting.load(Relaxed)));
+    report.field("compressed_values", savings.values);
+    report.field("compression_saved_bytes", savings.saved_bytes());
+    report.field("compression_saved_bytes_human", human_size(savings.saved_bytes()));
+    report.field("compression_ratio", format_args!("{:.2}", ratio(savings.plain_bytes, savings.stored_bytes).max(1.0)));
+    report.field("compression_dictionaries", savings.dictionaries);
+    report.field("compression_behind", u8::from(compaction.is_behind.load(Relaxed)));
     let (pending, freed) = ctx.node.memory.keys_in_background();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
@@ -294,6 +301,8 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("evicted_scripts", node.scripts.texts.evicted());
     report.field("evicted_keys", sum(&|worker| worker.evicted.get()) + batch.evicted);
     report.field("evicted_clients", node.stats.clients_evicted.load(Relaxed));
+    report.field("active_defrag_hits", node.memory.compaction.moved_blocks.load(Relaxed));
+    report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_us.load(Relaxed) / 1000);
     report.field("ttls_jittered", sum(&|worker| worker.ttls_jittered.get()) + batch.ttls_jittered);
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);
     report.field("keyspace_misses", sum(&|worker| worker.misses.get()) + batch.misses);
@@ -301,7 +310,7 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("pubsub_patterns", node.hub.channels.len(Kind::Pattern));
     report.field("pubsubshard_channels", node.hub.channels.len(Kind::Shard));
     report.zeros(
-        "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits \
+        "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys \
          active_defrag_misses active_defrag_key_hits active_defrag_key_misses total_active_defrag_time \
          current_active_defrag_time io_threaded_reads_processed io_threaded_writes_processed \
          io_threaded_freed_objects io_threaded_accept_processed io_threaded_poll_processed \

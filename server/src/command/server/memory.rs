@@ -69,7 +69,7 @@ fn usage(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     }
     let key = ctx.ks.key(args.get(2));
-    match ctx.ks.peek(&key).map(|entry| entry.memory_usage()) {
+    match ctx.ks.peek(&key).map(|entry| entry.plain_memory_usage()) {
         Some(bytes) => ctx.reply.count(bytes),
         None => ctx.reply.null(),
     }

@@ -46,6 +46,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          NO-EVICT. 0: no limit. In a container with a memory limit the default is a tenth of that.",
     ),
     Parameter::number(
+        "compression",
+        Form::Switch,
+        |s| i64::from(s.compresses),
+        |s, is_on| s.compresses = is_on != 0,
+        "Whether a node that nears `maxmemory` compresses strings, so that it evicts fewer keys. After a change to \
+         `no`, strings that are compressed stay so until they are changed or read often.",
+    )
+    .of_cluster(),
+    Parameter::number(
         "lazyfree-lazy-expire",
         Form::Switch,
         |s| i64::from(s.frees_expired_lazily),

@@ -94,6 +94,14 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
     out.gauge("memory_used_bytes", "The memory that the node has allocated.", node.memory.used_bytes())?;
     out.gauge("memory_peak_bytes", "The highest memory_used_bytes so far.", node.memory.peak_bytes())?;
     out.gauge("memory_resident_bytes", "The resident memory of the process.", os::resident_bytes().unwrap_or(0))?;
+    let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
+    out.gauge("compressed_values", "Strings that are compressed, those of replicas included.", savings.values)?;
+    out.gauge("compression_saved_bytes", "The bytes that those strings would need more.", savings.saved_bytes())?;
+    out.counter(
+        "defrag_moved_blocks",
+        "Blocks moved out of partly empty pages.",
+        compaction.moved_blocks.load(Relaxed),
+    )?;
     out.gauge("memory_max_bytes", "maxmemory; 0: no limit.", settings.maxmemory_bytes)
 }
 

@@ -31,6 +31,7 @@ use super::{housekeeping, listener::Accepted, standin, transport::Transport, uns
 use crate::{
     clients::{client::Client, mailbox::CloseReason, session::Session, transaction::forget_watch},
     config::settings::OutputLimit,
+    memory::compaction::SLOWED_BYTES_MIN,
     node::Node,
     remote::{
         entry::EntryNode,
@@ -118,6 +119,7 @@ impl Connection {
     async fn serve(&mut self) {
         loop {
             self.session.client.awaits_replies.store(false, Ordering::Relaxed);
+            let received_before = self.session.client.bytes_in.load(Ordering::Relaxed);
             let mut end = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await;
             self.session.client.awaits_replies.store(true, Ordering::Relaxed);
             if let Some(key) = self.remote.take()
@@ -136,6 +138,11 @@ impl Connection {
             };
             if !goes_on {
                 return;
+            }
+            if self.node.memory.is_overgrown()
+                && self.session.client.bytes_in.load(Ordering::Relaxed) >= received_before + SLOWED_BYTES_MIN
+            {
+                self.node.memory.await_defragmentation().await;
             }
         }
     }

@@ -28,6 +28,7 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
         reads: node.reads(),
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
+        saved_bytes: node.store.savings().saved_bytes(),
         lag_ms: replication.lag(now_ms).ms,
         copied_bytes: replication.stats.copied_bytes.load(Relaxed),
         has_dropped_changes: node.store.changes().has_dropped(),
@@ -81,6 +82,7 @@ impl Reports {
             member.reads = Some(report.reads);
             member.memory_bytes = Some(report.memory_bytes);
             member.memory_bytes_max = Some(report.memory_bytes_max);
+            member.saved_bytes = Some(report.saved_bytes);
             member.lag_ms = Some(report.lag_ms);
             member.clock_skew_ms = Some(*skew_ms);
         }

@@ -170,6 +170,7 @@ impl Statuses {
                 reads: None,
                 memory_bytes: None,
                 memory_bytes_max: None,
+                saved_bytes: None,
                 lag_ms: None,
                 clock_skew_ms: None,
             };

@@ -43,6 +43,9 @@ use crate::{
 const MENTION_EVERY: Duration = Duration::from_secs(2);
 /// The memory is measured after this many keys.
 const KEYS_PER_CHECK: u64 = 64;
+/// With full memory the next keys wait for the compressor, so many times for so long.
+const COMPRESSION_WAITS_MAX: u32 = 5_000;
+const COMPRESSION_WAIT: Duration = Duration::from_millis(1);
 /// A table needs about this many bytes for a key, and a file at least as many. So a wrong count cannot use up the memory.
 const BYTES_PER_KEY_MIN: u64 = 8;
 /// The life of a protected value without a TTL. Only a value with a deadline can be due.
@@ -251,6 +254,11 @@ impl Loader<'_> {
         }
         memory.publish();
         while self.node.store.age_newcomers() {}
+        // The file has plain values, and may be several times as large as the memory.
+        let mut waits = 0..COMPRESSION_WAITS_MAX;
+        while memory.compaction.may_gain.load(Relaxed) && memory.room_bytes() == 0 && waits.next().is_some() {
+            std::thread::sleep(COMPRESSION_WAIT);
+        }
         match !keeps_keys(self.settings) {
             true => Ok(!memory.exceeds_limit_by(64)),
             false if !memory.exceeds_limit_by(8) => Ok(true),

@@ -85,7 +85,10 @@ impl SimNode {
             applier.apply(bytes, &mut acks).expect("members make sense");
             // All simulated nodes share one allocator, so chance takes the place of a measurement.
             if self.lacks_memory && fastrand::u8(..16) == 0 {
-                put_ack(&mut acks, &Ack::Shed { share: fastrand::u32(..SHARE_ALL / 2), is_full: fastrand::bool() });
+                put_ack(
+                    &mut acks,
+                    &Ack::Shed { share: fastrand::u32(..SHARE_ALL / 2), is_full: fastrand::bool(), is_behind: false },
+                );
             }
             put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
             return Some(acks);

@@ -32,6 +32,12 @@ pub fn allow_huge_pages(are_allowed: bool) -> bool {
     disable_transparent_huge_pages(!are_allowed).is_ok()
 }
 
+/// Makes the calling thread yield to others. It still gets a third of what they get, because it may hold a lock.
+pub fn lower_thread_priority() {
+    // On Linux this concerns one thread. The node works without it, too.
+    let _ = rustix::process::nice(5);
+}
+
 /// Lets a connection break if the peer's kernel acknowledges no data for so long.
 ///
 /// # Errors

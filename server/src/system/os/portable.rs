@@ -18,6 +18,9 @@ pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT;
 pub const ALLOCATOR_OPTIONS: &CStr =
     c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:false,narenas:4,cache_oblivious:false,oversize_threshold:0";
 
+/// Does nothing: on other systems a priority belongs to the whole process.
+pub fn lower_thread_priority() {}
+
 /// Returns `false`: the system decides about huge pages.
 pub fn allow_huge_pages(_are_allowed: bool) -> bool {
     false

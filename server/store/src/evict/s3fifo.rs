@@ -95,7 +95,7 @@ impl Keyspace<'_> {
             let shard = shard_at(at);
             self.hold_one(shard);
             let victim = self.shard_mut(shard).move_hand(candidates, seen);
-            let has_ended = victim.is_none() && matches!(self.shard(shard).hand, Hand { db: 0, bucket: 0 });
+            let has_ended = victim.is_none() && self.shard(shard).hand == Hand::default();
             // Another thread may have moved the hand in the meantime.
             let _ = hand.compare_exchange(from, (at + usize::from(has_ended)) % SHARDS, Relaxed, Relaxed);
             self.evict_and_release(shard, victim)
@@ -110,13 +110,17 @@ impl Shard {
         let filter = Filter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
             let Some(content) = self.db(db) else { continue };
-            let buckets = filter.buckets(content, if db == self.hand.db { self.hand.bucket } else { 0 });
+            let from = if db == self.hand.db { self.hand } else { Hand::default() };
+            let buckets = filter.buckets(content, from.bucket);
             if buckets.is_empty() {
                 continue;
             }
-            let mut last = buckets.start;
-            let victim = age(content, filter.places(content, buckets.inspect(|&bucket| last = bucket)), seen);
-            self.hand = Hand { db, bucket: last + usize::from(victim.is_none()) };
+            let next = Hand { db, bucket: buckets.end, lane: 0 };
+            let mut last = next;
+            let places = filter.places(content, buckets).filter(|at| (at.bucket, at.lane) >= (from.bucket, from.lane));
+            let victim =
+                age(content, places.inspect(|at| last = Hand { db, bucket: at.bucket, lane: at.lane + 1 }), seen);
+            self.hand = if victim.is_some() { last } else { next };
             return victim.map(|place| (db, place));
         }
         self.hand = Hand::default();

@@ -55,3 +55,24 @@ fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
         assert_eq!(ks.len(), 50_000);
     }
 }
+
+#[test]
+fn key_that_is_read_during_each_turn_of_the_hand_stays() {
+    let store = Store::new(1);
+    let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+    (0..50_000).for_each(|number| put(&mut ks, &number.to_string(), Ttl::Clear));
+    store.set_evicting(true, Scope::All);
+    let mut ks = keyspace(&store);
+    let read_used = |ks: &mut Keyspace<'_>| {
+        let is_hit = |name: &String| {
+            let key = ks.key(name.as_bytes());
+            ks.hold_one(key.shard());
+            ks.read_with(&key, true).is_some()
+        };
+        (0..50_000).step_by(10).map(|number| number.to_string()).filter(is_hit).count()
+    };
+    assert_eq!(read_used(&mut ks), 5000);
+    assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates { scope: Scope::All, replica: None }, &mut rng)));
+    // A table that shrinks moves a few keys before the hand again.
+    assert!(read_used(&mut ks) > 4950);
+}

@@ -105,11 +105,11 @@ impl<'s> Keyspace<'s> {
     pub fn string_bytes_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut [u8]>, WrongType> {
         let Some(place) = self.locate_and_touch(key) else { return Ok(None) };
         let table = &mut self.db_mut(key).table;
-        if matches!(table.entry(place).value(), Value::String(StringRef::Split(..))) {
+        if matches!(table.entry(place).value(), Value::String(StringRef::Split(..) | StringRef::Compressed(_))) {
             table.update(place, |old| (old.join(), ()));
         }
         let guard = table.entry_mut(place);
-        guard.mark_edited();
+        guard.as_ref().mark_raw();
         guard.into_bytes_mut().map(Some).ok_or(WrongType)
     }
 
@@ -126,7 +126,7 @@ impl<'s> Keyspace<'s> {
             } else {
                 EntryBox::new(key.bytes, Payload::Shared(Arc::new(LongString::undivided(vec![0; len]))), None, access)
             };
-            entry.mark_edited();
+            entry.as_ref().mark_raw();
             self.insert(key, entry);
             return Ok(());
         };
@@ -135,7 +135,7 @@ impl<'s> Keyspace<'s> {
         if entry.object_mut().is_some() {
             return Err(WrongType);
         }
-        entry.mark_edited();
+        entry.as_ref().mark_raw();
         if let Some(bytes) = entry.shared_mut() {
             bytes.resize(len, 0);
             return Ok(());
@@ -146,7 +146,7 @@ impl<'s> Keyspace<'s> {
         table.update(place, |old| {
             let view = old.as_ref();
             let mut bytes = Vec::with_capacity(len);
-            bytes.extend_from_slice(&view.value().as_bytes().unwrap_or_default());
+            view.value().as_string().unwrap_or_default().append_to(&mut bytes);
             bytes.resize(len, 0);
             let payload = match len > EMBEDDED_LEN_MAX {
                 true => Payload::Shared(Arc::new(LongString::undivided(bytes))),
@@ -154,7 +154,7 @@ impl<'s> Keyspace<'s> {
             };
             let entry = EntryBox::undivided(view.key(), payload, view.deadline_ms(), view.access());
             let entry = entry.marked(view.marks());
-            entry.mark_edited();
+            entry.as_ref().mark_raw();
             (entry, ())
         });
         Ok(())
@@ -225,13 +225,9 @@ impl<'s> Keyspace<'s> {
             self.note_removal(key);
         }
         let place = self.locate(key)?;
-        let (deadline_ms, payload) = self.take_at(key, place).take_payload();
-        let taken = match payload {
-            Payload::Object(object) => Taken::Object(object),
-            Payload::Shared(bytes) => Taken::String(bytes),
-            Payload::Bytes(bytes) => Taken::String(Arc::new(LongString::copied(bytes))),
-        };
-        Some((taken, deadline_ms))
+        let entry = self.take_at(key, place);
+        let deadline_ms = entry.as_ref().deadline_ms();
+        Some((entry.into_value(), deadline_ms))
     }
 
     /// Stores the result of [`Keyspace::take`].

@@ -30,8 +30,10 @@ use self::{
     locks::Locks,
     shielded::{ReadingClient, Shield},
 };
+pub use crate::entry::Taken;
 use crate::{
     SHARDS, Store,
+    compact::hot::{REPORT_EVERY, Read},
     entry::{EMBEDDED_LEN_MAX, EntryBox, EntryRef, Marks, Payload, Value},
     key::Key,
     object::{Kind, Object, Typed, WrongType},
@@ -387,7 +389,10 @@ impl<'s> Keyspace<'s> {
     }
 
     fn discard(&mut self, entry: EntryBox) {
-        if matches!(entry.as_ref().value(), Value::String(StringRef::Whole(_) | StringRef::Split(..))) {
+        if matches!(
+            entry.as_ref().value(),
+            Value::String(StringRef::Whole(_) | StringRef::Split(..) | StringRef::Compressed(_))
+        ) {
             drop(entry);
         } else if self.options.frees_lazily
             && entry.as_ref().value().is_slow_to_free()
@@ -404,12 +409,26 @@ impl<'s> Keyspace<'s> {
         let access = match self.options.access_policy {
             AccessPolicy::Clock => self.fresh_access(),
             AccessPolicy::Lfu { log_factor, decay_minutes } => {
-                let random = self.lookups.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
-                self.lookups.random.set(random);
-                super::lfu::accessed(entry.access(), self.minute(), log_factor, decay_minutes, random)
+                super::lfu::accessed(entry.access(), self.minute(), log_factor, decay_minutes, self.next_random())
             }
         };
         entry.set_access(access);
+    }
+
+    /// Only the upper half is random.
+    fn next_random(&self) -> u64 {
+        let random = self.lookups.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+        self.lookups.random.set(random);
+        random
+    }
+
+    /// Tells the compactor of some of the reads of compressed strings.
+    #[cold]
+    fn note_compressed_read(&self, key: &Key<'_>) {
+        if self.next_random() < u64::MAX / REPORT_EVERY {
+            let read = Read { hash: key.hash, shard: key.shard() as u16, db: self.circumstances.db as u8 };
+            self.store.compaction.reports.add(read);
+        }
     }
 
     /// The access clock of an entry that is new or was just accessed.
@@ -423,15 +442,6 @@ impl<'s> Keyspace<'s> {
     fn minute(&self) -> u32 {
         (self.circumstances.now_ms / 60_000) as u32
     }
-}
-
-/// A value that was removed from the store.
-#[derive(Clone, Debug)]
-pub enum Taken {
-    /// A string.
-    String(SharedString),
-    /// A collection.
-    Object(Object),
 }
 
 impl<'s> Keyspace<'s> {
@@ -477,6 +487,9 @@ impl<'s> Keyspace<'s> {
             self.note_access(entry);
             if self.lookups.counts_frequency {
                 table.bucket(place.bucket).touch(place.lane);
+            }
+            if entry.is_compressed() {
+                self.note_compressed_read(key);
             }
         }
         Some(entry)

@@ -351,7 +351,7 @@ impl<'s> Keyspace<'s> {
 
     fn holds_string(&self, key: &Key<'_>, value: &[u8]) -> bool {
         let old = self.peek(key).and_then(|entry| entry.value().as_string());
-        old.is_some_and(|old| old.len() == value.len() && *old.joined() == *value)
+        old.is_some_and(|old| old.equals(value))
     }
 
     /// Shortens the life of a value that may be outdated. `doubt_ms`: see [`Fill`].

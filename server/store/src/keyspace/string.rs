@@ -128,9 +128,9 @@ mod tests {
         with_key(|keyspace, key| {
             keyspace.put_string(key, b"10", Ttl::Clear);
             keyspace.string_bytes_mut(key).unwrap().unwrap()[0] = b'2';
-            assert!(keyspace.peek(key).unwrap().was_edited());
+            assert!(keyspace.peek(key).unwrap().is_raw());
             keyspace.put_string(key, b"30", Ttl::Clear);
-            assert!(!keyspace.peek(key).unwrap().was_edited());
+            assert!(!keyspace.peek(key).unwrap().is_raw());
         });
     }
 

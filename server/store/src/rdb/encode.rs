@@ -29,7 +29,7 @@ pub(super) fn value(
                 text(out, &bytes.joined());
             } else {
                 len(out, bytes.len());
-                bytes.pieces().for_each(|piece| out.extend_from_slice(piece));
+                bytes.append_to(out);
             }
         }
         Value::Object(Object::List(list)) => {

@@ -119,6 +119,9 @@ impl SlotControl<'_> {
     pub fn flushed(&mut self, at: SlotPosition, db: Option<usize>) -> Result<(), Refusal> {
         self.shard.accept_effect(self.slot, at, Retention::default(), None)?;
         self.drop_databases(db);
+        if db.is_none() {
+            self.store.compaction.note_flush();
+        }
         let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
         self.shard
             .list_change(Listed { hash: 0, seq: at.seq, at_ms, slot, db, kind: Kind::Flush }, &self.store.changes);

@@ -133,6 +133,8 @@ pub struct Outgoing {
     pub session: u64,
     acked: AtomicU64,
     is_replica_full: AtomicBool,
+    /// Whether the replica's node has to compress before it can take more keys.
+    pub is_replica_behind: AtomicBool,
     /// Lock order: after a shard. No other lock is taken while it is held.
     buffer: Mutex<Buffer>,
 }
@@ -217,6 +219,7 @@ impl Outgoing {
             session: fastrand::u64(..),
             acked: AtomicU64::new(0),
             is_replica_full: AtomicBool::new(false),
+            is_replica_behind: AtomicBool::new(false),
             buffer: Mutex::new(buffer),
         })
     }

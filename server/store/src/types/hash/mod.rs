@@ -314,6 +314,14 @@ impl Hash {
         }
     }
 
+    /// Its only block, or that of a long field if it has few fields.
+    pub(crate) fn typical_block(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Table(table) => table.typical_block(),
+        }
+    }
+
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {

@@ -242,9 +242,9 @@ pub fn count_and_cache(hll: &mut [u8]) -> Result<(u64, bool), HllError> {
 ///
 /// # Errors
 /// One of the strings is not a HyperLogLog, or its registers cannot be read.
-pub fn count_many(hlls: &[impl AsRef<[u8]>]) -> Result<u64, HllError> {
+pub fn count_many(hlls: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<u64, HllError> {
     let mut union = vec![0; REGISTERS];
-    hlls.iter().try_for_each(|hll| merge_into(&mut union, hll.as_ref()))?;
+    hlls.into_iter().try_for_each(|hll| merge_into(&mut union, hll.as_ref()))?;
     let mut histogram: Histogram = [0; 64];
     union.iter().for_each(|&value| histogram[usize::from(value)] += 1);
     Ok(estimate(&histogram))
@@ -254,12 +254,16 @@ pub fn count_many(hlls: &[impl AsRef<[u8]>]) -> Result<u64, HllError> {
 ///
 /// # Errors
 /// One of the strings is not a HyperLogLog, or its registers cannot be read. `target` is not changed then.
-pub fn merge(target: &mut Vec<u8>, others: &[impl AsRef<[u8]>], sparse_max_bytes: usize) -> Result<(), HllError> {
+pub fn merge(
+    target: &mut Vec<u8>,
+    others: impl IntoIterator<Item: AsRef<[u8]>>,
+    sparse_max_bytes: usize,
+) -> Result<(), HllError> {
     let mut union = registers(target)?;
     let mut any_dense = false;
-    for hll in others.iter().map(AsRef::as_ref) {
-        any_dense |= validate(hll)? == HllEncoding::Dense;
-        merge_into(&mut union, hll)?;
+    for hll in others {
+        any_dense |= validate(hll.as_ref())? == HllEncoding::Dense;
+        merge_into(&mut union, hll.as_ref())?;
     }
     if any_dense {
         to_dense(target)?;

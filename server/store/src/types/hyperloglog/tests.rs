@@ -104,9 +104,9 @@ fn foreign_and_corrupted_strings_have_different_errors() {
 #[test]
 fn a_union_counts_each_element_once() {
     let (a, b, c) = (filled(0..3, LIMIT), filled(1..4, LIMIT), filled(2..5, LIMIT));
-    assert_eq!(count_many(&[&a, &b, &c]), Ok(5));
+    assert_eq!(count_many([&a, &b, &c]), Ok(5));
     let mut target = create();
-    merge(&mut target, &[&a, &b, &c], LIMIT).expect("valid");
+    merge(&mut target, [&a, &b, &c], LIMIT).expect("valid");
     assert_eq!(validate(&target), Ok(HllEncoding::Sparse));
     assert_eq!(count(&target), Ok(5));
 }
@@ -116,7 +116,7 @@ fn union_with_a_dense_hll_is_dense() {
     let mut dense = filled(0..3, LIMIT);
     to_dense(&mut dense).expect("valid");
     let mut target = filled(5..8, LIMIT);
-    merge(&mut target, &[&dense], LIMIT).expect("valid");
+    merge(&mut target, [&dense], LIMIT).expect("valid");
     assert_eq!(validate(&target), Ok(HllEncoding::Dense));
     assert_eq!(count(&target), Ok(6));
 }
@@ -141,8 +141,8 @@ proptest! {
         let place = at % hll.len();
         hll[place] = byte;
         hll.truncate(hll.len() - cut % 3);
-        let _ = (count(&hll), count_many(&[&hll, &create()]), registers(&hll));
-        let _ = merge(&mut create(), &[&hll], LIMIT);
+        let _ = (count(&hll), count_many([&hll, &create()]), registers(&hll));
+        let _ = merge(&mut create(), [&hll], LIMIT);
         let _ = add(&mut hll, b"x", LIMIT);
         let _ = to_dense(&mut hll);
     }

@@ -266,6 +266,14 @@ impl List {
         }
     }
 
+    /// Its block, if it has only one.
+    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Quick(_) => None,
+        }
+    }
+
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {

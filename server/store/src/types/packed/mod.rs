@@ -77,6 +77,10 @@ impl Packed {
         HEADER + self.data().len()
     }
 
+    pub(crate) fn block(&self) -> &[u8] {
+        &self.buf
+    }
+
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {

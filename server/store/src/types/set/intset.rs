@@ -23,6 +23,10 @@ fn write(out: &mut [u8], number: i64) {
 }
 
 impl IntSet {
+    pub(super) fn block(&self) -> &[u8] {
+        &self.bytes
+    }
+
     #[inline]
     fn width(&self) -> usize {
         self.bytes.first().map_or(2, |&width| usize::from(width))

@@ -241,6 +241,15 @@ impl Set {
         }
     }
 
+    /// Its block, if it has only one.
+    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Repr::Ints(ints) => Some(ints.block()),
+            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Table(_) => None,
+        }
+    }
+
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {

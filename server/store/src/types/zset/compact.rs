@@ -34,6 +34,10 @@ impl Compact {
         }
     }
 
+    pub(super) fn block(&self) -> &[u8] {
+        &self.0
+    }
+
     pub(super) fn allocated_bytes(&self) -> usize {
         self.0.capacity()
     }

@@ -83,6 +83,14 @@ impl ZSet {
         }
     }
 
+    /// Its block, if it has only one.
+    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Repr::Compact(compact) => Some(compact.block()),
+            Repr::Indexed(_) => None,
+        }
+    }
+
     /// Bytes on the heap.
     pub fn memory_usage(&self) -> usize {
         match &self.0 {

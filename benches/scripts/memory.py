@@ -1,0 +1,268 @@
+#!/usr/bin/env python3
+"""What fits into memory, side by side: python3 benches/scripts/memory.py RONDACHE VALKEY_SERVER [PART ...]
+
+The parts are kept, cluster, shift, time and latency; all by default. Each prints a Markdown table. `kept` also draws
+docs/memory.svg. See values.py for what the values need. Only one server runs at a time.
+"""
+import contextlib
+import itertools
+import multiprocessing
+import os
+import pathlib
+import random
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+import values
+
+MIB = 1 << 20
+ROUNDS = 3
+RONDACHE, VALKEY = sys.argv[1:3]
+
+
+def request(*words):
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
+def name(number, prefix=b"item"):
+    return b"%b:%010d" % (prefix, number)
+
+
+class Server:
+    def __init__(self, process, port):
+        self.process, self.port = process, port
+        self.link = socket.create_connection(("127.0.0.1", port))
+        self.link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.replies = self.link.makefile("rb")
+
+    def reply(self):
+        line = self.replies.readline()
+        if line[:1] in b"-":
+            sys.exit(f"port {self.port}: {line}")
+        if line[:1] == b"$":
+            return None if line[1:2] == b"-" else self.replies.read(int(line[1:]) + 2)[:-2]
+        return line[1:-2]
+
+    def pipe(self, requests, depth=50):
+        replies, requests = [], iter(requests)
+        while batch := list(itertools.islice(requests, depth)):
+            self.link.sendall(b"".join(batch))
+            replies += [self.reply() for _ in batch]
+        return replies
+
+    def ask(self, *words):
+        return self.pipe([request(*(word.encode() for word in words))])[0]
+
+    def info(self, field):
+        return dict(line.split(":", 1) for line in self.ask("INFO").decode().splitlines() if ":" in line)[field]
+
+    def status_mib(self, field):
+        lines = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
+
+    def seconds(self):
+        """The processor time of all threads."""
+        tasks = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
+        return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+
+    def fill(self, sample, total_bytes, bytes_per_s=None):
+        """Writes new keys. Returns their number."""
+        depth = max(1, 40_000 * len(sample) // sum(map(len, sample)))
+        began, written, count = time.monotonic(), 0, 0
+        while written < total_bytes:
+            batch = [request(b"SET", name(key), sample[key % len(sample)]) for key in range(count, count + depth)]
+            self.pipe(batch, depth)
+            written, count = written + sum(map(len, batch)), count + depth
+            if bytes_per_s:
+                time.sleep(max(0, began + written / bytes_per_s - time.monotonic()))
+        return count
+
+
+@contextlib.contextmanager
+def running(program, maxmemory_mib, *flags, port=12_345):
+    if program == VALKEY:
+        flags = ("--maxmemory-policy", "allkeys-lru", *flags)
+    with tempfile.TemporaryDirectory() as folder:
+        flags = ["--port", str(port), "--dir", folder, "--save", "", "--maxmemory", f"{maxmemory_mib}mb", *flags]
+        process = subprocess.Popen([program, *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        try:
+            for _ in range(500):
+                with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                    break
+                time.sleep(0.01)
+            yield Server(process, port)
+        finally:
+            process.kill()
+            process.wait()
+
+
+def shuffled(kind):
+    sample = kind()
+    random.Random(1).shuffle(sample)
+    return sample
+
+
+def noise():
+    return [os.urandom(800) for _ in range(20_000)]
+
+
+def row(*cells):
+    print("| " + " | ".join(map(str, cells)) + " |", flush=True)
+
+
+def head(*cells):
+    print()
+    row(*cells)
+    print("|---" * len(cells) + "|")
+
+
+def kept():
+    head("values", "bytes", "keys in Valkey", "in Rondache", "ratio", "written at full speed", "its peak, MiB")
+    bars = []
+    for title, kind in [*values.KINDS.items(), ("random bytes", noise)]:
+        sample = shuffled(kind)
+        size = sum(map(len, sample)) // len(sample)
+        total, rate = (1500 * MIB, 100 * MIB) if size > 4096 else (700 * MIB, 35 * MIB)
+        counts = []
+        for program, bytes_per_s in (VALKEY, None), (RONDACHE, rate), (RONDACHE, None):
+            with running(program, 100) as server:
+                server.fill(sample, total, bytes_per_s)
+                counts.append(int(server.ask("DBSIZE")))
+                peak = server.status_mib("VmHWM")
+        bars.append((f"{title}, {size:,} bytes", counts[1] / counts[0]))
+        row(title, f"{size:,}", f"{counts[0]:,}", f"{counts[1]:,}", f"{bars[-1][1]:.2f}", f"{counts[2] / counts[0]:.2f}", f"{peak:.0f}")
+    draw(bars)
+
+
+def draw(bars):
+    unit, parts = 400 / max(ratio for _, ratio in bars), []
+    for index, (title, ratio) in enumerate(bars):
+        y = 64 + 40 * index
+        parts += [
+            f'<text x="250" y="{y + 18}" text-anchor="end">{title}</text>',
+            f'<rect x="260" y="{y}" width="{ratio * unit:.0f}" height="18" fill="#2f7ed8"/>',
+            f'<rect x="260" y="{y + 20}" width="{unit:.0f}" height="8" fill="#999"/>',
+            f'<text x="{266 + ratio * unit:.0f}" y="{y + 14}" font-weight="bold">{ratio:.1f} ×</text>',
+        ]
+    height = 72 + 40 * len(bars)
+    svg = f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 {height}" font-family="sans-serif" font-size="14" fill="#222">
+<rect width="720" height="{height}" fill="#fff"/>
+<text x="16" y="28" font-size="17" font-weight="bold">Keys that fit into 100 MB</text>
+<rect x="260" y="38" width="12" height="12" fill="#2f7ed8"/><text x="278" y="49">Rondache</text>
+<rect x="370" y="38" width="12" height="12" fill="#999"/><text x="388" y="49">Valkey with jemalloc</text>
+"""
+    (pathlib.Path(__file__).resolve().parents[2] / "docs" / "memory.svg").write_text(svg + "\n".join(parts) + "\n</svg>\n")
+
+
+def cluster():
+    head("values", "keys in three Valkeys, no replica", "in three nodes, one replica", "ratio")
+    for title in "Debian's packages", "movies":
+        sample = shuffled(values.KINDS[title])
+        with running(VALKEY, 100) as server:
+            server.fill(sample, 200 * MIB)
+            theirs = 3 * int(server.ask("DBSIZE"))
+        with contextlib.ExitStack() as stack:
+            flags = lambda index: ["--join", "127.0.0.1:12345"] if index else []
+            nodes = [stack.enter_context(running(RONDACHE, 100, *flags(index), port=12_345 + 10 * index)) for index in range(3)]
+            time.sleep(10)
+            nodes[0].fill(sample, 750 * MIB, 12 * MIB)
+            ours = int(nodes[0].ask("DBSIZE"))
+        row(title, f"{theirs:,}", f"{ours:,}", f"{ours / theirs:.2f}")
+
+
+def shift():
+    """Small random values, of which some stay in use, give way to large ones."""
+    head("server", "peak resident, MiB", "last resident, MiB", "values, MiB", "hits of the keys in use, %")
+    small, large = os.urandom(400 * 20_000), os.urandom(6144 * 5000)
+    put = lambda key: request(b"SET", name(key, b"small"), small[key % 20_000 * 400 : key % 20_000 * 400 + 400])
+    used = range(0, 380_000, 20)
+    for title, program, flags in ("Valkey", VALKEY, ["--activedefrag", "yes", "--active-defrag-ignore-bytes", "4mb"]), ("Rondache", RONDACHE, []):
+        with running(program, 200, *flags) as server:
+            server.pipe(map(put, range(380_000)), 500)
+            misses = []
+            for first in range(0, 24 * 5000, 5000):
+                found = server.pipe((request(b"GET", name(key, b"small")) for key in used), 500)
+                misses.append(len(server.pipe((put(key) for key, value in zip(used, found) if value is None), 500)))
+                keys = [name(key, b"large") for key in range(first, first + 5000)]
+                server.pipe(request(b"SET", key, large[at * 6144 : at * 6144 + 6144]) for at, key in enumerate(keys))
+                server.pipe(request(b"GET", key) for key in keys * 2)
+            keys = [name(key, b"small") for key in range(380_000)] + [name(key, b"large") for key in range(24 * 5000)]
+            held = sum(map(int, server.pipe((request(b"STRLEN", key) for key in keys), 500)))
+            hits = 100 - 100 * sum(misses) / len(misses) / len(used)
+            row(title, f"{server.status_mib('VmHWM'):.0f}", f"{server.status_mib('VmRSS'):.0f}", f"{held / MIB:.0f}", f"{hits:.1f}")
+
+
+def read(server, keys, count):
+    """Reads one key at a time. Returns the times of the reads."""
+    times, requests = [], [request(b"GET", name(key)) for key in random.choices(keys, k=count)]
+    for each in requests:
+        sent = time.perf_counter()
+        server.link.sendall(each)
+        server.reply()
+        times.append(time.perf_counter() - sent)
+    return times
+
+
+def present(server, count):
+    found = server.pipe((request(b"EXISTS", name(key)) for key in range(count)), 500)
+    return [key for key, exists in enumerate(found) if exists == b"1"]
+
+
+def spent_us(server, count, work):
+    before = server.seconds()
+    work()
+    return (server.seconds() - before) / count * 1e6
+
+
+def processor_time():
+    head("processor time, µs", "GET, 1,000 keys in use", "GET, all keys", "SET of random bytes in a pipeline")
+    sample, random_bytes, results = shuffled(values.packages), noise(), {}
+    servers = {"Valkey": (VALKEY,), "Rondache": (RONDACHE,), "with `compression no`": (RONDACHE, "--compression", "no")}
+    for _, (title, (program, *flags)) in itertools.product(range(ROUNDS), servers.items()):
+        with running(program, 100, *flags) as server:
+            keys = present(server, server.fill(sample, 400 * MIB, 60 * MIB))
+            hot = random.sample(keys, 1000)
+            read(server, hot, 100_000)
+            times = [spent_us(server, 100_000, lambda: read(server, some, 100_000)) for some in (hot, keys)]
+        with running(program, 100, *flags) as server:
+            server.fill(random_bytes, 200 * MIB)
+            times.append(spent_us(server, 1000 * MIB / 840, lambda: server.fill(random_bytes, 1000 * MIB)))
+        results.setdefault(title, []).append(times)
+    for title, rounds in results.items():
+        row(title, *(f"{statistics.median(column):.2f}" for column in zip(*rounds)))
+
+
+def latency():
+    """A full node gets new values at 10 MB/s. With `compression no` and random bytes it has no work in the background."""
+    head("p99 of GET, µs", "calm", "compressing", "defragmenting")
+    sample, large, results = shuffled(values.packages), [os.urandom(6144) for _ in range(500)], []
+
+    def p99(first, then, *flags):
+        with running(RONDACHE, 100, *flags) as server:
+            keys = present(server, server.fill(first, 65 * MIB))
+            writer = multiprocessing.Process(target=lambda: write(Server(None, server.port), then))
+            writer.start()
+            times = []
+            while writer.is_alive():
+                times += read(server, keys[::50], 1000)
+            return statistics.quantiles(times, n=100)[98] * 1e6
+
+    def write(server, sample):
+        depth, began = 8192 // len(sample[0]) if sample is large else 8, time.monotonic()
+        for first in range(0, 100 * MIB // 7000 * depth, depth):
+            server.pipe(request(b"SET", name(key, b"new"), sample[key % len(sample)]) for key in range(first, first + depth))
+            time.sleep(max(0, began + first / depth * 7000 / (10 * MIB) - time.monotonic()))
+
+    for _ in range(ROUNDS):
+        results.append([p99(sample, sample, "--compression", "no"), p99(sample, sample), p99(noise(), large)])
+    row("Rondache", *(f"{statistics.median(column):.0f}" for column in zip(*results)))
+
+
+PARTS = {"kept": kept, "cluster": cluster, "shift": shift, "time": processor_time, "latency": latency}
+multiprocessing.set_start_method("fork")
+for part in sys.argv[3:] or PARTS:
+    PARTS[part]()

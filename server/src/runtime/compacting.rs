@@ -1,0 +1,81 @@
+//! The thread that compresses strings and defragments memory. `memory/compaction.rs` has its policy.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_store::compact::{Compactor, STRIPES, Strings};
+
+use crate::{
+    memory::compaction::Policy,
+    node::Node,
+    system::{clock, os},
+};
+
+/// The thread works for this long at a time, and then decides on its task again.
+const SLICE: Duration = Duration::from_micros(500);
+/// The longest time between two decisions. Evictions end the pause earlier.
+const IDLE_INTERVAL: Duration = Duration::from_millis(40);
+/// While blocks are moved, the pages that became free are returned at this interval.
+const PURGE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Starts the thread, which ends with the node.
+pub(super) fn spawn(node: &Arc<Node>) -> io::Result<thread::JoinHandle<()>> {
+    let (node, memory) = (node.clone(), node.memory.clone());
+    memory.compaction.may_gain.store(node.settings.load().compresses, Relaxed);
+    memory.spawn("compactor", move || run(&node))
+}
+
+fn run(node: &Node) {
+    os::lower_thread_priority();
+    let (memory, state) = (&*node.memory, &node.memory.compaction);
+    state.thread.get_or_init(thread::current);
+    let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), Policy::default());
+    // The passes since anything has changed. After two rounds, one for a sample, the walk would find nothing new.
+    let (mut seen, mut calm_passes) = (None, 0);
+    let (mut rested_at, mut purged_at, mut moved_since) = (Instant::now(), Instant::now(), false);
+    while !node.shutdown.is_cancelled() {
+        let (settings, now_ms) = (node.settings.load(), clock::boot_ms());
+        if let Some(allocator) = memory.pages() {
+            allocator.bypass_thread_cache();
+            if moved_since && purged_at.elapsed() >= PURGE_INTERVAL {
+                allocator.return_free_pages(true);
+                (purged_at, moved_since) = (Instant::now(), false);
+            }
+        }
+        let task = policy.task(memory, &settings, now_ms);
+        compactor.tend(task, memory.room_bytes(), now_ms);
+        let activity = (task.strings, node.stats.sum(|worker| worker.changes.get()), memory.used_bytes() >> 18);
+        if seen.replace(activity) != Some(activity) {
+            calm_passes = 0;
+        }
+        let is_compressing = task.strings != Strings::None && calm_passes <= 2 * STRIPES;
+        if !is_compressing && task.strings == Strings::All {
+            policy.give_up();
+        }
+        let began = Instant::now();
+        let rest = match rested_at.saturating_duration_since(began) {
+            _ if !is_compressing && !task.defragments => Duration::MAX,
+            // A rest for lack of gains does not delay defragmenting.
+            rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
+            rest => rest,
+        };
+        if !rest.is_zero() {
+            thread::park_timeout(rest.min(IDLE_INTERVAL));
+            continue;
+        }
+        while began.elapsed() < SLICE {
+            let work = compactor.step(task, now_ms);
+            policy.note(task, &work);
+            calm_passes += usize::from(work.ends_pass);
+            moved_since |= work.moved > 0;
+            state.moved_blocks.fetch_add(work.moved, Relaxed);
+        }
+        let worked = began.elapsed();
+        state.busy_us.fetch_add(worked.as_micros() as u64, Relaxed);
+        rested_at = began + worked + policy.rest(task, worked, settings.threads);
+    }
+}

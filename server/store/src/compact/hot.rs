@@ -1,0 +1,84 @@
+//! Finds the compressed strings that are read often, and remembers which ones are to stay plain.
+//!
+//! Readers report a sample of their reads of compressed strings. A key that is reported several times within a second
+//! becomes plain for a minute. Reads of plain strings are not watched, so they cost nothing more. If the key is still
+//! in use after that minute, it is found again within a few dozen reads.
+
+use std::collections::VecDeque;
+
+use hashbrown::{HashMap, HashSet};
+use parking_lot::Mutex;
+
+/// One in this many reads is reported.
+pub(crate) const REPORT_EVERY: u64 = 8;
+/// Further reports are dropped until these were taken.
+const REPORTS_MAX: usize = 1024;
+/// A key is hot with this many reports in one window: from about 20 reads per second on.
+const HOT_REPORTS: u8 = 3;
+const WINDOW_MS: u64 = 1_000;
+/// A window ends early with this many different keys.
+const WINDOW_KEYS_MAX: usize = 14_000;
+const PLAIN_MS: u64 = 60_000;
+
+/// A read of a compressed string.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Read {
+    pub(crate) hash: u64,
+    pub(crate) shard: u16,
+    pub(crate) db: u8,
+}
+
+/// The reads that the compactor has not seen yet. A leaf lock. Bound: [`REPORTS_MAX`].
+#[derive(Debug, Default)]
+pub(crate) struct Reports(Mutex<Vec<Read>>);
+
+impl Reports {
+    /// Never waits.
+    pub(crate) fn add(&self, read: Read) {
+        if let Some(mut reads) = self.0.try_lock().filter(|reads| reads.len() < REPORTS_MAX) {
+            reads.push(read);
+        }
+    }
+}
+
+/// Keys by their hashes.
+#[derive(Default)]
+pub(super) struct HotKeys {
+    /// The reports of the present window.
+    counts: HashMap<u64, u8>,
+    window_end_ms: u64,
+    plain: HashSet<u64>,
+    /// The keys of `plain`, each with the end of its time and its length. Bound: the caller limits `plain_bytes`.
+    by_time: VecDeque<(u64, u64, u32)>,
+    pub(super) plain_bytes: u64,
+}
+
+impl HotKeys {
+    /// Counts the new reports, and returns those of hot keys.
+    pub(super) fn take_hot(&mut self, reports: &Reports, now_ms: u64) -> Vec<Read> {
+        while let Some((hash, _, len)) = self.by_time.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
+            self.plain.remove(&hash);
+            self.plain_bytes -= u64::from(len);
+        }
+        let mut reads = std::mem::take(&mut *reports.0.lock());
+        if now_ms >= self.window_end_ms || self.counts.len() + reads.len() > WINDOW_KEYS_MAX {
+            (self.counts, self.window_end_ms) = (HashMap::new(), now_ms + WINDOW_MS);
+        }
+        reads.retain(|read| {
+            let count = self.counts.entry(read.hash).or_default();
+            *count = (*count + 1) % HOT_REPORTS;
+            *count == 0
+        });
+        reads
+    }
+
+    pub(super) fn keep_plain(&mut self, hash: u64, len: usize, now_ms: u64) {
+        self.plain.insert(hash);
+        self.by_time.push_back((hash, now_ms + PLAIN_MS, len as u32));
+        self.plain_bytes += len as u64;
+    }
+
+    pub(super) fn stays_plain(&self, hash: impl FnOnce() -> u64) -> bool {
+        !self.plain.is_empty() && self.plain.contains(&hash())
+    }
+}

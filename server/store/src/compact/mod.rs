@@ -1,0 +1,412 @@
+//! Compaction: one walk over all entries compresses strings, and moves blocks out of pages that are partly empty.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `families` | which dictionary a string gets, and when one is trained |
+//! | `train` | the trainer |
+//! | `hot` | which strings are read often, and stay plain |
+//!
+//! ```text
+//! lock ─ copy some strings, move blocks ─ unlock ─ compress ─ lock ─ replace those that are unchanged ─ unlock
+//! ```
+//! Only an entry's block changes. Its place in the table, its rank for eviction, its watchers and its replicas do not.
+//!
+//! A page is free only when all of its blocks have left it. In the order of hashes that would happen at the very end of
+//! a round, and the process would grow until then. So a *round* has [`STRIPES`] *passes*, and each pass takes only the
+//! entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even loaded.
+
+mod families;
+pub(crate) mod hot;
+#[cfg(test)]
+mod tests;
+mod train;
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use smallvec::SmallVec;
+
+use self::{
+    families::{Families, KEPT_PERCENT_MAX, Name, Use},
+    hot::{HotKeys, Read, Reports},
+};
+use crate::{
+    SHARDS, Store,
+    bucket::LANES,
+    compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary, PLAIN_LEN_MAX, Totals},
+    entry::{EntryBox, EntryRef, Payload, Value},
+    prefetch::prefetch_read,
+    shard::Shard,
+    string::StringRef,
+    table::{Location, Table},
+};
+
+/// The shortest string that is compressed.
+const LEN_MIN: usize = 128;
+
+/// The passes of a round.
+pub const STRIPES: usize = 16;
+/// Stripes repeat every 2 MiB, so each is a fair sample of the entries. One is 128 KiB wide, which is several times the
+/// allocator's runs of pages for small blocks.
+const STRIPE_BITS: u32 = 17;
+/// One step looks at no more buckets than this …
+const STEP_BUCKETS: usize = 128;
+/// … and ends after the bucket with which it has copied or moved this many bytes.
+const STEP_BYTES: usize = 8 * 1024;
+/// Strings that have become plain again may take this part of the limit.
+const HOT_SHARE: u64 = 16;
+
+/// The allocator, as far as compaction needs it.
+pub trait Pages {
+    /// Whether moving the block helps to free its page.
+    fn is_sparse(&self, block: *const u8) -> bool;
+    /// Makes the calling thread's next blocks fill the gaps of the heap that this one is in.
+    fn allocate_beside(&self, block: *const u8);
+}
+
+/// An allocator about which nothing is known.
+pub struct UnknownPages;
+
+impl Pages for UnknownPages {
+    fn is_sparse(&self, _: *const u8) -> bool {
+        false
+    }
+
+    fn allocate_beside(&self, _: *const u8) {}
+}
+
+/// The strings to compress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Strings {
+    /// None.
+    None,
+    /// Those that the node holds as a replica, which clients seldom read.
+    OfReplicas,
+    /// All.
+    All,
+}
+
+/// What the walk is to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Task {
+    /// The strings to compress.
+    pub strings: Strings,
+    /// Whether to move blocks.
+    pub defragments: bool,
+    /// The node's limit in bytes, of which dictionaries and plain strings get a part.
+    pub limit_bytes: u64,
+}
+
+/// What a step has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Work {
+    /// The bytes of the entries that were looked at.
+    pub visited_bytes: u64,
+    /// The bytes that compression has freed.
+    pub saved_bytes: u64,
+    /// The blocks that were moved, and their bytes.
+    pub moved: u64,
+    /// See `moved`.
+    pub moved_bytes: u64,
+    /// The bytes that were sampled for a dictionary.
+    pub sampled_bytes: u64,
+    /// Whether a pass has ended.
+    pub ends_pass: bool,
+}
+
+/// What compression saves in a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Savings {
+    /// The number of compressed strings, those of replicas included.
+    pub values: u64,
+    /// The sum of their plain lengths.
+    pub plain_bytes: u64,
+    /// The sum of their compressed lengths.
+    pub stored_bytes: u64,
+    /// The number of dictionaries.
+    pub dictionaries: u64,
+}
+
+impl Savings {
+    /// The difference of the lengths.
+    #[must_use]
+    pub fn saved_bytes(&self) -> u64 {
+        self.plain_bytes.saturating_sub(self.stored_bytes)
+    }
+}
+
+/// What the store's other users share with the compactor.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    totals: Arc<Totals>,
+    pub(crate) reports: Reports,
+    flushes: AtomicU64,
+}
+
+impl Shared {
+    /// Called by FLUSHALL for each shard, while that is locked. No dictionary from before is used again.
+    pub(crate) fn note_flush(&self) {
+        self.flushes.fetch_add(1, Relaxed);
+    }
+}
+
+impl Store {
+    /// What compression saves now.
+    #[must_use]
+    pub fn savings(&self) -> Savings {
+        let totals = &self.compaction.totals;
+        Savings {
+            values: totals.values.load(Relaxed),
+            plain_bytes: totals.plain_bytes.load(Relaxed),
+            stored_bytes: totals.stored_bytes.load(Relaxed),
+            dictionaries: totals.dictionaries.load(Relaxed),
+        }
+    }
+}
+
+/// The position of the walk. If a table is resized meanwhile, some of its entries wait for the next round.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cursor {
+    stripe: usize,
+    shard: usize,
+    db: usize,
+    bucket: usize,
+}
+
+/// A string that was copied out of the store. The ranges are in the compactor's buffers.
+struct Copied {
+    name: Name,
+    key: Range<usize>,
+    plain: Range<usize>,
+    encoded: Option<(Arc<Dictionary>, Range<usize>)>,
+}
+
+/// Compacts a store in small steps. A store has at most one.
+pub struct Compactor<'s> {
+    store: &'s Store,
+    pages: &'s dyn Pages,
+    cursor: Cursor,
+    families: Families,
+    hot: HotKeys,
+    /// [`Shared::flushes`] when the families were last forgotten.
+    flushes: u64,
+}
+
+/// The strings of one step.
+#[derive(Default)]
+struct Batch {
+    strings: Vec<Copied>,
+    plain: Vec<u8>,
+    encoded: Vec<u8>,
+}
+
+impl<'s> Compactor<'s> {
+    /// A compactor without dictionaries.
+    #[must_use]
+    pub fn new(store: &'s Store, pages: &'s dyn Pages) -> Self {
+        let (cursor, families, hot) = Default::default();
+        Self { store, pages, cursor, families, hot, flushes: 0 }
+    }
+
+    /// Drops dictionaries that are no longer needed, and makes hot strings plain as far as `room_bytes` allows. To be
+    /// called several times a second, also while there is no task. `now_ms` is any clock that never goes back.
+    pub fn tend(&mut self, task: Task, mut room_bytes: u64, now_ms: u64) {
+        self.notice_flush();
+        self.families.drop_unused(now_ms);
+        if task.strings == Strings::None {
+            self.families.drop_sample();
+        }
+        for read in self.hot.take_hot(&self.store.compaction.reports, now_ms) {
+            let allowed_bytes = (task.limit_bytes / HOT_SHARE).saturating_sub(self.hot.plain_bytes).min(room_bytes);
+            if let Some(len) = self.make_plain(read, allowed_bytes) {
+                self.hot.keep_plain(read.hash, len, now_ms);
+                room_bytes -= len as u64;
+            }
+        }
+    }
+
+    /// Walks a few buckets, which takes some 50 µs. A step that trains a dictionary takes some 10 ms, without a lock.
+    pub fn step(&mut self, task: Task, now_ms: u64) -> Work {
+        let (Cursor { shard, db, .. }, mut batch, mut work) = (self.cursor, Batch::default(), Work::default());
+        self.visit(task, now_ms, &mut batch, &mut work);
+        if !batch.strings.is_empty() {
+            work.saved_bytes = self.compress(batch, shard, db);
+        }
+        let ends_round = work.ends_pass && self.cursor.stripe == 0;
+        if self.families.is_sample_full() || ends_round {
+            self.families.train(&self.store.compaction.totals, task.limit_bytes, now_ms);
+        }
+        work
+    }
+
+    /// Compresses strings that were copied from one table, and stores them. Returns the bytes that this saves.
+    fn compress(&mut self, mut batch: Batch, shard: usize, db: usize) -> u64 {
+        for copied in &mut batch.strings {
+            let (plain, from) = (&batch.plain[copied.plain.clone()], batch.encoded.len());
+            let dictionary = self.families.encode(copied.name, plain, &mut batch.encoded);
+            copied.encoded = dictionary.map(|dictionary| (dictionary, from..batch.encoded.len()));
+        }
+        let mut shard = self.store.lock(shard);
+        if self.notice_flush() {
+            return 0;
+        }
+        batch.strings.iter().filter_map(|copied| self.replace(&mut shard.db_mut(db).table, &batch, copied)).sum()
+    }
+
+    /// Returns whether there was a FLUSHALL since the last call.
+    fn notice_flush(&mut self) -> bool {
+        let flushes = self.store.compaction.flushes.load(Relaxed);
+        let has_flushed = std::mem::replace(&mut self.flushes, flushes) != flushes;
+        if has_flushed {
+            self.families.forget();
+        }
+        has_flushed
+    }
+
+    /// Looks at the entries of the next buckets, and advances the cursor.
+    fn visit(&mut self, task: Task, now_ms: u64, batch: &mut Batch, work: &mut Work) {
+        let mut shard = self.store.lock(self.cursor.shard);
+        self.notice_flush();
+        let (Cursor { db, stripe, .. }, owned) = (self.cursor, shard.owned_slots());
+        let count = shard.db(db).filter(|content| content.table.len() > 0).map_or(0, |db| db.table.bucket_count());
+        let buckets = self.cursor.bucket..count.min(self.cursor.bucket + STEP_BUCKETS);
+        self.cursor.bucket = buckets.end;
+        let places = shard.db(db).map(|content| places_in(&content.table, buckets, stripe)).unwrap_or_default();
+        for (at, &place) in places.iter().enumerate() {
+            if batch.plain.len() + work.moved_bytes as usize >= STEP_BYTES && places[at - 1].bucket != place.bucket {
+                self.cursor.bucket = place.bucket;
+                break;
+            }
+            let content = shard.db_mut(db);
+            let entry = content.table.entry(place);
+            work.visited_bytes += entry.value().as_string().map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
+            let is_wanted = || match task.strings {
+                Strings::None => false,
+                Strings::OfReplicas => !owned.has_key(content.database, entry.key()),
+                Strings::All => true,
+            };
+            let string =
+                candidate(entry).filter(|_| is_wanted() && !self.hot.stays_plain(|| content.table.hash(entry.key())));
+            let is_copied = string.is_some_and(|string| self.take(entry.key(), string, now_ms, batch, work));
+            if task.defragments && !is_copied {
+                self.defragment(&mut content.table, place, work);
+            }
+        }
+        if self.cursor.bucket >= count {
+            self.leave_table(&shard, work);
+        }
+    }
+
+    fn leave_table(&mut self, shard: &Shard, work: &mut Work) {
+        let cursor = &mut self.cursor;
+        (cursor.db, cursor.bucket) =
+            ((cursor.db + 1..shard.db_count()).find(|&db| shard.db(db).is_some()).unwrap_or(0), 0);
+        if cursor.db == 0 {
+            cursor.shard = (cursor.shard + 1) % SHARDS;
+            work.ends_pass = cursor.shard == 0;
+            cursor.stripe = (cursor.stripe + usize::from(work.ends_pass)) % STRIPES;
+        }
+    }
+
+    /// Copies a string into the sample or the batch, as its family needs it. Returns whether it is in the batch.
+    fn take(&mut self, key: &[u8], string: StringRef<'_>, now_ms: u64, batch: &mut Batch, work: &mut Work) -> bool {
+        let name = Name::of(key, string.len());
+        let usage = self.families.use_of(name, now_ms);
+        if usage == Use::Sample {
+            self.families.add_to_sample(name, &string.joined());
+            work.sampled_bytes += string.len() as u64;
+        }
+        // The string of a withdrawn dictionary must leave it, also if there is no other.
+        let is_taken = usage == Use::Compress || usage == Use::Nothing && matches!(string, StringRef::Compressed(_));
+        if is_taken {
+            let (start, middle) = (batch.plain.len(), batch.plain.len() + key.len());
+            batch.plain.extend_from_slice(key);
+            string.append_to(&mut batch.plain);
+            batch.strings.push(Copied { name, key: start..middle, plain: middle..batch.plain.len(), encoded: None });
+        }
+        is_taken
+    }
+
+    /// Stores the compressed form, unless the string has changed since it was copied. Returns the bytes that it saves.
+    fn replace(&self, table: &mut Table, batch: &Batch, copied: &Copied) -> Option<u64> {
+        let (key, plain) = (&batch.plain[copied.key.clone()], &batch.plain[copied.plain.clone()]);
+        let place = table.find(table.hash(key), key)?;
+        let old = table.entry(place);
+        candidate(old).filter(|string| string.equals(plain))?;
+        let len_max = (plain.len() * KEPT_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
+        let payload = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
+            Some((dictionary, form)) => {
+                Payload::Compressed(Compressed { dictionary, form: &batch.encoded[form.clone()] })
+            }
+            None if old.is_compressed() => Payload::Bytes(plain),
+            None => {
+                old.mark_raw();
+                return None;
+            }
+        };
+        self.pages.allocate_beside(old.address());
+        let new = EntryBox::replacing(old, payload);
+        let saved_bytes = old.memory_usage().saturating_sub(new.as_ref().memory_usage());
+        drop(table.replace(place, new));
+        Some(saved_bytes as u64)
+    }
+
+    fn defragment(&self, table: &mut Table, place: Location, work: &mut Work) {
+        let must_move = |block, len: usize| {
+            let is_sparse = self.pages.is_sparse(block);
+            if is_sparse {
+                self.pages.allocate_beside(block);
+                (work.moved, work.moved_bytes) = (work.moved + 1, work.moved_bytes + len as u64);
+            }
+            is_sparse
+        };
+        table.update(place, |entry| (entry.relocate(must_move), ()));
+    }
+
+    /// Returns the string's length, or `None` if it is not compressed any more, or too long.
+    fn make_plain(&self, read: Read, len_max: u64) -> Option<usize> {
+        let mut shard = self.store.lock(read.shard.into());
+        let (table, mut new) = (&mut shard.db_mut(read.db.into()).table, None);
+        table.scan((read.hash >> 32) as u32, |entry| {
+            if let Value::String(string @ StringRef::Compressed(_)) = entry.value()
+                && table.hash(entry.key()) == read.hash
+                && string.len() as u64 <= len_max
+            {
+                self.pages.allocate_beside(entry.address());
+                new = Some((EntryBox::replacing(entry, Payload::Bytes(&string.joined())), string.len()));
+            }
+        });
+        let (new, len) = new?;
+        drop(table.replace(table.find(read.hash, new.as_ref().key())?, new));
+        Some(len)
+    }
+}
+
+/// The entries of a stripe in some buckets. Starts to load them.
+fn places_in(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[Location; 128]> {
+    let mut places = SmallVec::new();
+    for index in buckets {
+        let bucket = table.bucket(index);
+        for lane in 0..LANES {
+            let address = bucket.address(lane);
+            if (address >> STRIPE_BITS) % STRIPES == stripe && address != 0 {
+                prefetch_read(address);
+                places.push(Location { bucket: index, lane });
+            }
+        }
+    }
+    places
+}
+
+/// The entry's string, if it may be compressed, or has to be compressed anew.
+fn candidate(entry: EntryRef<'_>) -> Option<StringRef<'_>> {
+    entry.value().as_string().filter(|string| match string {
+        StringRef::Compressed(compressed) => compressed.dictionary.is_withdrawn.load(Relaxed),
+        _ => !entry.is_raw() && (LEN_MIN..=PLAIN_LEN_MAX).contains(&string.len()),
+    })
+}

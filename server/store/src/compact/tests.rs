@@ -1,0 +1,230 @@
+//! The walk on a real store, in virtual time.
+
+use std::cell::Cell;
+
+use super::*;
+use crate::{
+    keyspace::{Circumstances, Keyspace, Ttl},
+    observer::NoObserver,
+    types::{hash::Hash, limits::EncodingLimits},
+};
+
+const TASK: Task = Task { strings: Strings::All, defragments: false, limit_bytes: 256 << 20 };
+
+fn keyspace(store: &Store) -> Keyspace<'_> {
+    Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(0) })
+}
+
+fn with_key<R>(
+    ks: &mut Keyspace<'_>,
+    name: &str,
+    work: impl FnOnce(&mut Keyspace<'_>, &crate::key::Key<'_>) -> R,
+) -> R {
+    let key = ks.key(name.as_bytes());
+    ks.hold_one(key.shard());
+    let result = work(ks, &key);
+    ks.release();
+    result
+}
+
+fn get(ks: &mut Keyspace<'_>, name: &str) -> Vec<u8> {
+    with_key(ks, name, |ks, key| ks.read_bytes(key).unwrap().expect("the key exists").into_owned())
+}
+
+fn is_compressed(ks: &mut Keyspace<'_>, name: &str) -> bool {
+    with_key(ks, name, |ks, key| ks.peek(key).expect("the key exists").is_compressed())
+}
+
+/// A record of about 500 bytes. Those of one `kind` have the same field names, which look random.
+fn record(kind: u64, number: usize) -> Vec<u8> {
+    let (mut names, mut values) = (fastrand::Rng::with_seed(kind), fastrand::Rng::with_seed(number as u64));
+    let field = |_| format!("\"{}\":{},", String::from_iter((0..24).map(|_| names.alphanumeric())), values.u16(..));
+    String::from_iter((0..15).map(field)).into_bytes()
+}
+
+fn noise(number: usize) -> Vec<u8> {
+    let mut rng = fastrand::Rng::with_seed(number as u64);
+    (0..500).map(|_| rng.u8(..)).collect()
+}
+
+fn fill(store: &Store, numbers: Range<usize>, pair: impl Fn(usize) -> (String, Vec<u8>)) {
+    let mut ks = keyspace(store);
+    for (name, value) in numbers.map(pair) {
+        with_key(&mut ks, &name, |ks, key| ks.put_string(key, &value, Ttl::Clear));
+    }
+}
+
+fn user(number: usize) -> (String, Vec<u8>) {
+    (format!("user:{number}"), record(1, number))
+}
+
+/// Walks whole rounds. Each takes a second.
+fn walk(compactor: &mut Compactor<'_>, task: Task, seconds: Range<u64>) {
+    for now_ms in seconds.map(|second| second * 1000) {
+        for _ in 0..STRIPES {
+            while !compactor.step(task, now_ms).ends_pass {}
+        }
+        compactor.tend(task, u64::MAX, now_ms);
+    }
+}
+
+fn ratio(store: &Store) -> f64 {
+    store.savings().plain_bytes as f64 / store.savings().stored_bytes as f64
+}
+
+#[test]
+fn strings_shrink_and_are_read_as_before() {
+    let store = Store::new(1);
+    let page = |number| (format!("page:{number}"), (0..100).flat_map(|part| record(2, number + part)).collect());
+    fill(&store, 0..4000, user);
+    fill(&store, 0..200, page);
+    let mut ks = keyspace(&store);
+    let usage = |ks: &mut Keyspace<'_>| with_key(ks, "user:7", |ks, key| ks.peek(key).unwrap().plain_memory_usage());
+    let before = usage(&mut ks);
+    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..3);
+    assert_eq!((store.savings().values, store.savings().dictionaries), (4200, 2));
+    assert!(ratio(&store) > 4.0, "{}", ratio(&store));
+    assert!((0..4000).map(user).chain((0..200).map(page)).all(|(name, value)| get(&mut ks, &name) == value));
+    assert_eq!(usage(&mut ks), before);
+    drop(ks.flush(Some(0)));
+    assert_eq!(store.savings(), Savings::default());
+}
+
+#[test]
+fn string_that_is_changed_in_place_stays_plain_until_it_is_replaced() {
+    let store = Store::new(1);
+    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
+    fill(&store, 0..3000, user);
+    walk(&mut compactor, TASK, 0..2);
+    with_key(&mut ks, "user:1", |ks, key| ks.resize_string(key, 600).unwrap());
+    with_key(&mut ks, "user:2", |ks, key| ks.string_bytes_mut(key).unwrap().unwrap()[0] = b'x');
+    with_key(&mut ks, "user:3", |ks, key| ks.set_deadline(key, Some(9)));
+    assert!(is_compressed(&mut ks, "user:3"));
+    walk(&mut compactor, TASK, 2..3);
+    assert!(get(&mut ks, "user:1").starts_with(&user(1).1) && get(&mut ks, "user:2")[1..] == user(2).1[1..]);
+    assert_eq!(store.savings().values, 2998);
+    fill(&store, 1..3, user);
+    walk(&mut compactor, TASK, 3..4);
+    assert_eq!(store.savings().values, 3000);
+}
+
+#[test]
+fn write_between_copy_and_replacement_is_kept() {
+    let store = Store::new(1);
+    let mut compactor = Compactor::new(&store, &UnknownPages);
+    fill(&store, 0..3000, user);
+    walk(&mut compactor, TASK, 0..2);
+    fill(&store, 0..1, user);
+    let mut batch = Batch::default();
+    while batch.strings.is_empty() {
+        compactor.visit(TASK, 2000, &mut batch, &mut Work::default());
+    }
+    let mut newer = user(0).1;
+    newer[100] ^= 1;
+    fill(&store, 0..1, |number| (user(number).0, newer.clone()));
+    assert_eq!(compactor.compress(batch, store.key(0, b"user:0").shard(), 0), 0);
+    assert_eq!(get(&mut keyspace(&store), "user:0"), newer);
+}
+
+#[test]
+fn string_that_is_read_often_becomes_plain_if_there_is_room() {
+    let store = Store::new(1);
+    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
+    fill(&store, 0..3000, user);
+    walk(&mut compactor, TASK, 0..2);
+    for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
+        (0..100).for_each(|_| drop(get(&mut ks, "user:5")));
+        (0..3000).for_each(|number| drop(get(&mut ks, &user(number).0)));
+        compactor.tend(TASK, room_bytes, 2000);
+        assert_eq!(is_compressed(&mut ks, "user:5"), stays_compressed);
+    }
+    walk(&mut compactor, TASK, 3..4);
+    assert_eq!(store.savings().values, 2999);
+    walk(&mut compactor, TASK, 70..72);
+    assert_eq!(store.savings().values, 3000);
+}
+
+#[test]
+fn random_bytes_get_no_dictionary_and_do_not_spoil_other_strings() {
+    let store = Store::new(1);
+    let mut compactor = Compactor::new(&store, &UnknownPages);
+    fill(&store, 0..4000, |number| (format!("blob:{number}"), noise(number)));
+    walk(&mut compactor, TASK, 0..2);
+    assert_eq!(store.savings(), Savings::default());
+    fill(&store, 0..6000, |number| if number % 2 == 0 { user(number) } else { (user(number).0, noise(number)) });
+    walk(&mut compactor, TASK, 2..5);
+    let mut ks = keyspace(&store);
+    assert!((0..6000).step_by(2).all(|number| is_compressed(&mut ks, &user(number).0)));
+    assert_eq!(store.savings().dictionaries, 1);
+}
+
+#[test]
+fn countless_prefixes_share_one_dictionary() {
+    let store = Store::new(1);
+    let letters = |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
+    fill(&store, 0..20_000, |number| (format!("{}:cart", letters(number)), record(1, number)));
+    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..2);
+    assert_eq!((store.savings().values, store.savings().dictionaries), (20_000, 1));
+}
+
+#[test]
+fn dictionaries_follow_the_values_and_stay_few() {
+    let store = Store::new(1);
+    let (mut compactor, task) = (Compactor::new(&store, &UnknownPages), Task { limit_bytes: 32 << 20, ..TASK });
+    let pair = |number: usize| (user(number).0, record(number as u64 / 4000, number));
+    for kind in 0..8 {
+        let before = store.savings().stored_bytes;
+        fill(&store, kind * 4000..(kind + 1) * 4000, pair);
+        walk(&mut compactor, task, kind as u64 * 40..kind as u64 * 40 + 3);
+        assert!(store.savings().dictionaries <= 5, "{:?}", store.savings());
+        // Later, strings of the oldest dictionaries grow, because they have to leave them.
+        assert!(kind > 2 || store.savings().stored_bytes - before < 4000 * 500 / 3, "{kind}: {:?}", store.savings());
+    }
+    let mut ks = keyspace(&store);
+    assert!((0..32_000).map(pair).all(|(name, value)| get(&mut ks, &name) == value));
+}
+
+#[test]
+fn no_dictionary_outlasts_flushall() {
+    let store = Store::new(1);
+    let mut compactor = Compactor::new(&store, &UnknownPages);
+    fill(&store, 0..3000, user);
+    walk(&mut compactor, TASK, 0..2);
+    drop(keyspace(&store).flush(None));
+    fill(&store, 0..10, user);
+    walk(&mut compactor, TASK, 1..2);
+    assert_eq!(store.savings(), Savings::default());
+}
+
+#[test]
+fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
+    #[derive(Default)]
+    struct AllSparse(Cell<usize>);
+    impl Pages for AllSparse {
+        fn is_sparse(&self, _: *const u8) -> bool {
+            true
+        }
+
+        fn allocate_beside(&self, _: *const u8) {
+            self.0.set(self.0.get() + 1);
+        }
+    }
+    let (store, pages) = (Store::new(1), AllSparse::default());
+    let (mut compactor, mut ks) = (Compactor::new(&store, &pages), keyspace(&store));
+    fill(&store, 0..3000, user);
+    walk(&mut compactor, TASK, 0..2);
+    let sized = |number: usize| (format!("{number}"), noise(number).repeat(120)[..number * 131].to_vec());
+    fill(&store, 0..400, sized);
+    let mut hash = Hash::default();
+    hash.insert(b"field", &noise(1), 0, &EncodingLimits::default());
+    with_key(&mut ks, "hash", |ks, key| ks.put_object(key, crate::object::Object::Hash(hash.clone()), Ttl::At(7)));
+    let savings = store.savings();
+    pages.0.set(0);
+    walk(&mut compactor, Task { strings: Strings::None, defragments: true, ..TASK }, 2..3);
+    assert!(pages.0.get() > 3400);
+    assert!((0..3000).map(user).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value));
+    with_key(&mut ks, "hash", |ks, key| {
+        assert_eq!((ks.read_object(key), ks.deadline_ms(key)), (Ok(Some(&hash)), Some(Some(7))))
+    });
+    assert_eq!(store.savings(), savings);
+}

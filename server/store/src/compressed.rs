@@ -1,0 +1,169 @@
+//! The form of a compressed string, and its dictionary.
+//!
+//! ```text
+//! | plain length, 3 bytes | Zstandard frame (RFC 8878) without magic number, dictionary id, length and checksum |
+//! ```
+//! The form never leaves the node's memory, so it has no version.
+
+use std::{
+    cell::RefCell,
+    fmt,
+    io::Cursor,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use zstd::zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, compress_bound};
+
+/// On JSON and HTML, level 1 saves 7 % less. Level 5 takes twice the time, and saves more only on long values.
+pub(crate) const LEVEL: i32 = 3;
+const LEN_BYTES: usize = 3;
+/// The longest string that is compressed. A read holds the shard while it unpacks, for some 0.1 ms at this length.
+pub(crate) const PLAIN_LEN_MAX: usize = 256 * 1024;
+/// The longest form. It is always inside its entry.
+pub(crate) const COMPRESSED_LEN_MAX: usize = u16::MAX as usize;
+
+thread_local! {
+    static DECODER: RefCell<DCtx<'static>> = RefCell::new({
+        let mut context = DCtx::create();
+        context.set_parameter(DParameter::Format(FrameFormat::Magicless)).expect("a new context takes it");
+        context
+    });
+}
+
+/// The sums over all compressed strings and all dictionaries of a store.
+#[derive(Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) values: AtomicU64,
+    pub(crate) plain_bytes: AtomicU64,
+    pub(crate) stored_bytes: AtomicU64,
+    pub(crate) dictionaries: AtomicU64,
+}
+
+/// The part of a dictionary that reading needs. Each of its strings holds a reference, so it ends with the last one.
+pub(crate) struct Dictionary {
+    prepared: DDict<'static>,
+    totals: Arc<Totals>,
+    /// Whether its strings are to be compressed anew, so that it ends.
+    pub(crate) is_withdrawn: AtomicBool,
+}
+
+impl Dictionary {
+    /// Adds a stored string to the totals.
+    pub(crate) fn count(&self, form: &[u8]) {
+        self.totals.values.fetch_add(1, Relaxed);
+        self.totals.plain_bytes.fetch_add(plain_len(form) as u64, Relaxed);
+        self.totals.stored_bytes.fetch_add(form.len() as u64, Relaxed);
+    }
+
+    /// Undoes [`Dictionary::count`].
+    pub(crate) fn uncount(&self, form: &[u8]) {
+        self.totals.values.fetch_sub(1, Relaxed);
+        self.totals.plain_bytes.fetch_sub(plain_len(form) as u64, Relaxed);
+        self.totals.stored_bytes.fetch_sub(form.len() as u64, Relaxed);
+    }
+}
+
+impl Drop for Dictionary {
+    fn drop(&mut self) {
+        self.totals.dictionaries.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A dictionary with the tables for compressing, which are five times its size.
+pub(crate) struct Encoder {
+    pub(crate) dictionary: Arc<Dictionary>,
+    prepared: CDict<'static>,
+}
+
+impl Encoder {
+    /// Prepares a trained dictionary. `None`: the library refuses it.
+    pub(crate) fn new(trained: &[u8], totals: &Arc<Totals>) -> Option<Self> {
+        let (prepared, for_reading) = (CDict::try_create(trained, LEVEL)?, DDict::try_create(trained)?);
+        totals.dictionaries.fetch_add(1, Relaxed);
+        let dictionary =
+            Dictionary { prepared: for_reading, totals: totals.clone(), is_withdrawn: AtomicBool::new(false) };
+        Some(Self { dictionary: Arc::new(dictionary), prepared })
+    }
+
+    /// Appends the compressed form of a string of at most [`PLAIN_LEN_MAX`] bytes, and returns its length.
+    pub(crate) fn encode(&self, context: &mut Context, plain: &[u8], out: &mut Vec<u8>) -> usize {
+        out.reserve(LEN_BYTES + compress_bound(plain.len()));
+        out.extend_from_slice(&plain.len().to_le_bytes()[..LEN_BYTES]);
+        let written = context.0.compress_with_cdict(&mut at_end(out), plain, &self.prepared);
+        LEN_BYTES + written.expect("there is room for the worst case")
+    }
+}
+
+/// The working memory for compressing: up to 1 MB, once it was used.
+pub(crate) struct Context(CCtx<'static>);
+
+impl Default for Context {
+    fn default() -> Self {
+        let mut context = CCtx::create();
+        let omitted = [CParameter::DictIdFlag(false), CParameter::ContentSizeFlag(false)];
+        for parameter in omitted.into_iter().chain([CParameter::Format(FrameFormat::Magicless)]) {
+            context.set_parameter(parameter).expect("a new context takes it");
+        }
+        Self(context)
+    }
+}
+
+/// A borrowed compressed string.
+#[derive(Clone, Copy)]
+pub struct Compressed<'a> {
+    pub(crate) dictionary: &'a Arc<Dictionary>,
+    /// The result of [`Encoder::encode`] with that dictionary.
+    pub(crate) form: &'a [u8],
+}
+
+impl Compressed<'_> {
+    /// The length of the plain string in bytes.
+    pub(crate) fn len(self) -> usize {
+        plain_len(self.form)
+    }
+
+    /// Appends the plain string.
+    #[inline(never)]
+    pub(crate) fn append_to(self, out: &mut Vec<u8>) {
+        out.reserve(self.len());
+        let (frame, dictionary) = (&self.form[LEN_BYTES..], &self.dictionary.prepared);
+        let len =
+            DECODER.with_borrow_mut(|context| context.decompress_using_ddict(&mut at_end(out), frame, dictionary));
+        assert_eq!(len, Ok(self.len()), "a compressed string was damaged in memory");
+    }
+}
+
+impl fmt::Debug for Compressed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Compressed({} in {} bytes)", self.len(), self.form.len())
+    }
+}
+
+fn plain_len(form: &[u8]) -> usize {
+    u32::from_le_bytes([form[0], form[1], form[2], 0]) as usize
+}
+
+/// The library writes from a cursor's position on.
+fn at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
+    let end = out.len() as u64;
+    let mut cursor = Cursor::new(out);
+    cursor.set_position(end);
+    cursor
+}
+
+/// With `TEST_COMPRESS_STRINGS` in the environment, compresses any string that fits into an entry afterwards. So the
+/// tests of commands show that no command can tell.
+#[cfg(feature = "testing")]
+pub(crate) fn compress_for_test(plain: &[u8]) -> Option<(&'static Arc<Dictionary>, Vec<u8>)> {
+    use std::sync::LazyLock;
+    static ENCODER: LazyLock<Option<Encoder>> = LazyLock::new(|| {
+        std::env::var_os("TEST_COMPRESS_STRINGS").and_then(|_| Encoder::new(b"some value, some text", &Arc::default()))
+    });
+    thread_local!(static CONTEXT: RefCell<Context> = RefCell::default());
+    let (encoder, mut form) = (ENCODER.as_ref().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
+    let len = CONTEXT.with_borrow_mut(|context| encoder.encode(context, plain, &mut form));
+    (len <= COMPRESSED_LEN_MAX).then_some((&encoder.dictionary, form))
+}
