@@ -10,6 +10,7 @@ use rondache_protocol::slot::SLOTS;
 use super::{
     Draft,
     holders::NOBODY,
+    partners::{self, Partners},
     shares::{Level, Loads, shares},
 };
 use crate::ring::{Point, Ring, first_at, position_of};
@@ -301,6 +302,9 @@ enum Apart {
 /// choice.
 const ROUNDS_MAX: usize = 8;
 
+/// A partner may hold this percentage of its part.
+const PART_PERCENT_MAX: u32 = 130;
+
 /// Chooses all replicas. Present replicas stay where they are. Missing ones are added, in other zones if these have
 /// room. Then the nodes' loads (as owners and replicas together) are evened out.
 pub(super) fn choose_replicas(draft: &mut Draft) {
@@ -311,9 +315,18 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     for owner in draft.owners.iter().filter(|owner| **owner != NOBODY) {
         loads.add(*owner);
     }
+    let owned = loads.clone();
     let node_keys = (0..draft.nodes.len() as u16).collect();
     let mut replicas = Replicas { draft, loads, node_keys, donors_above: Level::Most, apart: Apart::Nodes };
     replicas.keep();
+    // A placement that was reached stays as it is, also if other partners would be a little better.
+    if replicas.must_change()
+        && let Some(partners) = partners::choose(replicas.draft, &owned)
+    {
+        replicas.follow(&partners);
+    } else if !replicas.draft.has_zones {
+        replicas.loads.aim_at_fair_shares();
+    }
     replicas.fill_up();
     replicas.even_out();
     replicas.part_zones();
@@ -397,6 +410,65 @@ impl Replicas<'_> {
             kept.retain(|node| *node != best);
             self.give(item, best);
         }
+    }
+
+    fn must_change(&self) -> bool {
+        self.draft.replicas.contains(&NOBODY)
+            || self.is_uneven()
+            || (0..SLOTS).any(|slot| self.draft.held_owner(slot) != Some(self.draft.owners[usize::from(slot)]))
+    }
+
+    /// Gives each replica to a partner of its slot's owner, and evens out the loads among partners.
+    fn follow(&mut self, partners: &[Partners]) {
+        // For each owner, the replicas on each of its partners.
+        let mut counts: Vec<Vec<u32>> = partners.iter().map(|of| vec![0; of.nodes.len()]).collect();
+        let items = 0..self.draft.replicas.len() as u32;
+        let count_max = |owner: usize| (partners[owner].part * PART_PERCENT_MAX).div_ceil(100);
+        let index_of = |owner: usize, node: u16| partners[owner].nodes.iter().position(|partner| *partner == node);
+        for item in items.clone() {
+            let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
+            match index_of(owner, node).filter(|&at| counts[owner][at] < count_max(owner)) {
+                Some(at) => counts[owner][at] += 1,
+                None if node != NOBODY => {
+                    self.draft.replicas[item as usize] = NOBODY;
+                    self.loads.remove(node);
+                }
+                None => {}
+            }
+        }
+        let mut excluded = Vec::new();
+        self.apart = Apart::Zones;
+        // An odd step visits every item once. So the owners take turns, and none finds its partners filled by another.
+        let mixed =
+            |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
+        let order: Vec<u32> = items.map(mixed).collect();
+        for &item in order.iter().cycle().take(order.len() * 3) {
+            let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
+            self.excluded_keys(item, &mut excluded);
+            let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
+            let free = partners[owner].nodes.iter().zip(&counts[owner]).filter(|(_, count)| **count < count_max(owner));
+            let free =
+                free.map(|(node, _)| *node).filter(|node| !self.draft.replicas_of(self.slot(item)).contains(node));
+            let best = match self.loads.emptiest(free.clone().filter(is_apart)) {
+                None if node == NOBODY || !is_apart(&node) => self.loads.emptiest(free),
+                apart => apart,
+            };
+            // A replica that has to be copied anyway may go anywhere. Another moves only to keep the bounds.
+            let is_better = |best: &u16| {
+                let is_new = !self.draft.held(self.slot(item)).contains(&node);
+                self.loads.is_above(node, Level::Most) && self.loads.is_below(*best, Level::Most)
+                    || self.loads.is_above(node, Level::Least) && self.loads.is_below(*best, Level::Least)
+                    || is_new && self.loads.emptiest([node, *best].into_iter()) != Some(node)
+            };
+            let Some(best) = best.filter(|best| node == NOBODY || is_better(best)) else { continue };
+            index_of(owner, node).into_iter().for_each(|at| counts[owner][at] -= 1);
+            index_of(owner, best).into_iter().for_each(|at| counts[owner][at] += 1);
+            self.give(item, best);
+        }
+    }
+
+    fn owner_of(&self, item: u32) -> usize {
+        usize::from(self.draft.owners[usize::from(self.slot(item))])
     }
 
     /// Adds missing replicas, and moves replicas away from nodes that hold too many.

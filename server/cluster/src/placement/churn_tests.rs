@@ -4,7 +4,7 @@
 //! environment variables `RONDACHE_CHURN_STEPS` (steps per row; the default suits an unoptimised build) and
 //! `RONDACHE_CHURN_SEED` change the length and the random series.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use rondache_protocol::{
     bus::identity::{Identity, NodeId},
@@ -49,14 +49,16 @@ struct Worst {
     zone_sharing: usize,
     /// The number of ranges of slots with the same holders.
     runs: usize,
+    /// The number of other nodes with which a node shares a slot, on average.
+    sharers: f64,
 }
 
 impl fmt::Display for Worst {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { owners, held, moved, transfers, zone_sharing, runs } = self;
+        let Self { owners, held, moved, transfers, zone_sharing, runs, sharers } = self;
         write!(f, "{:.3} {:.3} {:.3} {:.3}   ", owners.0, owners.1, held.0, held.1)?;
         write!(f, "{:.3} {:.3}  {:.3} {:.3} ", moved.most, moved.mean(), transfers.most, transfers.mean())?;
-        write!(f, "{zone_sharing:5} {runs:5}")
+        write!(f, "{zone_sharing:5} {runs:5} {sharers:5.1}")
     }
 }
 
@@ -85,7 +87,7 @@ impl Churn {
     fn new(kind: Kind, size: usize, replicas: usize, seed: u64) -> Self {
         let (owners, held) = ((f64::MAX, 0.0), (f64::MAX, 0.0));
         let (moved, transfers) = (Ratio::default(), Ratio::default());
-        let worst = Worst { owners, held, moved, transfers, zone_sharing: 0, runs: 0 };
+        let worst = Worst { owners, held, moved, transfers, zone_sharing: 0, runs: 0, sharers: 0.0 };
         let rng = fastrand::Rng::with_seed(seed);
         let mut churn = Self { rng, nodes: Vec::new(), placement: Holders::default(), replicas, kind, born: 0, worst };
         for _ in 0..size {
@@ -166,16 +168,18 @@ impl Churn {
         let fair_held = fair_held(&self.nodes, self.replicas);
         let mut owned = vec![0.0; self.nodes.len()];
         let mut held = vec![0.0; self.nodes.len()];
-        let mut sharing = 0;
+        let (mut sharing, mut pairs) = (0, BTreeSet::new());
         for slot in 0..SLOTS {
             let holders: Vec<usize> = self.placement.holders(slot).filter_map(|node| self.index(node)).collect();
             owned[holders[0]] += 1.0;
+            pairs.extend(holders[1..].iter().flat_map(|node| [(holders[0], *node), (*node, holders[0])]));
             holders.iter().for_each(|node| held[*node] += 1.0);
             let zone = |node: usize| &self.nodes[node].zone;
             let meets = |at: usize| holders[..at].iter().any(|node| zone(*node) == zone(holders[at]));
             sharing += usize::from(self.kind == Kind::Zoned && (0..holders.len()).any(meets));
         }
         worst.zone_sharing = worst.zone_sharing.max(sharing);
+        worst.sharers = worst.sharers.max(pairs.len() as f64 / self.nodes.len() as f64);
         worst.runs = worst.runs.max(self.placement.run_count());
         for (node, candidate) in self.nodes.iter().enumerate() {
             let fair = f64::from(SLOTS) * f64::from(candidate.weight) / weights;
@@ -226,7 +230,9 @@ fn from_env(name: &str) -> Option<u64> {
 fn shares_stay_even_and_little_moves() {
     let seed = from_env("RONDACHE_CHURN_SEED").unwrap_or(1);
     println!("seed {seed}, one replica; lightest and heaviest share; what moved against the minimum, worst and mean");
-    println!("nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs");
+    println!(
+        "nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs, sharers"
+    );
     for (size, quick_steps) in [(3, 8), (4, 8), (10, 6), (50, 4), (200, 3), (1000, 1)] {
         for kind in [Kind::Equal, Kind::Weighted, Kind::Zoned] {
             let steps = from_env("RONDACHE_CHURN_STEPS").unwrap_or(quick_steps);
@@ -237,7 +243,17 @@ fn shares_stay_even_and_little_moves() {
             for (lightest, heaviest) in [worst.owners, worst.held] {
                 assert!(lightest >= 0.9 && heaviest <= 1.1, "{size} {kind:?} nodes, seed {seed}: {worst}");
             }
-            assert!(worst.moved.most <= 1.1 && worst.transfers.mean() <= 1.1, "{size} {kind:?}, seed {seed}: {worst}");
+            // With partners, a slot that gets another owner mostly gets another replica, too.
+            let transfers_max = match size {
+                ..5 => 1.1,
+                5..=50 => 1.8,
+                51..=200 => 4.0,
+                _ => 7.5,
+            };
+            assert!(
+                worst.moved.most <= 1.1 && worst.transfers.mean() <= transfers_max,
+                "{size} {kind:?}, seed {seed}: {worst}"
+            );
         }
     }
 }

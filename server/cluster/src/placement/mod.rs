@@ -9,6 +9,7 @@
 //! | `holders` | the owner and replicas of each slot, compactly; what moves between two placements |
 //! | `shares` | how much each node should hold, and how much it holds |
 //! | `assign` | chooses the owners, and then the replicas |
+//! | `partners` | the few nodes that replicate each owner's slots |
 //! | [`memory`] | weights by `maxmemory`, and the holders of large whole databases |
 //!
 //! **Owners** stay where they are as long as their node is alive, is not leaving, and holds at most 1.10 × its share. A
@@ -17,15 +18,18 @@
 //! the slots that are nearest to it on the ring.
 //!
 //! **Replicas** follow the same rules. Here a node's load is what it holds as owner and as replica together. A replica
-//! goes to a zone that has no holder of its slot yet, as long as a node there is below 1.10 × its share.
+//! goes to a zone that has no holder of its slot yet, as long as a node there is below 1.10 × its share. From six nodes
+//! on, an owner's replicas are on about four *partners*. So a slot that gets another owner mostly gets another replica,
+//! too.
 //!
-//! **Limits.** Balance comes before zones. If one zone has more than 1 ÷ (1 + replicas) of the total weight, some of
+//! **Limits.** Balance comes before zones, and both come before partners. If one zone has more than 1 ÷ (1 + replicas) of the total weight, some of
 //! its slots have two holders in it. A node may have so much weight that its share, as owner and replica together,
 //! would exceed the number of slots. It then holds every slot once, and the other nodes share the rest.
 
 mod assign;
 mod holders;
 pub mod memory;
+mod partners;
 mod shares;
 
 #[cfg(test)]

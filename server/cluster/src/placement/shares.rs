@@ -82,6 +82,17 @@ impl Loads {
         self.load[usize::from(node)] -= 1;
     }
 
+    /// Lets each node that holds too much give slots away down to its fair share. At its bound it would be full long
+    /// before the others, and make them evict.
+    pub(super) fn aim_at_fair_shares(&mut self) {
+        for (load, Share(levels)) in self.load.iter().zip(&mut self.share) {
+            if *load > levels[Level::Most as usize] {
+                let fair = levels[Level::FairUp as usize];
+                levels[Level::Ample as usize..].fill(fair);
+            }
+        }
+    }
+
     pub(super) fn is_above(&self, node: u16, level: Level) -> bool {
         self.load[usize::from(node)] > self.share[usize::from(node)].at(level)
     }

@@ -1,5 +1,7 @@
 //! Properties that every placement must have, for any members and any slot table.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use rondache_protocol::{
     bus::{
@@ -289,4 +291,25 @@ fn a_placement_of_a_thousand_nodes_is_small_on_the_bus() {
     let slots: Vec<Vec<Identity>> = (0..SLOTS).map(|slot| placement.holders(slot).collect()).collect();
     let bytes = codec::encode(&Placement::new(7, identity(1), &slots)).unwrap().len();
     assert!(bytes < 200_000, "{bytes}");
+}
+
+#[test]
+fn two_deaths_among_48_nodes_rarely_share_a_slot() {
+    let together = place(&equals(48), &Holders::default(), 1);
+    let in_turn = (1..=48).fold(Holders::default(), |placement, count| place(&equals(count), &placement, 1));
+    let from_one = place(&equals(48), &place(&equals(1), &Holders::default(), 1), 1);
+    for placement in [together, in_turn, from_one] {
+        let pairs: BTreeSet<Vec<Identity>> = (0..SLOTS).map(|slot| placement.holders(slot).collect()).collect();
+        let sharing: BTreeSet<_> = pairs.iter().map(|pair| (pair[0].min(pair[1]), pair[0].max(pair[1]))).collect();
+        assert!(sharing.len() * 5 <= 48 * 47 / 2, "{} pairs share a slot", sharing.len());
+        assert!((1..=48).all(|id| pairs.iter().filter(|pair| pair[0] == identity(id)).count() >= 4));
+    }
+}
+
+#[test]
+fn node_that_had_everything_keeps_no_more_than_its_fair_share() {
+    let nodes = equals(3);
+    let placement = place(&nodes, &place(&nodes[..1], &Holders::default(), 1), 1);
+    let (_, held) = loads(&placement, &able(&nodes));
+    assert!(held.iter().all(|count| count.abs_diff(10_923) < 110), "{held:?}");
 }

@@ -1,0 +1,156 @@
+//! Chooses the few nodes that replicate each owner's slots: its *partners*.
+//!
+//! If every owner had replicas on every other node, nearly any two deaths at a time would lose a slot, and a batch of
+//! writes would fall apart into one message for each write. With few partners, two deaths rarely share a slot, although
+//! they then share more (Cidon et al., *Copysets: reducing the frequency of data loss in cloud storage*, ATC 2013).
+//!
+//! Each partner stands for an equal part of its owner's replicas, and these parts are balanced as slots are:
+//! 1. An owner keeps the partners that have most of its replicas.
+//! 2. It gets missing ones among the emptiest nodes, in other zones first.
+//! 3. Nodes that are too full give parts to those that are too empty.
+
+use std::cmp::Reverse;
+
+use rondache_protocol::slot::SLOTS;
+
+use super::{
+    Draft,
+    holders::NOBODY,
+    shares::{Level, Loads},
+};
+
+/// A death raises the load of each partner by a quarter, until the slots have moved on.
+const PARTNERS_MIN: usize = 4;
+/// A part moves if its node is beyond this percentage of its share, or if another is below the second.
+const FULL_PERCENT: u64 = 107;
+const EMPTY_PERCENT: u64 = 93;
+
+/// The partners of one owner.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Partners {
+    pub(super) nodes: Vec<u16>,
+    /// How many of the owner's replicas each of them is to hold.
+    pub(super) part: u32,
+}
+
+/// The partners of each node, for the planned owners and the replicas that were kept. `None`: the cluster is so small
+/// that all nodes are partners. `loads` has the owned slots only.
+pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
+    let (count, least) = (draft.nodes.len(), PARTNERS_MIN.max(2 * draft.replica_count));
+    if count <= least + 1 {
+        return None;
+    }
+    let mean = usize::from(SLOTS).div_ceil(count);
+    // A heavy owner has more partners, so that its parts fit on any node.
+    let wanted = |owned: u32| (least * (owned as usize + mean / 8) / mean).clamp(least, count - 1);
+    let wanted: Vec<usize> = loads.load.iter().map(|&owned| wanted(owned)).collect();
+    let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
+    let all = loads.load.iter().zip(&wanted).map(|pair| Partners { nodes: Vec::new(), part: part(pair) }).collect();
+    let mut choice = Choice { draft, all, loads: loads.clone() };
+    choice.keep(&wanted);
+    for (owner, &wanted) in (0..).zip(&wanted) {
+        choice.fill_up(owner, wanted);
+    }
+    // Each move lowers the fuller of two nodes. The bound only limits the time.
+    (0..count * least).all(|_| choice.move_one());
+    Some(choice.all)
+}
+
+struct Choice<'a> {
+    draft: &'a Draft,
+    all: Vec<Partners>,
+    /// The owned slots and the parts.
+    loads: Loads,
+}
+
+impl Choice<'_> {
+    fn keep(&mut self, wanted: &[usize]) {
+        let replicas = (0..SLOTS).flat_map(|slot| {
+            let owner = self.draft.owners[usize::from(slot)];
+            self.draft.replicas_of(slot).iter().filter(|node| **node != NOBODY).map(move |node| (owner, *node))
+        });
+        let mut pairs: Vec<(u16, u16)> = replicas.collect();
+        pairs.sort_unstable();
+        let mut counted: Vec<_> =
+            pairs.chunk_by(|a, b| a == b).map(|run| (Reverse(run.len() as u32), run[0])).collect();
+        counted.sort_unstable();
+        for (Reverse(held), (owner, node)) in counted {
+            let Partners { nodes, part } = &self.all[usize::from(owner)];
+            // A few slots that have changed their owner are no reason to give a node a whole part.
+            if nodes.len() < wanted[usize::from(owner)] && held >= part / 2 && !self.shares_zone(owner, node) {
+                self.add(owner, node);
+            }
+        }
+    }
+
+    fn fill_up(&mut self, owner: u16, wanted: usize) {
+        while self.all[usize::from(owner)].nodes.len() < wanted {
+            let part = self.all[usize::from(owner)].part;
+            let others = (0..self.all.len() as u16).filter(|&node| self.may_add(owner, node));
+            let best = others.min_by_key(|&node| (self.crowding(owner, node), self.percent(node, part)));
+            self.add(owner, best.expect("there are more nodes than partners"));
+        }
+    }
+
+    /// Moves a part to the emptiest node that can take one, from a fuller node. Returns whether that was needed and
+    /// possible.
+    fn move_one(&mut self) -> bool {
+        const RECEIVERS_TRIED: usize = 8;
+        let mut receivers: Vec<u16> = (0..self.all.len() as u16).collect();
+        receivers.sort_by_key(|&node| self.percent(node, 0));
+        let best_for = |to: u16| {
+            let parts =
+                (0..).zip(&self.all).flat_map(|(owner, of)| of.nodes.iter().map(move |from| (owner, *from, of.part)));
+            let helps = |&(owner, from, part): &(u16, u16, u32)| {
+                let is_needed = self.percent(from, 0) > FULL_PERCENT || self.percent(to, 0) < EMPTY_PERCENT;
+                is_needed && self.percent(to, part) + 2 < self.percent(from, 0) && self.may_add(owner, to)
+            };
+            let is_apart = |owner, from| {
+                self.draft.zones[usize::from(from)] == self.draft.zones[usize::from(to)]
+                    || self.crowding(owner, to) == 0
+            };
+            // Balance comes before zones, but only beyond the bounds of a placement.
+            let is_forced = |from| self.loads.is_above(from, Level::Most) && self.loads.is_below(to, Level::Least);
+            let possible = parts.filter(helps).filter(|&(owner, from, _)| is_apart(owner, from) || is_forced(from));
+            let best = possible.max_by_key(|&(owner, from, _)| (is_apart(owner, from), self.percent(from, 0)));
+            best.map(|(owner, from, _)| (owner, from, to))
+        };
+        let Some((owner, from, to)) = receivers.into_iter().take(RECEIVERS_TRIED).find_map(best_for) else {
+            return false;
+        };
+        let partners = &mut self.all[usize::from(owner)];
+        partners.nodes.retain(|node| *node != from);
+        self.loads.load[usize::from(from)] -= partners.part;
+        self.add(owner, to);
+        true
+    }
+
+    fn add(&mut self, owner: u16, node: u16) {
+        let partners = &mut self.all[usize::from(owner)];
+        partners.nodes.push(node);
+        self.loads.load[usize::from(node)] += partners.part;
+    }
+
+    fn may_add(&self, owner: u16, node: u16) -> bool {
+        node != owner && !self.all[usize::from(owner)].nodes.contains(&node)
+    }
+
+    fn shares_zone(&self, one: u16, other: u16) -> bool {
+        self.draft.zones[usize::from(one)] == self.draft.zones[usize::from(other)]
+    }
+
+    /// 2 if the node is in the owner's zone; 1 if its zone already has the parts for one replica of each slot.
+    fn crowding(&self, owner: u16, node: u16) -> u8 {
+        let nodes = &self.all[usize::from(owner)].nodes;
+        let in_zone = nodes.iter().filter(|other| self.shares_zone(**other, node)).count();
+        let replicas = self.draft.replica_count;
+        let is_crowded = replicas > 1 && in_zone * replicas >= nodes.len().max(PARTNERS_MIN).max(2 * replicas);
+        if self.shares_zone(owner, node) { 2 } else { u8::from(is_crowded) }
+    }
+
+    /// How full a node would be with `more` slots, in percent of its share.
+    fn percent(&self, node: u16, more: u32) -> u64 {
+        let node = usize::from(node);
+        u64::from(self.loads.load[node] + more) * 100 / u64::from(self.loads.share[node].at(Level::FairUp).max(1))
+    }
+}
