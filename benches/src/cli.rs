@@ -26,6 +26,8 @@ enum Subcommands {
     Replay(commands::replay::ReplayArgs),
     /// Compare eviction policies on traces at equal memory
     Hitratio(commands::hitratio::HitRatioArgs),
+    /// Processor time of a request in clusters of several sizes, beside Valkey Cluster
+    Scale(commands::scale::ScaleArgs),
     /// Let a million keys expire at once under steady reads
     Expire(commands::expire::ExpireArgs),
     /// Write values of mixed sizes under a memory limit and watch the resident size
@@ -54,6 +56,7 @@ impl Cli {
             Subcommands::Pairs(args) => commands::pairs::run(args),
             Subcommands::Replay(args) => commands::replay::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),
+            Subcommands::Scale(args) => commands::scale::run(args),
             Subcommands::Expire(args) => commands::expire::run(args),
             Subcommands::Pressure(args) => commands::pressure::run(args),
             Subcommands::Avalanche(args) => commands::avalanche::run(args),

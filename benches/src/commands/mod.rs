@@ -10,5 +10,6 @@ pub mod pairs;
 pub mod pressure;
 pub mod replay;
 pub mod run;
+pub mod scale;
 pub mod servers;
 pub mod shield;

@@ -25,6 +25,12 @@ struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Scenario {
+    /// In a large cluster a node joins, one leaves, and one is killed, each under load and in a cluster of its own.
+    Large {
+        /// The number of nodes.
+        #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u16).range(4..))]
+        nodes: u16,
+    },
     /// One of three nodes is killed while clients of the others work.
     Kill {
         /// Replicas that must acknowledge a write.
@@ -135,6 +141,15 @@ async fn main() -> ExitCode {
 async fn run(scenario: Scenario) -> Result<String, WireError> {
     let died = |end, write_acks| death::Plan { end, write_acks, ..death::Plan::default() };
     Ok(match scenario {
+        Scenario::Large { nodes } => {
+            let mut reports = String::new();
+            for change in [change::Change::Join, change::Change::Leave, change::Change::Kill] {
+                let mut plan = change::Plan { nodes: nodes.into(), ..change::Plan::new(change, 100_000, 2_000) };
+                (plan.schedule.writes_percent, plan.arguments) = (50, vec!["--threads".into(), "1".into()]);
+                reports += &format!("{change:?}\n{}\n", change::run(&plan).await?);
+            }
+            reports
+        }
         Scenario::Kill { write_acks } => death::run(&died(death::End::Killed, write_acks)).await?.to_string(),
         Scenario::Freeze { write_acks } => death::run(&died(death::End::Frozen, write_acks)).await?.to_string(),
         Scenario::Hammer { total } => hammer::run(total, true).await?.to_string(),

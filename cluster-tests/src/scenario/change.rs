@@ -1,4 +1,4 @@
-//! A node joins, or leaves in an orderly way, under load.
+//! A node joins, leaves in an orderly way, or dies, under load.
 
 use std::{
     fmt,
@@ -16,10 +16,12 @@ use crate::{
 /// The change of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A fourth node joins three.
+    /// A node joins.
     Join,
-    /// One of four nodes leaves on SIGTERM.
+    /// A node leaves on SIGTERM.
     Leave,
+    /// A node is killed.
+    Kill,
 }
 
 /// The parameters of the scenario.
@@ -27,6 +29,8 @@ pub enum Change {
 pub struct Plan {
     /// How the cluster changes.
     pub change: Change,
+    /// The number of nodes with the one that joins or goes. At least four.
+    pub nodes: usize,
     /// The load during the change. Its keys are written before.
     pub schedule: Schedule,
     /// The number of replies before the change, for comparison. Half as many follow after it.
@@ -41,7 +45,7 @@ impl Plan {
     pub fn new(change: Change, keys: u64, rate: u64) -> Self {
         let schedule =
             Schedule { rate, connections: 8, writes_percent: 100, prefix: "key".to_owned(), keys, value_len: 64 };
-        Self { change, schedule, before: 4 * rate, arguments: Vec::new() }
+        Self { change, nodes: 4, schedule, before: 4 * rate, arguments: Vec::new() }
     }
 }
 
@@ -94,7 +98,7 @@ impl fmt::Display for Report {
 /// A node that should serve does not.
 pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let arguments: Vec<_> = plan.arguments.iter().map(String::as_str).collect();
-    let count = if plan.change == Change::Join { 3 } else { 4 };
+    let (last, count) = (plan.nodes - 1, plan.nodes - usize::from(plan.change == Change::Join));
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(count, &arguments));
     let addrs = cluster.addrs(&[0, 1, 2]);
     let Schedule { keys, value_len, .. } = plan.schedule;
@@ -110,15 +114,20 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let left_after = tokio::task::block_in_place(|| match plan.change {
         Change::Join => {
             cluster.add();
-            cluster.wait_settled(4);
+            cluster.wait_settled(plan.nodes);
             None
         }
         Change::Leave => {
-            cluster.nodes[3].terminate();
-            cluster.nodes[3].wait();
+            cluster.nodes[last].terminate();
+            cluster.nodes[last].wait();
             let left_after = began.elapsed();
-            cluster.wait_settled(3);
+            cluster.wait_settled(last);
             Some(left_after)
+        }
+        Change::Kill => {
+            cluster.nodes[last].kill();
+            cluster.wait_settled(last);
+            None
         }
     });
     let took = began.elapsed();
