@@ -1,11 +1,11 @@
 //! Compression and defragmentation in real nodes.
 
-use std::ops::Range;
+use std::{ops::Range, process::Command};
 
 use redis::{Cmd, Connection};
 use rondache_test_kit::{
     lines::call,
-    process::{ClusterProcess, NodeProcess},
+    process::{ClusterProcess, NodeProcess, binary},
 };
 
 const MIB: u64 = 1 << 20;
@@ -65,6 +65,24 @@ fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flusha
     call::<()>(&mut node.connect(), "FLUSHALL");
     node.wait_until("has no dictionary", |node| info(node, "compression_dictionaries") == 0);
     assert_eq!(info(&node, "compressed_values"), 0);
+}
+
+#[test]
+fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
+    let page = |key: u32| String::from_iter((0..180).map(|part| record(key + part % 20)));
+    let source = NodeProcess::alone(&[]);
+    run::<()>(&mut source.connect(), 0..600, |key| Cmd::set(key, page(key)));
+    let arguments = ["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"];
+    let mut node = NodeProcess::alone(&arguments);
+    let (from, to) = (format!("redis://{}", source.addr()), node.addr().to_string());
+    let import = Command::new(binary()).args(["import", &from, "--node", &to]).output().expect("it runs");
+    assert!(import.status.success(), "{import:?}");
+    call::<()>(&mut node.connect(), "SAVE");
+    node.kill();
+    node.start_again(&arguments.map(String::from));
+    node.wait_ready();
+    node.wait_until("has loaded its keys", |node| info(node, "loading") == 0);
+    assert!(run::<String>(&mut node.connect(), 0..600, Cmd::get).into_iter().eq((0..600).map(page)));
 }
 
 #[test]

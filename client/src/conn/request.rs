@@ -86,7 +86,12 @@ impl<'a> Request<'a> {
         }
         loop {
             let encode = |out: &mut Vec<u8>| payload.encode_to(out);
-            let taken = self.conn.queue().enqueue(payload.commands(), self.deadline, cx.waker(), encode);
+            let taken = match payload {
+                Payload::One(cmd) if cmd.parent_spec().is_some_and(|spec| spec.is_mergeable()) => {
+                    self.conn.queue().enqueue_read(self.deadline, cx.waker(), encode)
+                }
+                _ => self.conn.queue().enqueue(payload.commands(), self.deadline, cx.waker(), encode),
+            };
             match taken {
                 Ok((slot, driver)) => {
                     self.state = State::Waiting(slot);

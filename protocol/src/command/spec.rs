@@ -303,6 +303,15 @@ impl CommandSpec {
         matches!(self.spread, Spread::AllNodes(Merge::Flushed))
     }
 
+    /// Whether equal calls at the same moment may share one reply: it reads one key, and draws nothing.
+    #[inline]
+    #[must_use]
+    pub fn is_mergeable(&self) -> bool {
+        self.flags.contains(Flags::READONLY)
+            && self.single_key
+            && !matches!(self.name, "srandmember" | "hrandfield" | "zrandmember" | "fetch")
+    }
+
     /// Whether the command waits until replicas have the connection's writes.
     #[must_use]
     pub const fn waits_for_replicas(&self) -> bool {

@@ -10,13 +10,19 @@
 use std::{
     sync::{
         OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
     thread::Thread,
     time::Duration,
 };
 
-use rondache_store::compact::{Pages, Strings, Task, UnknownPages, Work};
+use rondache_store::{
+    SHARDS,
+    compact::{Pages, STRIPES, Strings, Task, UnknownPages, Work},
+};
 
 use super::Memory;
 use crate::{config::settings::Settings, system::os};
@@ -39,18 +45,21 @@ pub(crate) const SLOWED_BYTES_MIN: u64 = 4096;
 const SLOWED_MS_MAX: usize = 20;
 /// The process may grow by this many bytes between two measurements of its gaps.
 const SLACK_BYTES: u64 = 1024 * 1024;
+/// Huge pages are turned off if the process has this much more than its blocks and gaps, and a 32nd of `maxmemory`.
+const UNEXPLAINED_BYTES_MAX: u64 = 12 * 1024 * 1024;
 /// Each byte that is moved allows to visit this many more, because one small block can free a whole run of pages …
 const MOVE_CREDIT_FACTOR: u64 = 1000;
 /// … up to this many bytes. When they are used up, the remaining gaps are tolerated for a while.
 const MOVE_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const MOVE_STEP_BYTES_MAX: u64 = 16 * 1024;
 const TOLERATED_MS: u64 = 10_000;
 
 /// Each byte that compression saves allows to visit this many at full pace …
 const SAVE_CREDIT_FACTOR: u64 = 40;
-/// … up to this part of the limit.
-const SAVE_CREDIT_SHARE: u64 = 8;
+/// … up to a whole round. The walk also gets a round when the keys have grown by this part of the limit.
+const GROWTH_SHARE: u64 = 64;
 /// A step counts as at least this many visited bytes.
-const STEP_BYTES_MIN: u64 = 1024;
+const STEP_BYTES_MIN: u64 = 64;
 /// Without that credit the walk rests this many times as long as it has worked …
 const FRUITLESS_REST_FACTOR: u32 = 200;
 /// … but no longer than this. The time of the work includes the time that other threads had the processor.
@@ -63,13 +72,15 @@ const THREADS_SHARE: u32 = 2;
 pub(crate) struct Compaction {
     /// Whether compression may still make room. `false` without a compactor.
     pub(crate) may_gain: AtomicBool,
-    /// Whether transfers to this node should pause, because they would evict keys for which compression can make room.
-    pub(crate) is_behind: AtomicBool,
+    /// Whether it has been behind for longer than [`BEHIND_MS_MAX`].
+    is_outrun: AtomicBool,
     pub(crate) is_defragmenting: AtomicBool,
     /// Whether the process grows faster than it is defragmented.
     is_overgrown: AtomicBool,
     /// Unparked when keys are evicted, because the process may be growing.
     pub(crate) thread: OnceLock<Thread>,
+    /// How often the compactor has published its state.
+    decisions: AtomicU64,
     pub(crate) moved_blocks: AtomicU64,
     pub(crate) busy_us: AtomicU64,
 }
@@ -91,6 +102,26 @@ impl Memory {
         for _ in (0..SLOWED_MS_MAX).take_while(|_| self.is_overgrown()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Whether transfers to this node should pause. The compactor may not have seen the latest writes yet.
+    pub(crate) fn is_compression_behind(&self) -> bool {
+        let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
+        let is_full = limit_bytes > 0 && self.held().by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
+        state.thread.get().filter(|_| is_full).inspect(|thread| thread.unpark());
+        is_full && state.may_gain.load(Relaxed) && !state.is_outrun.load(Relaxed)
+    }
+
+    /// Blocks the thread until there is room, or until the compactor has seen that it can make none. Returns which.
+    pub(crate) fn await_compression(&self) -> bool {
+        const WAITS_MAX: usize = 10_000;
+        let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
+        let may_gain = || state.decisions.load(Acquire) < asked_at + 2 || state.may_gain.load(Relaxed);
+        for _ in (0..WAITS_MAX).take_while(|_| self.room_bytes() == 0 && may_gain()) {
+            state.thread.get().inspect(|thread| thread.unpark());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.room_bytes() > 0
     }
 
     /// The bytes that can be allocated without an eviction.
@@ -120,6 +151,9 @@ impl Pages for Memory {
 pub(crate) struct Policy {
     /// The bytes that the walk may visit at full pace without a further gain by compression.
     save_credit: u64,
+    /// Since the walk last got a round: the least memory of the keys, and whether it has saved any.
+    least_bytes: u64,
+    has_saved: bool,
     /// The bytes that it may visit without moving a block. `None`: it does not defragment.
     move_credit: Option<u64>,
     /// The size of the process when its gaps were last found small enough.
@@ -130,6 +164,11 @@ pub(crate) struct Policy {
     behind_since_ms: Option<u64>,
 }
 
+/// The visited bytes of a round on a full node, with a margin.
+fn round_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes.saturating_add(limit_bytes / 8 + (STRIPES * SHARDS) as u64 * STEP_BYTES_MIN)
+}
+
 impl Policy {
     /// Decides on the task at this moment, and publishes the compactor's state.
     pub(crate) fn task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> Task {
@@ -138,23 +177,28 @@ impl Policy {
             let limit = memory.limit.lock();
             (Some(limit.bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX), limit.is_capped())
         };
-        let strings = match held.by_keys() * 100 / limit_bytes {
+        let percent = held.by_keys() * 100 / limit_bytes;
+        let strings = match percent {
             _ if !settings.compresses => Strings::None,
             ALL_FROM_PERCENT.. => Strings::All,
             REPLICAS_FROM_PERCENT.. if memory.pressure.has_owners() => Strings::OfReplicas,
             _ => Strings::None,
         };
-        if strings == Strings::None {
-            // Nothing is known about the strings that will come.
-            self.save_credit = limit_bytes / SAVE_CREDIT_SHARE;
+        self.least_bytes = self.least_bytes.min(held.by_keys());
+        let has_grown = self.has_saved && held.by_keys() > self.least_bytes + limit_bytes / GROWTH_SHARE;
+        // Nothing is known about the strings that have come, or will come.
+        if has_grown || percent < REPLICAS_FROM_PERCENT {
+            (self.save_credit, self.least_bytes, self.has_saved) = (round_bytes(limit_bytes), held.by_keys(), false);
         }
         state.may_gain.store(settings.compresses && (strings != Strings::All || self.save_credit > 0), Relaxed);
 
         let is_saving = strings == Strings::All && self.save_credit > 0;
-        let is_behind = is_saving && held.by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
+        let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
+        let was_paused = self.behind_since_ms.is_some() && !state.is_outrun.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        let is_behind = self.behind_since_ms.is_some_and(|since_ms| now_ms < since_ms + BEHIND_MS_MAX);
-        if state.is_behind.swap(is_behind, Relaxed) != is_behind {
+        let is_outrun = self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
+        state.is_outrun.store(is_outrun, Relaxed);
+        if was_paused != (is_behind && !is_outrun) {
             memory.pressure.repeat_demand();
         }
         if is_saving {
@@ -166,13 +210,22 @@ impl Policy {
         // A container that is nearly full allows no more than the keys' present limit.
         let allowed = if is_capped { limit_bytes } else { settings.maxmemory_bytes };
         let process_bytes = process_bytes.saturating_sub(held.total - held.by_keys());
-        let is_overgrown = self.judge(process_bytes, allowed, super::gap_bytes, now_ms);
+        let gaps = || {
+            let gap_bytes = super::gap_bytes()?;
+            if process_bytes > held.by_keys() + gap_bytes + allowed / 32 + UNEXPLAINED_BYTES_MAX {
+                // The kernel fills the pages that were freed again, to make huge ones of them.
+                os::allow_huge_pages(false);
+            }
+            Some(gap_bytes)
+        };
+        let is_overgrown = self.judge(process_bytes, allowed, gaps, now_ms);
         state.is_overgrown.store(is_overgrown, Relaxed);
         // While compression makes room, no key is evicted for the sake of a reserve.
         if is_overgrown && !state.may_gain.load(Relaxed) {
             memory.limit.lock().hold_reserve();
         }
         state.is_defragmenting.store(self.move_credit.is_some(), Relaxed);
+        state.decisions.fetch_add(1, Release);
         Task { strings, defragments: self.move_credit.is_some(), limit_bytes }
     }
 
@@ -211,8 +264,12 @@ impl Policy {
         // An empty table costs time, too.
         let spent = work.visited_bytes.max(STEP_BYTES_MIN);
         let earned = (work.saved_bytes + work.sampled_bytes) * SAVE_CREDIT_FACTOR;
-        self.save_credit = (self.save_credit + earned).saturating_sub(spent).min(task.limit_bytes / SAVE_CREDIT_SHARE);
+        self.save_credit =
+            self.save_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
+        self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
+            // The entries of collections are small, but a round must cost about the limit for them, too.
+            let spent = spent.max((task.limit_bytes / (STRIPES * SHARDS) as u64).min(MOVE_STEP_BYTES_MAX));
             *credit =
                 (*credit + work.moved_bytes * MOVE_CREDIT_FACTOR).saturating_sub(spent).min(MOVE_CREDIT_BYTES_MAX);
         }

@@ -48,6 +48,7 @@ use crate::{
         routing::{PeerIndex, Route, Routing},
     },
     command::{generic, registry},
+    config::settings::Settings,
     node::{Node, blocked::Blocked, unacked::UnackedWrite},
     request::{
         args::Args,
@@ -436,6 +437,11 @@ impl Collector for RemoteBatch {
                     Some(raw) => self.push(new_request, None, |requests| requests.extend_from_slice(raw)),
                     None => self.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
                 }
+                if let Some(item) = self.items.last_mut().filter(|item| item.target == Target::Owner) {
+                    let may_merge =
+                        spec.is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.manner));
+                    item.mergeable_as = planned.index.filter(|_| may_merge);
+                }
             }
             Place::Unit(slot) => {
                 if is_last {
@@ -468,6 +474,16 @@ impl Collector for RemoteBatch {
         }
         is_last.then_some(BatchEnd::Flush)
     }
+}
+
+/// Whether a read may share its reply with equal ones: see `links/merging.rs`.
+fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &Manner) -> bool {
+    spec.is_mergeable()
+        && manner.client == 0
+        && manner.user == 0
+        && (manner.reader == 0 || settings.shield.protecting(args.get(1)).is_none())
+        // The owner counts the reads for HOTKEYS.
+        && settings.hot_keys.top_k == 0
 }
 
 /// Names the client that reads, and says whether it can wait for another client's load.

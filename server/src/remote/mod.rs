@@ -11,7 +11,7 @@
 //! | `entry` | collects the remote requests of a batch, and drives them until each has a reply |
 //! | `batch` | the state of these requests, and their replies in order; a module for each kind of batch with steps of its own |
 //! | [`worker`] | the state of a worker thread |
-//! | `links` | a worker's queues to its peers: sends, takes replies, schedules retries |
+//! | `links` | a worker's queues to its peers: sends, merges equal reads, takes replies, schedules retries |
 //! | `socket` | the tasks that move a link's bytes |
 //! | `merge` | the reply of a command that was split over slots or nodes |
 //! | `owner` | the other end: runs the requests that arrive |

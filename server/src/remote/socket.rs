@@ -1,6 +1,7 @@
 //! The tasks behind a worker's links: one for the socket of each link, and one timer for all waiting batches.
 
 use std::{
+    cell::Cell,
     io,
     os::fd::AsFd,
     pin::Pin,
@@ -168,6 +169,11 @@ pub(crate) fn take_frame(
 /// A buffer for an incomplete frame that grew beyond this is freed.
 const PENDING_KEPT_MAX: usize = 256 * 1024;
 
+thread_local! {
+    /// One such buffer for all links of a thread, which may have thousands.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
 /// Bytes that are read at once after the start of an incomplete frame. They grow with what has arrived, not with the
 /// announced length, which a peer could invent.
 const STEP_MIN: usize = 64 * 1024;
@@ -193,7 +199,10 @@ impl Inbox {
             let len = ready!(poll_once(cx, stream, scratch))?;
             let bytes = scratch.get(..len).unwrap_or_default();
             let used = take_frames(bytes, each)?;
-            self.pending.extend_from_slice(bytes.get(used..).unwrap_or_default());
+            if used < len {
+                self.pending = SPARE.take();
+                self.pending.extend_from_slice(&bytes[used..]);
+            }
             return Poll::Ready(Ok(()));
         }
         let before = self.pending.len();
@@ -206,6 +215,7 @@ impl Inbox {
         self.pending.drain(..used);
         if self.pending.is_empty() {
             self.pending.shrink_to(PENDING_KEPT_MAX);
+            SPARE.set(std::mem::take(&mut self.pending));
         }
         Poll::Ready(Ok(()))
     }
@@ -243,6 +253,7 @@ async fn run_timer(node: Arc<Node>) {
         let next_tick = with_worker(|worker| {
             worker.links.tick(routing, Instant::now());
             worker.links.count_memory(&node.memory);
+            worker.links.count_merged(&worker.runner.tools.stats);
             start_tasks(&node, worker);
             worker.links.next_tick()
         });

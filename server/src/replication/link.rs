@@ -44,6 +44,16 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TURN_MIN: Duration = Duration::from_millis(1);
 
+/// The least time between two frames for which no client waits. A message costs as much as some twenty effects, and
+/// the more nodes share a load, the fewer effects does each stream get. A small cluster gathers nothing, because an
+/// owner that dies loses what it has gathered.
+fn gathering_time(owners: u32) -> Duration {
+    const OWNERS_PER_STEP: u32 = 5;
+    const STEP_MS: u32 = 2;
+    const GATHERING_MS_MAX: u32 = 10;
+    Duration::from_millis((owners.saturating_sub(1) / OWNERS_PER_STEP * STEP_MS).min(GATHERING_MS_MAX).into())
+}
+
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
@@ -87,8 +97,16 @@ pub(crate) async fn send(
     let sending = async {
         let (mut out, mut write_len) = (Vec::new(), 0);
         let mut frames: Vec<Arc<Frame>> = Vec::new();
+        let mut sent_at = Instant::now();
         loop {
             poll_fn(|cx| outgoing.poll_work(cx)).await;
+            let gathering = gathering_time(replication.node.store.owners());
+            if !gathering.is_zero() {
+                if sent_at.elapsed() < gathering {
+                    let _ = timeout_at(sent_at + gathering, poll_fn(|cx| outgoing.poll_urgent(cx))).await;
+                }
+                sent_at = Instant::now();
+            }
             replication.forward_events(outgoing);
             if outgoing.is_closed() {
                 return Ok(());

@@ -1,7 +1,5 @@
 //! Carries a replica's need for memory to the owners. `memory/pressure.rs` decides how much is evicted.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::watch;
@@ -19,6 +17,8 @@ pub(super) struct ShedRequests {
     demand: watch::Receiver<Demand>,
     /// [`Demand::shares`] at the last request.
     sent_shares: u64,
+    /// What the last request has said of compression.
+    was_behind: bool,
 }
 
 impl ShedRequests {
@@ -27,7 +27,7 @@ impl ShedRequests {
         // The last connection may have lost the latest request.
         demand.mark_changed();
         let sent_shares = demand.borrow().shares;
-        Self { demand, sent_shares }
+        Self { demand, sent_shares, was_behind: false }
     }
 
     /// Waits until there is a request to send.
@@ -43,8 +43,8 @@ impl ShedRequests {
             blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve(ks, settings, rng));
         }
         let demand = self.demand.borrow_and_update();
-        if demand.has_changed() {
-            let is_behind = node.memory.compaction.is_behind.load(Relaxed);
+        let is_behind = node.memory.is_compression_behind();
+        if std::mem::replace(&mut self.was_behind, is_behind) != is_behind || demand.has_changed() {
             let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
             put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full, is_behind });
         }

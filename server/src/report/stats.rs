@@ -75,6 +75,8 @@ pub struct WorkerStats {
     pub(crate) evicted: Counter,
     /// Relative TTLs that were shortened by jitter.
     pub(crate) ttls_jittered: Counter,
+    /// Reads of other nodes' keys that got the reply to an equal read.
+    pub(crate) merged_reads: Counter,
     /// Received bytes.
     pub(crate) bytes_in: Counter,
     /// Sent bytes.
@@ -100,6 +102,7 @@ impl Default for WorkerStats {
             expired_fields: Counter::default(),
             evicted: Counter::default(),
             ttls_jittered: Counter::default(),
+            merged_reads: Counter::default(),
             bytes_in: Counter::default(),
             bytes_out: Counter::default(),
             reads: Counter::default(),
@@ -113,9 +116,14 @@ impl WorkerStats {
     /// Counts an executed command.
     #[inline]
     pub(crate) fn count_call(&self, index: u16) {
-        self.executed.add(1);
+        self.count_calls(index, 1);
+    }
+
+    #[inline]
+    pub(crate) fn count_calls(&self, index: u16, count: u64) {
+        self.executed.add(count);
         if let Some(counters) = self.commands.get(usize::from(index)) {
-            counters.calls.add(1);
+            counters.calls.add(count);
         }
     }
 
@@ -196,6 +204,7 @@ impl WorkerStats {
             &self.expired_fields,
             &self.evicted,
             &self.ttls_jittered,
+            &self.merged_reads,
             &self.bytes_in,
             &self.bytes_out,
             &self.reads,

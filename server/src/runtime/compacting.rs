@@ -19,7 +19,7 @@ use crate::{
 const SLICE: Duration = Duration::from_micros(500);
 /// The longest time between two decisions. Evictions end the pause earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
-/// While blocks are moved, the pages that became free are returned at this interval.
+/// While blocks are moved or sampled, the pages that became free are returned at this interval.
 const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the thread, which ends with the node.
@@ -36,14 +36,14 @@ fn run(node: &Node) {
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), Policy::default());
     // The passes since anything has changed. After two rounds, one for a sample, the walk would find nothing new.
     let (mut seen, mut calm_passes) = (None, 0);
-    let (mut rested_at, mut purged_at, mut moved_since) = (Instant::now(), Instant::now(), false);
+    let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
     while !node.shutdown.is_cancelled() {
         let (settings, now_ms) = (node.settings.load(), clock::boot_ms());
         if let Some(allocator) = memory.pages() {
             allocator.bypass_thread_cache();
-            if moved_since && purged_at.elapsed() >= PURGE_INTERVAL {
+            if has_freed && purged_at.elapsed() >= PURGE_INTERVAL {
                 allocator.return_free_pages(true);
-                (purged_at, moved_since) = (Instant::now(), false);
+                (purged_at, has_freed) = (Instant::now(), false);
             }
         }
         let task = policy.task(memory, &settings, now_ms);
@@ -71,7 +71,7 @@ fn run(node: &Node) {
             let work = compactor.step(task, now_ms);
             policy.note(task, &work);
             calm_passes += usize::from(work.ends_pass);
-            moved_since |= work.moved > 0;
+            has_freed |= work.moved + work.sampled_bytes > 0;
             state.moved_blocks.fetch_add(work.moved, Relaxed);
         }
         let worked = began.elapsed();

@@ -39,7 +39,7 @@ use self::{
     scenarios::Scenario,
     world::{
         Promise::{Linearizable, NoLie, OldKeysStay},
-        Situation::{self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, Outdated, TwoOwners},
+        Situation::{self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, MergedRead, Outdated, TwoOwners},
         World,
     },
 };
@@ -68,7 +68,7 @@ fn run_all(scenario: Scenario, situations: &[Situation]) {
 
 #[test]
 fn single_faults_cause_no_error_and_no_inconsistent_read() {
-    run_all(Scenario::Calm, &[Failover, Checked(Linearizable)]);
+    run_all(Scenario::Calm, &[Failover, MergedRead, Checked(Linearizable)]);
 }
 
 #[test]

@@ -418,12 +418,19 @@ impl EntryBox {
             // SAFETY: the kind says that a `SharedString` stands at the payload's place, and `self` is owned.
             let shared = unsafe { &mut *self.0.as_ptr().add(place).cast::<SharedString>() };
             Arc::get_mut(shared).into_iter().for_each(|string| string.relocate(&mut must_move));
-        } else if let Some(object) = self.object_mut()
-            && object.typical_block().is_some_and(|block| !block.is_empty() && must_move(block.as_ptr(), block.len()))
+        }
+        let moves = must_move(self.0.as_ptr(), size);
+        // A collection's blocks were mostly allocated with its entry, and have lost their neighbours with it.
+        if let Some(object) = self.object_mut().filter(|object| object.is_quick_to_copy())
+            && object
+                .typical_block()
+                .filter(|block| !block.is_empty())
+                .is_some_and(|block| must_move(block.as_ptr(), block.len()))
+                | moves
         {
             *object = object.clone();
         }
-        if !must_move(self.0.as_ptr(), size) {
+        if !moves {
             return self;
         }
         let old = self.into_raw();

@@ -216,9 +216,15 @@ impl Store {
         self.owners.store(owners.max(1), Ordering::Relaxed);
     }
 
+    /// See [`Store::set_owners`].
+    #[must_use]
+    pub fn owners(&self) -> u32 {
+        self.owners.load(Ordering::Relaxed)
+    }
+
     /// This node's part of a limit for the whole cluster. 0 (no limit) stays 0.
     pub(crate) fn share_of(&self, limit: u32) -> u32 {
-        limit.div_ceil(self.owners.load(Ordering::Relaxed))
+        limit.div_ceil(self.owners())
     }
 
     /// Locks a shard. `None` if it is still locked at `deadline`.

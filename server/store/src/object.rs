@@ -151,8 +151,14 @@ impl Object {
         }
     }
 
-    /// The block of a collection that has only one, or one of the blocks of a small hash. `None` for the others, which
-    /// take too long to copy.
+    /// Whether a clone takes no more than some 20 µs.
+    pub(crate) fn is_quick_to_copy(&self) -> bool {
+        const LEN_MAX: usize = 512;
+        const BYTES_MAX: usize = 64 * 1024;
+        self.kind() != Kind::Stream && self.len() <= LEN_MAX && self.memory_usage() <= BYTES_MAX
+    }
+
+    /// The block of a collection that has only one, or the largest block of a hash's fields.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match self {
             Object::List(value) => value.only_block(),

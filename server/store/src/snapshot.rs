@@ -6,7 +6,7 @@ use hashbrown::HashSet;
 use parking_lot::Mutex;
 
 use crate::{
-    entry::{EntryRef, Marks},
+    entry::{EntryBox, EntryRef, Marks},
     rdb::{Format, file::Records},
     replicate::ShardSlots,
 };
@@ -15,13 +15,15 @@ use crate::{
 pub const MARKS_FIELD: &str = "rondache-marks";
 
 /// The store's part of the running snapshot.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Running {
     /// Set while all shards are locked, so a write sees it.
     pub(crate) is_on: AtomicBool,
     pub(crate) is_disturbed: AtomicBool,
     /// The keys that writes have saved. A leaf lock. Bound: each key once; the walk takes them at every step.
     pub(crate) ahead: Mutex<Records>,
+    /// The same for compressed strings, with their databases. Unpacked, they could need many times the node's memory.
+    pub(crate) compressed_ahead: Mutex<Vec<(usize, EntryBox)>>,
 }
 
 impl Running {
@@ -44,24 +46,23 @@ pub(crate) struct Unsaved {
     pub(crate) cursor: (usize, u32),
     /// The keys beyond the cursor that were written since the snapshot began, by [`name_of`].
     pub(crate) written: HashSet<u64>,
-    pub(crate) format: Format,
-    pub(crate) began_ms: u64,
+    /// The format, and when the snapshot began (Unix time in ms).
+    pub(crate) terms: (Format, u64),
 }
 
 pub(crate) fn name_of(db: usize, hash: u64) -> u64 {
     hash ^ db as u64
 }
 
-impl Unsaved {
-    pub(crate) fn put(&self, records: &mut Records, db: usize, entry: EntryRef<'_>) {
-        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.began_ms) {
-            return;
-        }
-        if !entry.marks().is_empty() && entry.value().as_string().is_some() {
-            records.aux(MARKS_FIELD, &[entry.marks().bits()]);
-        }
-        records.key(db, entry.key(), entry.deadline_ms(), entry.value(), (self.format, self.began_ms));
+/// Appends an entry, as it was when a snapshot in this format began.
+pub(crate) fn put(records: &mut Records, db: usize, entry: EntryRef<'_>, (format, began_ms): (Format, u64)) {
+    if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= began_ms) {
+        return;
     }
+    if !entry.marks().is_empty() && entry.value().as_string().is_some() {
+        records.aux(MARKS_FIELD, &[entry.marks().bits()]);
+    }
+    records.key(db, entry.key(), entry.deadline_ms(), entry.value(), (format, began_ms));
 }
 
 /// The marks in the value of a [`MARKS_FIELD`].

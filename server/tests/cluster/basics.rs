@@ -139,3 +139,26 @@ fn other_members_learn_a_new_zone() {
         formed.nodes[1].node().cluster_status().members.iter().any(|member| member.zone == "north")
     });
 }
+
+#[test]
+fn merged_reads_see_their_own_writes_and_are_counted() {
+    let cluster = Cluster::start(2);
+    let (mut client, key) = (cluster.connect(0), cluster.key_of(1, 0));
+    let get = format!("GET {key}");
+    for value in 0..10 {
+        client.send_all(&[&format!("SET {key} {value}"), &get, &get, &get, &format!("INCR {key}"), &get, "PING"]);
+        let (old, next) = (format!("$1\r\n{value}\r\n").repeat(3), (value + 1).to_string());
+        client.expect(&format!("+OK\r\n{old}:{next}\r\n${}\r\n{next}\r\n+PONG\r\n", next.len()));
+    }
+    let count = |at, field: &str| {
+        let info = cluster.connect(at).text("INFO stats");
+        info.lines()
+            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse::<u64>().ok())
+            .expect("a number")
+    };
+    let began = std::time::Instant::now();
+    while count(0, "keyspace_hits") + count(1, "keyspace_hits") != 40 {
+        assert!(began.elapsed().as_secs() < 10, "the merged reads were not counted");
+    }
+    assert!(count(0, "merged_reads") > 0);
+}

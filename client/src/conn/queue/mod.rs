@@ -4,8 +4,11 @@
 //! Replies arrive in the order of the requests, so requests need no id: the next reply belongs to the front of
 //! `in_flight`. Each caller waits on a *slot* of this queue (not a slot of the cluster). Slots are reused, so a request
 //! allocates no memory. If a caller stops waiting, its slot is free at once, and its reply is dropped when it arrives.
+//!
+//! Equal reads that are queued one after the other, before any of them is sent, are sent once and share the reply. So
+//! a hot key costs its owner little. A null is not shared, because it may be the shield's order to load the value.
 
-use std::{collections::VecDeque, task::Waker, time::Instant};
+use std::{collections::VecDeque, sync::Arc, task::Waker, time::Instant};
 
 use rondache_protocol::resp::value::Value;
 
@@ -103,6 +106,8 @@ struct Pending {
     /// connection.
     committed_at: u64,
     deadline: Instant,
+    /// The encoded request, if it was not sent, because it shares the reply to the one before it.
+    merged: Option<Arc<[u8]>>,
 }
 
 const NOBODY: u32 = u32::MAX;
@@ -127,6 +132,8 @@ pub(crate) struct Queue {
     limits: QueueLimits,
     /// Encoded requests that the driver has not taken yet.
     out: Vec<u8>,
+    /// Where the last request in `out` begins, if equal ones may share its reply.
+    mergeable_at: Option<usize>,
     /// The number of bytes that the driver has taken but may not have written yet.
     taken_len: usize,
     /// The number of bytes that were added to `out` since the connection started.
@@ -155,6 +162,7 @@ impl Queue {
             status: Status::Idle,
             limits,
             out: Vec::new(),
+            mergeable_at: None,
             taken_len: 0,
             enqueued_bytes: 0,
             in_flight: VecDeque::new(),
@@ -189,6 +197,55 @@ impl Queue {
         Ok((slot, self.wake_driver()))
     }
 
+    /// As [`Queue::enqueue`], for one read that may share its reply with equal ones.
+    #[inline]
+    pub(crate) fn enqueue_read(
+        &mut self,
+        deadline: Instant,
+        waker: &Waker,
+        encode: impl FnOnce(&mut Vec<u8>) -> usize,
+    ) -> Result<(u32, Option<Waker>), Refusal> {
+        let (before, at) = (self.mergeable_at, self.out.len());
+        self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last(before, at))
+    }
+
+    /// Takes the request from `at` on out of the output again, if it equals the one from `before` on.
+    fn merge_last(&mut self, before: Option<usize>, at: usize) {
+        let Some(before) = before.filter(|&before| self.out.get(before..at) == self.out.get(at..)) else {
+            self.mergeable_at = Some(at);
+            return;
+        };
+        let earlier = self.in_flight.iter().nth_back(1).and_then(|pending| pending.merged.clone());
+        let (request, len) = (earlier.unwrap_or_else(|| self.out[at..].into()), (at - before) as u64);
+        self.out.truncate(at);
+        (self.mergeable_at, self.enqueued_bytes) = (Some(before), self.enqueued_bytes - len);
+        if let Some(pending) = self.in_flight.back_mut() {
+            (pending.merged, pending.committed_at) = (Some(request), self.enqueued_bytes);
+        }
+    }
+
+    /// Gives a reply to the requests that were merged with its own, or queues them again.
+    fn serve_merged(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
+        while let Some(Pending { slot, deadline, merged: Some(request), .. }) =
+            self.in_flight.pop_front_if(|pending| pending.merged.is_some())
+        {
+            self.first_number += 1;
+            let next_number = self.first_number + self.in_flight.len() as u64;
+            match self.slots.get_mut(slot as usize) {
+                Some(Slot::Waiting { number, .. }) if matches!(reply, Value::Null) => {
+                    *number = next_number;
+                    self.append(slot, 1, deadline, |out| {
+                        out.extend_from_slice(&request);
+                        request.len()
+                    });
+                    wakers.extend(self.driver.clone());
+                }
+                Some(slot) => fill(slot, reply.clone(), true, wakers),
+                None => {}
+            }
+        }
+    }
+
     /// Adds a request whose reply is dropped.
     pub(crate) fn enqueue_unattended(&mut self, deadline: Instant, bytes: &[u8]) {
         self.append(NOBODY, 1, deadline, |out| {
@@ -202,7 +259,8 @@ impl Queue {
         let first_len = encode(&mut self.out);
         let committed_at = self.enqueued_bytes + first_len as u64;
         self.enqueued_bytes += (self.out.len() - before) as u64;
-        self.in_flight.push_back(Pending { slot, replies_left: commands, committed_at, deadline });
+        self.in_flight.push_back(Pending { slot, replies_left: commands, committed_at, deadline, merged: None });
+        self.mergeable_at = None;
         if self.earliest.is_none_or(|earliest| deadline < earliest) {
             self.earliest = Some(deadline);
         }
@@ -305,6 +363,7 @@ impl Queue {
             if is_last {
                 self.in_flight.pop_front();
                 self.first_number += 1;
+                self.serve_merged(&value, wakers);
             }
             if let Some(slot) = self.slots.get_mut(index as usize) {
                 fill(slot, value, is_last, wakers);
@@ -351,7 +410,7 @@ impl Queue {
                 fail(slot, |replies| Failure { kind, sent: written >= pending.committed_at, replies }, wakers);
             }
         }
-        self.out = Vec::new();
+        (self.out, self.mergeable_at) = (Vec::new(), None);
         (self.taken_len, self.enqueued_bytes) = (0, 0);
         self.earliest = None;
         (self.driver, self.driver_awake) = (None, false);
@@ -362,7 +421,7 @@ impl Queue {
     /// written.
     pub(crate) fn take_out(&mut self, empty: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, empty);
-        self.taken_len = empty.len();
+        (self.taken_len, self.mergeable_at) = (empty.len(), None);
     }
 
     /// Records that the output which the driver has taken was written.

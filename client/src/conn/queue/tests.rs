@@ -226,3 +226,38 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn equal_reads_that_are_not_sent_yet_share_a_value_but_no_null() {
+    let (mut queue, now) = (queue(), Instant::now());
+    let read = |queue: &mut Queue, text: &'static [u8]| {
+        let encode = |out: &mut Vec<u8>| {
+            out.extend_from_slice(text);
+            text.len()
+        };
+        queue.enqueue_read(now, Waker::noop(), encode).expect("there is room").0
+    };
+    let sent = |queue: &mut Queue| {
+        let mut out = Vec::new();
+        queue.take_out(&mut out);
+        String::from_utf8(out).expect("text")
+    };
+    let slots = [b"a", b"a", b"a", b"b"].map(|text| read(&mut queue, text));
+    let (write, behind) = (enqueue(&mut queue, 1, now), read(&mut queue, b"b"));
+    assert_eq!(sent(&mut queue), "abxxxxxxxxxxb");
+    queue.abandon(slots[0]);
+    complete(&mut queue, [1, 2, 3, 4]);
+    assert_eq!(
+        [slots[1], slots[2], slots[3], write, behind].map(|slot| one(&mut queue, slot)),
+        [1, 1, 2, 3, 4].map(Some)
+    );
+
+    let [first, second, third] = [b"b"; 3].map(|text| read(&mut queue, text));
+    assert_eq!(sent(&mut queue), "b");
+    queue.complete([Value::Null].into_iter(), &mut Vec::new()).expect("one request");
+    assert!(matches!(queue.poll_slot(first, Waker::noop()), Some(Outcome::One(Value::Null))));
+    assert_eq!(sent(&mut queue), "bb");
+    queue.abandon(second);
+    complete(&mut queue, [5, 6]);
+    assert_eq!((one(&mut queue, third), queue.in_flight()), (Some(6), 0));
+}

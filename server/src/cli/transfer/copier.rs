@@ -130,7 +130,22 @@ impl<'a> Copier<'a> {
     }
 
     /// Writes keys to the destination, and deletes those without a payload. Returns how many it has written.
-    pub(super) fn store(&mut self, db: usize, keys: &[Dumped]) -> Result<u64> {
+    pub(super) fn store(&mut self, db: usize, mut keys: &[Dumped]) -> Result<u64> {
+        let mut written = 0;
+        while !keys.is_empty() {
+            let mut bytes = 0;
+            let fills = |key: &Dumped| {
+                bytes += key.payload.as_ref().map_or(0, Bytes::len);
+                bytes >= PACED_BYTES
+            };
+            let (some, rest) = keys.split_at(keys.iter().position(fills).map_or(keys.len(), |last| last + 1));
+            self.pace(bytes);
+            (written, keys) = (written + self.store_at_once(db, some)?, rest);
+        }
+        Ok(written)
+    }
+
+    fn store_at_once(&mut self, db: usize, keys: &[Dumped]) -> Result<u64> {
         let (report, transfer) = (&self.job.report, self.job.transfer);
         let (mut requests, mut sent) = (Requests::default(), Vec::new());
         for Dumped { key, payload, deadline_ms } in keys {
@@ -149,7 +164,6 @@ impl<'a> Copier<'a> {
             sent.push((key, payload, *deadline_ms));
             self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
         }
-        self.pace(sent.iter().filter_map(|(_, payload, _)| payload.as_ref()).map(Bytes::len).sum());
         let mut written = 0;
         for ((key, payload, deadline_ms), reply) in
             sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?)

@@ -267,7 +267,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("compression_saved_bytes_human", human_size(savings.saved_bytes()));
     report.field("compression_ratio", format_args!("{:.2}", ratio(savings.plain_bytes, savings.stored_bytes).max(1.0)));
     report.field("compression_dictionaries", savings.dictionaries);
-    report.field("compression_behind", u8::from(compaction.is_behind.load(Relaxed)));
+    report.field("compression_behind", u8::from(ctx.node.memory.is_compression_behind()));
     let (pending, freed) = ctx.node.memory.keys_in_background();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
@@ -304,6 +304,7 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("active_defrag_hits", node.memory.compaction.moved_blocks.load(Relaxed));
     report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_us.load(Relaxed) / 1000);
     report.field("ttls_jittered", sum(&|worker| worker.ttls_jittered.get()) + batch.ttls_jittered);
+    report.field("merged_reads", sum(&|worker| worker.merged_reads.get()));
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);
     report.field("keyspace_misses", sum(&|worker| worker.misses.get()) + batch.misses);
     report.field("pubsub_channels", node.hub.channels.len(Kind::Channel));

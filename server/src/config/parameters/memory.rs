@@ -20,7 +20,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| s.maxmemory_bytes as i64,
         |s, bytes| s.maxmemory_bytes = bytes as u64,
         "The memory for keys, with their values and tables. 0: no limit. In a container with a memory limit the \
-         default is three quarters of that, after 48 MB. The process needs up to 16 MB more, and memory for the buffers of \
+         default is three quarters of that, after 48 MB. The process needs 5 % and 20 to 30 MB more, and memory for the buffers of \
          clients and for data that waits for other nodes.",
     ),
     Parameter::number(

@@ -108,6 +108,11 @@ impl Schedule {
             waker,
         }
     }
+
+    pub(crate) fn take_frame_number(&mut self) -> u16 {
+        let next = self.frames.wrapping_add(1);
+        std::mem::replace(&mut self.frames, next)
+    }
 }
 
 impl Default for Schedule {
@@ -187,6 +192,7 @@ impl RemoteBatch {
             state: State::Waiting,
             seen: None,
             may_have_run: false,
+            mergeable_as: None,
             lost_at: [None; 2],
             is_write,
             is_blocking,
@@ -376,6 +382,8 @@ pub(crate) struct RemoteRequest {
     pub(crate) seen: Option<Route>,
     /// Whether a node that did not reply may have executed it.
     pub(crate) may_have_run: bool,
+    /// Its command, if it may share a reply with equal reads. Only its first attempt may.
+    pub(crate) mergeable_as: Option<u16>,
     /// The last two peers that have received it and have not replied. A blocking request has none: it may see any
     /// number of owners.
     pub(crate) lost_at: [Option<PeerIndex>; 2],

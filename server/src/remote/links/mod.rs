@@ -4,6 +4,7 @@
 //! to a link's queue. The link's task runs after them in the same turn of the runtime and sends the whole queue with
 //! one write. The logic is separate from the sockets: it only sees bytes.
 
+mod merging;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +23,10 @@ use rondache_protocol::{
     command::Merge,
 };
 use rondache_store::keyspace::Written;
+use smallvec::SmallVec;
 use tokio::sync::Notify;
 
+use self::merging::{FrameFollowers, Leaders};
 use super::{
     LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
     batch::{RemoteBatch, RemoteRequest, State, Target},
@@ -63,6 +66,8 @@ pub(crate) struct Links {
     peers_version: u64,
     /// The memory of the links' queues when it was last counted.
     counted_bytes: usize,
+    /// The merged reads that were not counted yet, by their command and by whether they missed.
+    merged: HashMap<(u16, bool), u64>,
 }
 
 impl Links {
@@ -85,6 +90,7 @@ impl Links {
             earlier_tick: Arc::default(),
             peers_version: u64::MAX,
             counted_bytes: 0,
+            merged: HashMap::new(),
         }
     }
 
@@ -186,7 +192,7 @@ impl Links {
 
     /// Counts the memory of the queues that have grown, so that no keys are evicted for it.
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
-        let bytes = self.links.iter().map(|link| link.out.capacity().saturating_sub(QUEUE_BYTES_KEPT)).sum();
+        let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
             memory.count_link_queues(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
         }
@@ -201,6 +207,7 @@ impl Links {
     pub(crate) fn sent(&mut self, peer: PeerIndex, len: usize) {
         let link = self.link(peer);
         link.written += len as u64;
+        link.leaders.clear();
         if len == link.out.len() {
             link.out.clear();
             link.out.shrink_to(LINK_QUEUE_BYTES_MAX);
@@ -262,6 +269,9 @@ struct Link {
     written: u64,
     /// Frames without a reply, and where in the byte stream each ends.
     in_flight: HashMap<u64, u64>,
+    leaders: Leaders,
+    /// By the ids of frames in `in_flight`.
+    followers: HashMap<u64, FrameFollowers>,
     waker: Option<std::task::Waker>,
     /// Batches that wait for room in `out`.
     wants_room: Vec<RemoteBatchKey>,
@@ -292,8 +302,8 @@ pub(crate) struct RemoteBatchKey {
     generation: u32,
 }
 
-/// The capacity that the queue of an idle link keeps.
-const QUEUE_BYTES_KEPT: usize = 256 * 1024;
+/// The capacity that the queues of all idle links of a worker keep together.
+const QUEUE_BYTES_KEPT: usize = 1024 * 1024;
 
 const INDEX_BITS: u32 = 24;
 const FRAME_BITS: u32 = 16;
@@ -454,6 +464,8 @@ struct OpenFrame {
     /// The next free request number.
     next: u64,
     id: u64,
+    /// The number of its requests.
+    len: usize,
 }
 
 impl Links {
@@ -469,6 +481,8 @@ impl Links {
         self.decided.clear();
         let mut frames: Vec<OpenFrame> = Vec::new();
         let mut is_held_up = false;
+        // The slots of the items that follow other reads.
+        let mut following = SmallVec::<[u16; 4]>::new();
         for index in 0..remote.items.len() {
             let item = &mut remote.items[index];
             item.seen = (item.target == Target::Owner).then(|| routing.route(item.slot));
@@ -506,7 +520,22 @@ impl Links {
                     }
                     here.push(index);
                 }
-                Decision::Peer(peer) => self.append(key, &mut remote, index, peer, &mut frames, now),
+                Decision::Peer(peer) => {
+                    let (item, link) = (&remote.items[index], &mut self.links[usize::from(peer.0)]);
+                    let (slot, request) = (item.slot, remote.requests.get(item.request.clone()).unwrap_or_default());
+                    match item.mergeable_as.and_then(|_| link.find_leader(slot, request, &item.manner)) {
+                        Some(place) => {
+                            let frame = link.follow(key, &mut remote, place);
+                            remote.items[index].state = State::Sent { peer, frame };
+                            following.push(slot);
+                        }
+                        None if following.contains(&slot) => {
+                            self.decided.set(slot, Decision::Hold);
+                            is_held_up = true;
+                        }
+                        None => self.append(key, &mut remote, index, peer, &mut frames, now),
+                    }
+                }
             }
         }
         self.finish_frames(&mut remote, frames);
@@ -601,9 +630,13 @@ impl Links {
             item.manner.age_ms = if item.may_have_run { age_ms } else { waited_ms };
         }
         item.state = State::Sent { peer, frame: frame.number };
-        self.links[usize::from(peer.0)].silent_since.get_or_insert(now);
+        let link = &mut self.links[usize::from(peer.0)];
+        link.silent_since.get_or_insert(now);
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();
-        frame.encoder.request(&mut self.links[usize::from(peer.0)].out, item.manner, item.number, request);
+        frame.encoder.request(&mut link.out, item.manner, item.number, request);
+        let shared_len = if item.mergeable_as.take().is_some() { request.len() } else { 0 };
+        link.leaders.note(item.slot, link.out.len() - shared_len..link.out.len(), &item.manner, (frame.id, frame.len));
+        frame.len += 1;
     }
 
     /// Returns the first of `len` consecutive numbers for requests of a batch.
@@ -619,13 +652,12 @@ impl Links {
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
         // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
         let (origin, next) = (self.origin, self.reserve_numbers(key, remote.items.len()));
-        let number = remote.schedule.frames;
-        remote.schedule.frames = remote.schedule.frames.wrapping_add(1);
+        let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
         let link = self.link(peer);
         let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
         let encoder = ForwardEncoder::begin(&mut link.out, id, origin);
-        OpenFrame { peer, number, begun, encoder, next, id }
+        OpenFrame { peer, number, begun, encoder, next, id, len: 0 }
     }
 
     fn finish_frames(&mut self, remote: &mut RemoteBatch, frames: Vec<OpenFrame>) {
@@ -633,6 +665,7 @@ impl Links {
             let link = self.link(peer);
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
+                link.drop_followers(id, remote);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
             }
@@ -739,6 +772,9 @@ impl Links {
             return Err(BadReply::Unasked);
         }
         link.silent_since = None;
+        if !link.followers.is_empty() {
+            self.serve_followers(peer, reply.id, Some(&reply));
+        }
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
@@ -797,12 +833,14 @@ impl Links {
         let followed = std::mem::take(&mut link.follows);
         link.state = LinkState::Down(now + RECONNECT_PAUSE);
         link.out.clear();
+        link.leaders.clear();
         (link.waker, link.silent_since) = (None, None);
         let written = link.written;
         let lost: Vec<_> = link.in_flight.drain().collect();
         let wants_room = std::mem::take(&mut link.wants_room);
         link.queued = written;
         for (id, end) in lost {
+            self.serve_followers(peer, id, None);
             let (key, frame) = RemoteBatchKey::of_frame(id);
             if let Some(remote) = self.remote(key) {
                 remote.lose(frame, end <= written);
@@ -907,7 +945,8 @@ impl Links {
     /// Wakes the batches whose time has come, or whose slots have other routes, and ends links to dead peers.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
-        self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(QUEUE_BYTES_KEPT));
+        let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);
+        self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(kept_bytes));
         self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {

@@ -335,3 +335,83 @@ fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
     links.remove(waiting);
     assert!(send(&mut links).1.settles(first));
 }
+
+/// Dispatches a batch for slot 1, in which `r` is a read and `w` a write.
+fn send(links: &mut Links, requests: &str, manner: Manner) -> RemoteBatchKey {
+    let key = remote(links, &vec![1; requests.len()]);
+    let remote = links.remote(key).unwrap();
+    for (item, kind) in remote.items.iter_mut().zip(requests.bytes()) {
+        remote.requests[item.request.start] = kind;
+        (item.is_write, item.mergeable_as, item.manner) = (kind == b'w', (kind == b'r').then_some(0), manner);
+    }
+    links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
+    key
+}
+
+/// Takes all queued frames, and gives each request this reply. Returns the requests.
+fn answer(links: &mut Links, status: Status, bytes: &[u8]) -> String {
+    let (queued, mut requests) = (links.queued(PEER).to_vec(), String::new());
+    links.sent(PEER, queued.len());
+    let each = |frame: frame::Frame<'_>| {
+        let (forward, mut payload) = (Forward::decode(frame.payload).unwrap(), Vec::new());
+        let mut encoder = ReplyEncoder::begin(&mut payload, forward.id, forward.count().unwrap());
+        forward.groups().for_each(|group| requests += &String::from_utf8_lossy(group.unwrap().requests));
+        for _ in 0..forward.count().unwrap() {
+            payload.extend_from_slice(bytes);
+            encoder.end_reply(&mut payload, status);
+        }
+        encoder.finish(&mut payload, Status::Later);
+        links.take_reply(PEER, &payload, Instant::now()).map_err(std::io::Error::other)
+    };
+    crate::remote::socket::take_frames(&queued, each).unwrap();
+    requests
+}
+
+#[test]
+fn equal_reads_in_the_queue_share_one_reply_also_if_their_leader_is_gone() {
+    let mut links = Links::new(1);
+    let [first, second] = ["rr", "rrr"].map(|requests| send(&mut links, requests, Manner::default()));
+    links.remove(first);
+    assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;");
+    let mut out = Vec::new();
+    links.remote(second).unwrap().assemble(&mut out);
+    assert_eq!(out, b"+v\r\n".repeat(3));
+}
+
+#[test]
+fn read_follows_neither_a_sent_one_nor_one_before_a_write_nor_one_of_another_database() {
+    let mut links = Links::new(1);
+    send(&mut links, "r", Manner::default());
+    take_frame(&mut links);
+    send(&mut links, "rwr", Manner::default());
+    send(&mut links, "r", Manner { db: 1, ..Manner::default() });
+    assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;w;r;r;");
+}
+
+#[test]
+fn write_does_not_overtake_a_follower_whose_leader_is_rejected() {
+    let mut links = Links::new(1);
+    let [_, key] = ["r", "rw"].map(|requests| send(&mut links, requests, Manner::default()));
+    assert_eq!(answer(&mut links, Status::NotMine, b""), "r;");
+    links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
+    assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;w;");
+}
+
+#[test]
+fn readers_whom_the_shield_knows_share_hits_only() {
+    for (reply, is_shared) in [(&b"$1\r\nv\r\n"[..], true), (b"$-1\r\n", false)] {
+        let mut links = Links::new(1);
+        let keys = [1, 2, 3].map(|reader| send(&mut links, "r", Manner { reader, ..Manner::default() }));
+        assert_eq!(answer(&mut links, Status::Done, reply), "r;");
+        assert_eq!(states(&mut links, keys[2]), [is_shared]);
+    }
+}
+
+#[test]
+fn followers_wait_again_if_the_link_breaks() {
+    let mut links = Links::new(1);
+    let [_, key] = ["r", "r"].map(|requests| send(&mut links, requests, Manner::default()));
+    take_frame(&mut links);
+    links.lose(PEER, Instant::now());
+    assert!(links.remote(key).unwrap().has_waiting());
+}

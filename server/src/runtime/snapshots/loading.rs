@@ -41,11 +41,9 @@ use crate::{
 
 /// The time between two lines of progress in the log.
 const MENTION_EVERY: Duration = Duration::from_secs(2);
-/// The memory is measured after this many keys.
+/// The memory is measured after this many keys, and before each long string.
 const KEYS_PER_CHECK: u64 = 64;
-/// With full memory the next keys wait for the compressor, so many times for so long.
-const COMPRESSION_WAITS_MAX: u32 = 5_000;
-const COMPRESSION_WAIT: Duration = Duration::from_millis(1);
+const LONG_STRING_LEN: usize = 4096;
 /// A table needs about this many bytes for a key, and a file at least as many. So a wrong count cannot use up the memory.
 const BYTES_PER_KEY_MIN: u64 = 8;
 /// The life of a protected value without a TTL. Only a value with a deadline can be due.
@@ -103,8 +101,17 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
     let ks = Keyspace::with_options(&node.store, &NoObserver, circumstances, options);
     let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
-    let mut loader =
-        Loader { node, settings: &settings, ks, found, slots, marks: Marks::empty(), room, counts: Counts::default() };
+    let mut loader = Loader {
+        node,
+        settings: &settings,
+        ks,
+        found,
+        slots,
+        marks: Marks::empty(),
+        room,
+        is_compression_helpful: true,
+        counts: Counts::default(),
+    };
     let mut source = Source { file, node, path: &found.path, mentioned: began };
     file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
     (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
@@ -177,6 +184,8 @@ struct Loader<'a> {
     marks: Marks,
     /// The bytes that may still be reserved for tables.
     room: u64,
+    /// Whether the last wait for the compressor has made room.
+    is_compression_helpful: bool,
     counts: Counts,
 }
 
@@ -224,7 +233,10 @@ impl Loader<'_> {
             self.counts.expired += 1;
             return Ok(());
         }
-        if self.counts.left_out > 0 || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK) && !self.has_room(name)? {
+        let is_long = matches!(&value, Restored::String(bytes) if bytes.len() > LONG_STRING_LEN);
+        if self.counts.left_out > 0
+            || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK)) && !self.has_room(name)?
+        {
             self.counts.left_out += 1;
             return Ok(());
         }
@@ -247,7 +259,7 @@ impl Loader<'_> {
     }
 
     /// A node that was full must be able to load its own snapshot, so the limit has a margin.
-    fn has_room(&self, key: &[u8]) -> Result<bool, LoadError> {
+    fn has_room(&mut self, key: &[u8]) -> Result<bool, LoadError> {
         let memory = &self.node.memory;
         if !memory.is_limited() {
             return Ok(true);
@@ -255,9 +267,8 @@ impl Loader<'_> {
         memory.publish();
         while self.node.store.age_newcomers() {}
         // The file has plain values, and may be several times as large as the memory.
-        let mut waits = 0..COMPRESSION_WAITS_MAX;
-        while memory.compaction.may_gain.load(Relaxed) && memory.room_bytes() == 0 && waits.next().is_some() {
-            std::thread::sleep(COMPRESSION_WAIT);
+        if self.is_compression_helpful || memory.compaction.may_gain.load(Relaxed) {
+            self.is_compression_helpful = memory.await_compression();
         }
         match !keeps_keys(self.settings) {
             true => Ok(!memory.exceeds_limit_by(64)),

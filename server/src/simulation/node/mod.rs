@@ -479,6 +479,7 @@ impl SimNode {
     pub(in crate::simulation) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
+        self.node.stats.in_background(|stats| self.worker.links.count_merged(stats));
         // As in `remote/broadcast.rs`.
         for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
             self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);

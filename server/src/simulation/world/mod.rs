@@ -115,6 +115,8 @@ pub(super) enum Situation {
     /// The nodes on one side of a cut forgot the others.
     Forgotten,
     Eviction,
+    /// A read got the reply to an equal one.
+    MergedRead,
 }
 
 /// A machine with an address, clocks, and at most one node.

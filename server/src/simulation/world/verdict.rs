@@ -71,6 +71,7 @@ impl World {
                 (Situation::EmptyBeginning, failovers.cold),
                 (Situation::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
                 (Situation::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
+                (Situation::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
             ]
         };
         let counts: Vec<(Situation, u64)> = self.nodes().flat_map(of_node).collect();

@@ -6,6 +6,7 @@ use super::*;
 use crate::{
     keyspace::{Circumstances, Keyspace, Ttl},
     observer::NoObserver,
+    rdb::{Format, file::Records},
     types::{hash::Hash, limits::EncodingLimits},
 };
 
@@ -182,6 +183,21 @@ fn dictionaries_follow_the_values_and_stay_few() {
     }
     let mut ks = keyspace(&store);
     assert!((0..32_000).map(pair).all(|(name, value)| get(&mut ks, &name) == value));
+}
+
+#[test]
+fn strings_that_are_deleted_during_a_snapshot_wait_for_it_compressed() {
+    let store = Store::new(1);
+    fill(&store, 0..3000, user);
+    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..2);
+    let (mut ks, mut records) = (keyspace(&store), Records::default());
+    let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+    (0..3000).for_each(|number| assert!(with_key(&mut ks, &user(number).0, |ks, key| ks.remove(key))));
+    snapshot.take_ahead(&mut records);
+    assert_eq!((records.bytes_len(), store.savings().values), (0, 3000));
+    while snapshot.step(&mut records).unwrap() {}
+    assert!(records.bytes_len() > (0..3000).map(|number| user(number).1.len()).sum());
+    assert_eq!(store.savings().values, 0);
 }
 
 #[test]

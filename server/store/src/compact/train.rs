@@ -20,9 +20,9 @@ pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Optio
     let sample = pieces.collect::<Vec<_>>().concat();
     let mut dictionary = vec![0; (sample.len() / SAMPLE_FACTOR).min(DICTIONARY_LEN_MAX)];
     let parameters = ZDICT_fastCover_params_t {
-        k: 400,
+        k: 600,
         d: 8,
-        f: 16,
+        f: 17,
         steps: 0,
         nbThreads: 0,
         splitPoint: 1.0,

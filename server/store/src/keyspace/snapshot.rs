@@ -14,12 +14,14 @@ use hashbrown::HashSet;
 
 use crate::{
     DATABASES, SHARDS, Store,
+    entry::{EntryBox, Payload, Value},
     key::Key,
     keyspace::Keyspace,
     rdb::{Format, file::Records},
     replicate::ShardSlots,
     shard::Shard,
-    snapshot::{Unsaved, name_of},
+    snapshot::{Unsaved, name_of, put},
+    string::StringRef,
 };
 
 /// One step reads at most this many buckets …
@@ -31,6 +33,7 @@ const STEP_BYTES: usize = 32 * 1024;
 pub struct Snapshot<'s> {
     store: &'s Store,
     shard: usize,
+    terms: (Format, u64),
     /// The number of keys in each database, expired ones included.
     pub sizes: [usize; DATABASES],
     /// Whether a hash has fields with deadlines.
@@ -45,11 +48,11 @@ pub struct Disturbed;
 impl<'s> Keyspace<'s> {
     /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment.
     pub fn begin_snapshot(&mut self, format: Format, wanted: impl Fn(u16) -> bool) -> Snapshot<'s> {
-        let (store, began_ms) = (self.store(), self.now_ms());
-        let mut snapshot = Snapshot { store, shard: 0, sizes: [0; DATABASES], has_field_deadlines: false };
+        let (store, terms) = (self.store(), (format, self.now_ms()));
+        let mut snapshot = Snapshot { store, shard: 0, terms, sizes: [0; DATABASES], has_field_deadlines: false };
         let unsaved_of = |shard| {
             let slots = ShardSlots::filtered(shard, &wanted);
-            Box::new(Unsaved { slots, cursor: (0, 0), written: HashSet::new(), format, began_ms })
+            Box::new(Unsaved { slots, cursor: (0, 0), written: HashSet::new(), terms })
         };
         let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
         self.hold_all();
@@ -77,7 +80,11 @@ impl<'s> Keyspace<'s> {
             && unsaved.written.insert(name_of(db, key.hash))
             && let (Some(entry), Some(unsaved)) = (self.stored(key), &self.shard(key.shard()).unsaved)
         {
-            unsaved.put(&mut running.ahead.lock(), db, entry);
+            if let Value::String(StringRef::Compressed(string)) = entry.value() {
+                running.compressed_ahead.lock().push((db, EntryBox::replacing(entry, Payload::Compressed(string))));
+            } else {
+                put(&mut running.ahead.lock(), db, entry, unsaved.terms);
+            }
         }
     }
 }
@@ -88,13 +95,21 @@ impl Snapshot<'_> {
     /// # Errors
     /// [`Disturbed`]
     pub fn step(&mut self, records: &mut Records) -> Result<bool, Disturbed> {
+        let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop();
+        if let Some((db, entry)) = saved_ahead {
+            put(records, db, entry.as_ref(), self.terms);
+            return Ok(true);
+        }
+        if self.shard == SHARDS {
+            return Ok(false);
+        }
         let mut shard = self.store.lock(self.shard);
         if self.store.snapshot.is_disturbed.load(Relaxed) {
             return Err(Disturbed);
         }
         shard.unsaved = shard.unsaved.take().and_then(|unsaved| shard.save_some(unsaved, records));
         self.shard += usize::from(shard.unsaved.is_none());
-        Ok(self.shard < SHARDS)
+        Ok(true)
     }
 
     /// Exchanges empty records for those of the keys that writes have saved.
@@ -108,6 +123,7 @@ impl Drop for Snapshot<'_> {
         (self.shard..SHARDS).for_each(|shard| self.store.lock(shard).unsaved = None);
         self.store.snapshot.is_on.store(false, Relaxed);
         self.take_ahead(&mut Records::default());
+        drop(std::mem::take(&mut *self.store.snapshot.compressed_ahead.lock()));
     }
 }
 
@@ -123,7 +139,7 @@ impl Shard {
                     if unsaved.slots.has_key(content.database, entry.key())
                         && (unsaved.written.is_empty() || !is_written())
                     {
-                        unsaved.put(records, db, entry);
+                        put(records, db, entry, unsaved.terms);
                     }
                 })
             });

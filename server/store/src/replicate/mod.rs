@@ -118,6 +118,7 @@ impl ReplicaLink {
         if acked >= self.last {
             return true;
         }
+        self.outgoing.hurry();
         let Some(seq) = seq else { return false };
         let waited = &mut self.rare.get_or_insert_default().waited;
         if let Some((next_seq, position)) = waited.next

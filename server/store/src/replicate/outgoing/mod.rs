@@ -173,6 +173,8 @@ struct Buffer {
     waiting: Vec<(u64, Waker)>,
     sender: Option<Waker>,
     is_asleep: bool,
+    /// Whether a client has begun to wait for an acknowledgement since frames were last taken.
+    is_hurried: bool,
     is_closed: bool,
     has_overflowed: bool,
     spare: VecDeque<Vec<u8>>,
@@ -209,6 +211,7 @@ impl Outgoing {
             waiting: Vec::new(),
             sender: None,
             is_asleep: false,
+            is_hurried: false,
             is_closed: false,
             has_overflowed: false,
             spare: VecDeque::new(),
@@ -354,9 +357,28 @@ impl Outgoing {
         Poll::Pending
     }
 
+    /// Ready if the sender must not wait for more records: a frame is full, or something waits for an acknowledgement.
+    pub fn poll_urgent(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut buffer = self.buffer.lock();
+        let is_awaited = buffer.is_hurried || !buffer.waiting.is_empty() || !buffer.marks.is_empty();
+        if is_awaited || buffer.has_unsent_frame() || !buffer.events.is_empty() || buffer.is_closed {
+            return Poll::Ready(());
+        }
+        buffer.sender = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Ends the sender's wait for more records.
+    pub fn hurry(&self) {
+        let mut buffer = self.buffer.lock();
+        buffer.is_hurried = true;
+        buffer.wake_gathering();
+    }
+
     /// Takes frames to send, the oldest first: at least one if there is any, and up to about `bytes_max` bytes.
     pub fn take_frames(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize) {
         let mut buffer = self.buffer.lock();
+        buffer.is_hurried = false;
         let mut bytes = 0;
         while bytes < bytes_max {
             let Some(front) = buffer.frames.front().map(|frame| frame.position) else {
@@ -458,6 +480,7 @@ impl Outgoing {
         if !buffer.waiting.iter().any(|(of, waker)| *of == position && waker.will_wake(cx.waker())) {
             buffer.waiting.push((position, cx.waker().clone()));
         }
+        buffer.wake_gathering();
         Poll::Pending
     }
 
@@ -557,9 +580,19 @@ impl Buffer {
 
     /// Whether there is something to send now: full frames, or a partial one if nothing else is on its way.
     fn is_due(&self) -> bool {
-        let has_unsent_frame = self.frames.back().is_some_and(|last| last.position > self.sent);
         let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
-        has_unsent_frame || (self.open.len() > FRAME_HEAD_LEN && !is_under_way)
+        self.has_unsent_frame() || (self.open.len() > FRAME_HEAD_LEN && !is_under_way)
+    }
+
+    fn has_unsent_frame(&self) -> bool {
+        self.frames.back().is_some_and(|last| last.position > self.sent)
+    }
+
+    /// Wakes the sender if it is in [`Outgoing::poll_urgent`].
+    fn wake_gathering(&mut self) {
+        if let Some(sender) = self.sender.take_if(|_| !self.is_asleep) {
+            sender.wake();
+        }
     }
 
     fn drop_front(&mut self) {

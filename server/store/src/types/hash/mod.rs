@@ -314,7 +314,7 @@ impl Hash {
         }
     }
 
-    /// Its only block, or that of a long field if it has few fields.
+    /// Its only block, or the largest block of a field.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => Some(packed.block()),

@@ -22,15 +22,12 @@ impl FieldTable {
         self.table.len()
     }
 
-    /// The largest block of a field, if the hash is quick to copy.
+    /// The largest block of a field.
     pub(super) fn typical_block(&self) -> Option<&[u8]> {
-        const LEN_MAX: usize = 64;
-        const BYTES_MAX: usize = 64 * 1024;
         let pairs = (0..self.total_len()).filter_map(|index| self.table.at(index));
         let blocks =
             pairs.filter_map(|pair| if let Repr::Heap { bytes, .. } = &pair.0 { Some(&**bytes) } else { None });
-        (self.total_len() <= LEN_MAX && self.memory_usage() <= BYTES_MAX)
-            .then(|| blocks.max_by_key(|block| block.len()))?
+        blocks.max_by_key(|block| block.len())
     }
 
     pub(super) fn expired_len(&self, now_ms: u64) -> usize {
