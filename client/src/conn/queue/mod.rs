@@ -226,8 +226,8 @@ impl Queue {
 
     /// Gives a reply to the requests that were merged with its own, or queues them again.
     fn serve_merged(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
-        while let Some(Pending { slot, deadline, merged: Some(request), .. }) =
-            self.in_flight.pop_front_if(|pending| pending.merged.is_some())
+        while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
+            && let Some(Pending { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
         {
             self.first_number += 1;
             let next_number = self.first_number + self.in_flight.len() as u64;
