@@ -54,11 +54,16 @@ fn cluster_on(network: &Network, count: usize, arguments: &str) -> Vec<NodeProce
     nodes
 }
 
+/// The values are random, so that a node cannot compress them.
 fn fill(wire: &mut Wire, keys: Range<u32>, len: usize) {
-    let value = "v".repeat(len);
+    let value = |key: u32| {
+        let mut bytes = vec![0; len];
+        fastrand::Rng::with_seed(key.into()).fill(&mut bytes);
+        bytes
+    };
     for first in keys.clone().step_by(100) {
-        let pairs = (first..keys.end.min(first + 100)).flat_map(|key| [format!("key:{key}"), value.clone()]);
-        let reply = wire.query(&Vec::from_iter(["MSET".to_owned()].into_iter().chain(pairs))).expect("a reply");
+        let pairs = (first..keys.end.min(first + 100)).flat_map(|key| [format!("key:{key}").into_bytes(), value(key)]);
+        let reply = wire.query(&Vec::from_iter([b"MSET".to_vec()].into_iter().chain(pairs))).expect("a reply");
         assert!(reply.as_error().is_none(), "{reply:?}");
     }
 }
