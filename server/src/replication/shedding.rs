@@ -17,7 +17,7 @@ pub(super) struct ShedRequests {
     demand: watch::Receiver<Demand>,
     /// [`Demand::shares`] at the last request.
     sent_shares: u64,
-    /// What the last request has said of compression.
+    /// Whether the last request has said that compression is behind.
     was_behind: bool,
 }
 

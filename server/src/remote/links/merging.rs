@@ -35,7 +35,7 @@ const REPLY_LEN_MAX: usize = 64 * 1024;
 struct Leader {
     /// Its bytes in the queue. Empty: there is none.
     request: Range<usize>,
-    /// What else decides its reply.
+    /// Its database, its protocol, and whether it counts as an access.
     kind: (u8, bool, bool),
     /// The id of its frame, and its index in it.
     place: (u64, usize),

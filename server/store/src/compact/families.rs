@@ -99,7 +99,7 @@ struct Sample {
     pieces: Vec<(Name, Range<usize>)>,
 }
 
-/// What to do with a plain string.
+/// The treatment of a plain string.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Use {
     Sample,

@@ -91,7 +91,7 @@ pub enum Strings {
     All,
 }
 
-/// What the walk is to do.
+/// The task of the walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Task {
     /// The strings to compress.
@@ -102,7 +102,7 @@ pub struct Task {
     pub limit_bytes: u64,
 }
 
-/// What a step has done.
+/// The result of a step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Work {
     /// The bytes of the entries that were looked at.
@@ -119,7 +119,7 @@ pub struct Work {
     pub ends_pass: bool,
 }
 
-/// What compression saves in a store.
+/// The sums over a store's compressed strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Savings {
     /// The number of compressed strings, those of replicas included.
@@ -140,7 +140,7 @@ impl Savings {
     }
 }
 
-/// What the store's other users share with the compactor.
+/// The state that commands share with the compactor.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     totals: Arc<Totals>,
@@ -156,7 +156,7 @@ impl Shared {
 }
 
 impl Store {
-    /// What compression saves now.
+    /// The present savings of compression.
     #[must_use]
     pub fn savings(&self) -> Savings {
         let totals = &self.compaction.totals;
