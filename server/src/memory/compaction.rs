@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_that_cannot_be_closed_slow_nobody_and_are_tried_again_later() {
+    fn stuck_gaps_slow_no_client_and_are_retried_later() {
         let mut policy = Policy::default();
         assert_eq!(verdict(&mut policy, 230, 25, 0), (true, true));
         policy.note(TASK, &Work { visited_bytes: MOVE_CREDIT_BYTES_MAX, ..Work::default() });
