@@ -439,11 +439,12 @@ impl ClusterProcess {
         self.nodes[at].start_again(&arguments);
     }
 
-    /// The arguments of the node at this position, which joins all others.
+    /// The arguments of the node at this position, which joins the first eight others. Each seed costs some handshakes,
+    /// and dozens of nodes on one machine would starve each other with them.
     fn joining(&self, at: usize) -> Vec<String> {
         let mut arguments = self.arguments.clone();
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);
-        let seeds: Vec<_> = others.map(|(_, node)| node.addr().to_string()).collect();
+        let seeds: Vec<_> = others.take(8).map(|(_, node)| node.addr().to_string()).collect();
         if !seeds.is_empty() {
             arguments.extend(["--join".to_owned(), seeds.join(",")]);
         }

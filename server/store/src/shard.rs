@@ -291,7 +291,7 @@ impl Shard {
 #[repr(C, align(128))]
 pub(crate) struct ShardCell {
     hint: TableHint,
-    slots_hint: SlotsHint,
+    pub(crate) slots_hint: SlotsHint,
     /// Guards everything in the shard. Lock order: shards by ascending index, then the observer's own locks.
     shard: Mutex<Shard>,
 }

@@ -16,10 +16,10 @@ use crate::{
     system::clock,
 };
 
-/// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. In larger ones the interval grows with the
-/// size, so that the number of reports that a node receives per second stays the same.
+/// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. Each report goes to all members, so in larger
+/// clusters the interval grows with the root of the size: to 2 s with 32 members, and 11 s with 1,000.
 const INTERVAL: Duration = Duration::from_secs(1);
-const EAGER_MEMBERS_MAX: usize = 64;
+const EAGER_MEMBERS_MAX: usize = 8;
 
 fn own_report(node: &Node, replication: &Replication) -> Report {
     let now_ms = clock::unix_ms();
@@ -47,7 +47,7 @@ pub(super) struct Reports {
 impl Reports {
     /// This node's own report, if one is due.
     pub(super) fn due(&mut self, node: &Node, replication: &Replication, view: &View) -> Option<Report> {
-        let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).max(1.0));
+        let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).sqrt().max(1.0));
         if self.made.is_some_and(|made| made.elapsed() < interval) {
             return None;
         }

@@ -55,6 +55,7 @@ impl<'s> Keyspace<'s> {
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
         shard.list_change(Listed { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
+        store.shards[key.shard()].slots_hint.publish_changes_end(shard.changes_end());
     }
 
     pub(crate) fn change_time_ms(&self) -> u32 {

@@ -120,6 +120,12 @@ fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
 }
 
 impl Shard {
+    /// The address at which the next change will be listed, for a prefetch.
+    #[inline]
+    pub(crate) fn changes_end(&self) -> usize {
+        self.slots.as_deref().map_or(0, |slots| slots.changes.as_ptr_range().end.addr())
+    }
+
     /// Lists a change. Several reports of one change become one entry.
     #[inline]
     pub(crate) fn list_change(&mut self, change: Listed, limits: &ChangeLimits) {
@@ -217,7 +223,11 @@ impl Shard {
 impl Slots {
     /// Drops old changes, and frees the room that a burst of them has needed.
     pub(crate) fn trim_changes(&mut self, limits: &ChangeLimits) {
-        self.drop_old_changes(limits);
+        // Dropping moves all younger entries, so it waits until half of the list is old.
+        let is_old = |change: &Listed| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
+        if self.changes.get(self.changes.len() / 2).is_some_and(is_old) {
+            self.drop_old_changes(limits);
+        }
         let capacity = self.changes.capacity();
         if self.changes.len() * 4 < capacity {
             self.changes.shrink_to(self.changes.len() * 2);

@@ -230,28 +230,42 @@ impl SlotState {
     }
 }
 
-/// The address of a shard's slot states. The prefetch pass reads it without the shard's lock.
+/// The addresses of a shard's slot states and of the end of its change list. The prefetch pass reads them without the
+/// shard's lock.
 #[derive(Debug, Default)]
-pub(crate) struct SlotsHint(AtomicUsize);
+pub(crate) struct SlotsHint {
+    slots: AtomicUsize,
+    changes_end: AtomicUsize,
+}
 
 impl SlotsHint {
-    /// Publishes the present address.
+    /// Publishes the present addresses.
     #[inline]
     pub(crate) fn publish(&self, slots: Option<&Slots>) {
         let address = slots.map_or(0, |slots| std::ptr::from_ref(slots).addr());
-        if self.0.load(Ordering::Relaxed) != address {
-            self.0.store(address, Ordering::Relaxed);
+        if self.slots.load(Ordering::Relaxed) != address {
+            self.slots.store(address, Ordering::Relaxed);
         }
     }
 
-    /// Starts to load the state that a write to the slot needs. If the address is outdated, the prefetch is useless but
+    /// Publishes where the next change will be listed.
+    #[inline]
+    pub(crate) fn publish_changes_end(&self, address: usize) {
+        self.changes_end.store(address, Ordering::Relaxed);
+    }
+
+    /// Starts to load the state that a write to the slot needs. If an address is outdated, the prefetch is useless but
     /// harmless.
     #[inline]
     pub(crate) fn prefetch(&self, slot: u16) {
-        let slots = self.0.load(Ordering::Relaxed);
+        let slots = self.slots.load(Ordering::Relaxed);
         if slots != 0 {
             let state = slots + offset_of!(Slots, states) + index_of(slot) * size_of::<SlotState>();
             (0..HOT_LINES).for_each(|line| prefetch_read(state + line * LINE_LEN));
+            prefetch_read(slots + offset_of!(Slots, changes));
+            let end = self.changes_end.load(Ordering::Relaxed);
+            prefetch_read(end.wrapping_sub(size_of::<changes::Listed>()));
+            prefetch_read(end + size_of::<changes::Listed>() - 1);
         }
     }
 }
