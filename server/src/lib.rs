@@ -6,6 +6,7 @@
 
 mod acl;
 #[doc(hidden)]
+mod advice;
 pub mod cli;
 mod clients;
 mod cluster;

@@ -59,6 +59,7 @@ fn main() -> ExitCode {
         Invocation::Demo(demo) => run_demo(demo),
         Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
         Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
+        Invocation::Advise(target, is_json) => cli::advise::run(&target, is_json).map_err(Into::into),
         Invocation::Order(order) => cli::orders::run(&order).map_err(Into::into),
         Invocation::Secret => print_secret(),
         Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),

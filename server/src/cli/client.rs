@@ -277,7 +277,12 @@ impl Client {
     /// # Errors
     /// As [`Client::ask`], or the reply has an unknown format.
     pub fn status(&mut self) -> Result<ClusterStatus, ClientError> {
-        let reply = self.ask(&["RONDACHE", "STATUS"])?;
+        self.json("STATUS")
+    }
+
+    /// The reply to a subcommand of RONDACHE that returns JSON.
+    pub(crate) fn json<T: serde::de::DeserializeOwned>(&mut self, subcommand: &str) -> Result<T, ClientError> {
+        let reply = self.ask(&["RONDACHE", subcommand])?;
         let Some(json) = reply.as_bytes() else { return Err(self.not_a_node("an answer of another kind")) };
         serde_json::from_slice(json).map_err(|error| self.not_a_node(error))
     }

@@ -15,18 +15,12 @@ use super::{
     Target,
     client::{Client, ClientError},
 };
-use crate::{
-    cluster::{
-        problems::Problem,
-        status::{ClusterStatus, MemberState, MemberStatus},
-    },
-    config::sizes::human_size,
+use crate::cluster::{
+    problems::{Problem, of_cluster, problem},
+    status::{ClusterStatus, MemberState, MemberStatus},
 };
 
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-/// Clocks that differ by more, and replicas that lag by more, are problems.
-const SKEW_MS_MAX: u64 = 1_000;
-const LAG_MS_MAX: u64 = 5_000;
 
 /// Why the check has failed.
 #[derive(Debug, thiserror::Error)]
@@ -69,66 +63,6 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     }
     let _ = writeln!(io::stdout(), "{text}{}", if problems.is_empty() { "no problems" } else { "" });
     if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }
-}
-
-fn problem(what: String, remedy: &str) -> Problem {
-    Problem { what, remedy: remedy.to_owned() }
-}
-
-fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    if status.is_searching() {
-        return vec![problem(
-            "this node is not in a cluster yet".to_owned(),
-            "its log says what it has found at its seeds",
-        )];
-    }
-    if let Some(trouble) = status.trouble() {
-        let remedy = match status.has_majority {
-            true => {
-                "stop no node; 'rondache status --wait' waits for the end. If nothing moves, a member is dead or full"
-            }
-            false => "start the dead members again, or repair the network; 'rondache forget' needs --force now",
-        };
-        problems.push(problem(trouble, remedy));
-    }
-    let known = || status.known_members().map(|(_, member)| member);
-    if known().count() > 1 && known().filter(|member| member.weight > 0).count() <= status.replicas {
-        let what = format!("too few members have a weight for replicas {}", status.replicas);
-        problems.push(problem(what, "add a node, or lower replicas"));
-    }
-    for member @ MemberStatus { state, lag_ms, .. } in known() {
-        let name = status.unique_name(member);
-        if *state == MemberState::Dead {
-            let remedy =
-                format!("start it again or repair its network; if it has ended for good: rondache forget {name}");
-            problems.push(problem(format!("{name} is dead, frozen or cut off"), &remedy));
-        }
-        if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > LAG_MS_MAX) {
-            let remedy = "give the links or the replicas more capacity, or slow the writers with write-acks 1";
-            problems.push(problem(format!("replicas are {} s behind {name}", lag_ms / 1000), remedy));
-        }
-    }
-    let clocks = status.members.iter().filter_map(|member| Some((member.clock_skew_ms?, &member.name)));
-    if let (Some((slow_ms, slow)), Some((fast_ms, fast))) = (clocks.clone().min(), clocks.max())
-        && fast_ms.abs_diff(slow_ms) > SKEW_MS_MAX
-    {
-        let what = format!("the clock of {fast} is {} ms ahead of that of {slow}", fast_ms.abs_diff(slow_ms));
-        problems
-            .push(problem(what, "keys expire early or late by that much after a failover: run NTP on all machines"));
-    }
-    let limits = || status.members.iter().filter_map(|member| Some((member.memory_bytes_max?, member.name.as_str())));
-    let unlimited: Vec<&str> = limits().filter(|(bytes, _)| *bytes == 0).map(|(_, name)| name).collect();
-    if !unlimited.is_empty() && unlimited.len() < limits().count() {
-        let what = format!("some members have a maxmemory, but not {}", unlimited.join(", "));
-        problems.push(problem(what, "set it on all members, so that their shares of the keys follow it"));
-    }
-    if let Some(bytes) = status.headroom_bytes.filter(|bytes| *bytes < 0) {
-        let what = format!("the other members lack {} to replace the fullest one", human_size(bytes.unsigned_abs()));
-        problems
-            .push(problem(what, "a failover would evict keys, or leave slots without replicas: add a node, or memory"));
-    }
-    problems
 }
 
 fn of_member(target: &Target, first: &ClusterStatus, member: &MemberStatus) -> Vec<Problem> {
@@ -176,29 +110,4 @@ fn check_port((purpose, addr): (&str, SocketAddr)) -> Option<Problem> {
     let error = TcpStream::connect_timeout(&addr, CONNECT_PATIENCE).err()?;
     let what = format!("its port for {purpose}, {addr}, cannot be reached from here: {error}");
     Some(problem(what, "if it is used from here, open it, or correct the node's --advertise"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::status::tests::three;
-
-    #[test]
-    fn statuses_show_clocks_lag_and_memory() {
-        let mut status = three();
-        assert_eq!(of_cluster(&status), []);
-        for (member, (skew_ms, limit)) in status.members.iter_mut().zip([(0, 0), (-900, 100), (900, 100)]) {
-            (member.clock_skew_ms, member.memory_bytes_max) = (Some(skew_ms), Some(limit));
-        }
-        (status.members[0].lag_ms, status.headroom_bytes) = (Some(9_000), Some(-1024));
-        assert_eq!(
-            Vec::from_iter(of_cluster(&status).into_iter().map(|problem| problem.what)),
-            [
-                "replicas are 9 s behind a",
-                "the clock of c is 1800 ms ahead of that of b",
-                "some members have a maxmemory, but not a",
-                "the other members lack 1.00K to replace the fullest one",
-            ]
-        );
-    }
 }

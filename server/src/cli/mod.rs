@@ -1,7 +1,8 @@
 //! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
-//! `status`, `doctor`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
+//! `status`, `doctor`, `advise`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
 //! `secret`, `completions` and `manual` print what their names say.
 
+pub mod advise;
 pub mod client;
 pub mod demo;
 pub mod doctor;
@@ -38,6 +39,8 @@ pub enum Invocation {
     Status(StatusOptions),
     /// Check a cluster, and print its problems.
     Doctor(Target),
+    /// Show what other sizes would bring. `true`: as JSON.
+    Advise(Target, bool),
     /// Tell a node to leave, or change its weight.
     Order(Order),
     /// Copy keys into a cluster, or out of it.
@@ -111,6 +114,7 @@ pub fn parse(
             is_json: matches.get_flag("json"),
         }),
         Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
+        Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
         Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?)),
         Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?)),
         Some((name @ ("import" | "export"), matches)) => {
@@ -205,6 +209,10 @@ fn grammar() -> Command {
         );
     let doctor =
         Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
+    let advise = Command::new("advise")
+        .about("Show what more memory or one more node would bring")
+        .args(target_args())
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON"));
     let leave = Command::new("leave").about("Let a node give its keys to the others, and then end").args(target_args());
     let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
     let forget = Command::new("forget")
@@ -227,7 +235,8 @@ fn grammar() -> Command {
         .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
         .args(target_args());
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
-    let tools = [demo, status, doctor, leave, stop, forget, weight, import, export, secret, completions, manual];
+    let tools =
+        [demo, status, doctor, advise, leave, stop, forget, weight, import, export, secret, completions, manual];
     serve_cli::command().subcommands(tools)
 }
 

@@ -78,14 +78,15 @@ fn headline(status: &ClusterStatus) -> String {
 }
 
 fn members(status: &ClusterStatus) -> String {
-    let mut rows = vec![
-        ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG"]
-            .map(str::to_owned),
-    ];
-    for (place, member) in status.known_members() {
-        rows.push(row(member, place == status.myself));
-    }
-    // Columns that are empty for every member are left out.
+    let heads =
+        ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG"];
+    columns(heads, status.known_members().map(|(place, member)| row(member, place == status.myself)))
+}
+
+/// A table, and an empty line.
+pub(super) fn columns<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
+    let rows = Vec::from_iter([heads.map(str::to_owned)].into_iter().chain(rows));
+    // Columns that are empty in every row are left out.
     let is_shown = |column: usize| column == 0 || rows[1..].iter().any(|row| !row[column].is_empty());
     let shown: Vec<usize> = (0..rows[0].len()).filter(|column| is_shown(*column)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
@@ -129,7 +130,7 @@ fn row(member: &MemberStatus, is_me: bool) -> [String; 12] {
 }
 
 /// A progress bar that is filled up to `share`.
-fn bar(share: f64) -> String {
+pub(super) fn bar(share: f64) -> String {
     let full = (share.clamp(0.0, 1.0) * BAR_LEN as f64).round() as usize;
     format!("{}{}", "█".repeat(full), "░".repeat(BAR_LEN - full))
 }
@@ -154,7 +155,7 @@ pub(crate) fn progress(moving: &Rebalancing) -> Option<String> {
     ))
 }
 
-fn duration(seconds: u64) -> String {
+pub(super) fn duration(seconds: u64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
         120..=7199 => format!("{} min", seconds / 60),

@@ -22,6 +22,7 @@ pub(crate) mod routing;
 pub(crate) mod saved;
 pub(crate) mod shared_catalog;
 pub(crate) mod status;
+pub(crate) mod survey;
 pub(crate) mod thread;
 
 use std::{net::SocketAddr, sync::Arc};

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     problems::Problem,
     routing::{Route, Routing},
+    survey::Pulse,
 };
 
 /// A cluster as one of its nodes sees it.
@@ -140,6 +141,9 @@ pub struct MemberStatus {
     pub(crate) lag_ms: Option<u64>,
     /// How far its clock is ahead of this node's (ms), if known.
     pub(crate) clock_skew_ms: Option<i64>,
+    /// Its recent traffic, if known.
+    #[serde(skip)]
+    pub(crate) pulse: Option<Pulse>,
 }
 
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
@@ -264,6 +268,7 @@ impl ClusterStatus {
             saved_bytes: None,
             lag_ms: None,
             clock_skew_ms: None,
+            pulse: None,
         };
         Self {
             cluster_id: String::new(),
@@ -310,6 +315,12 @@ impl ClusterStatus {
     #[must_use]
     pub fn me(&self) -> Option<&MemberStatus> {
         self.members.get(usize::from(self.myself))
+    }
+
+    /// The pulses of the other live members, and this node's `own`.
+    pub(crate) fn pulses(&self, own: Pulse) -> Vec<Pulse> {
+        let others = self.known_members().filter(|(place, member)| *place != self.myself && !member.state.is_gone());
+        others.filter_map(|(_, member)| member.pulse).chain([own]).collect()
     }
 
     /// The member with that index.
@@ -545,6 +556,8 @@ pub struct Report {
     pub(crate) has_dropped_changes: bool,
     /// Its clock (Unix time in ms).
     pub now_ms: u64,
+    /// Its recent traffic.
+    pub(crate) pulse: Pulse,
 }
 
 /// Counters, for metrics.

@@ -105,12 +105,19 @@ impl Limit {
         let least = self.maxmemory_bytes / 100 * PERCENT_MIN;
         let reserve_bytes = if self.reserve_looks > 0 { self.maxmemory_bytes / RESERVE_SHARE } else { 0 };
         self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
-            + self.allowance_bytes()
+            + self.allowance_bytes(self.maxmemory_bytes)
+    }
+
+    /// The limit if `maxmemory` were multiplied by a factor. `None`: no limit.
+    pub(super) fn bytes_at(&self, factor: f64) -> Option<f64> {
+        let nominal = |bytes: f64| bytes + self.allowance_bytes(bytes as u64) as f64;
+        let maxmemory = Some(self.maxmemory_bytes as f64).filter(|bytes| *bytes > 0.0)?;
+        Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
     /// The allowance ends gradually, so that a higher `maxmemory` never gives a lower limit.
-    fn allowance_bytes(&self) -> u64 {
-        self.empty_bytes.min(SMALL_BYTES.saturating_sub(self.maxmemory_bytes))
+    fn allowance_bytes(&self, maxmemory_bytes: u64) -> u64 {
+        self.empty_bytes.min(SMALL_BYTES.saturating_sub(maxmemory_bytes))
     }
 
     /// The resident memory that is always tolerated.

@@ -139,6 +139,15 @@ impl Memory {
         store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
     }
 
+    /// The room for keys if `maxmemory` were multiplied by a factor, relative to what they use now. `empty_bytes` is
+    /// the node's use without keys. Without a limit a lower factor applies to the present use.
+    pub(crate) fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
+        let used = self.held().by_keys() as f64;
+        let limit =
+            self.limit.lock().bytes_at(factor).unwrap_or(if factor < 1.0 { used * factor } else { f64::INFINITY });
+        (limit - empty_bytes as f64).max(0.0) / (used - empty_bytes as f64).max(1.0)
+    }
+
     /// Whether `maxmemory` is set.
     #[inline]
     #[must_use]

@@ -1,6 +1,6 @@
 //! Records failed logins and denied calls: for ACL LOG, for the audit log, and as log lines.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use parking_lot::Mutex;
 use rondache_protocol::command::lookup;
@@ -69,8 +69,13 @@ impl Node {
 
     /// Records a login.
     pub(crate) fn note_login(&self, client: &Client, user: &User) {
+        self.note_login_from(client.addr, user);
+    }
+
+    /// Records a login from an address.
+    pub(crate) fn note_login_from(&self, addr: SocketAddr, user: &User) {
         if self.records.audit.is_on() {
-            self.records.audit.add(&audit::Event::Login { user: user.name(), client: client.addr.to_string() });
+            self.records.audit.add(&audit::Event::Login { user: user.name(), client: addr.to_string() });
         }
     }
 
@@ -89,23 +94,36 @@ impl Node {
         }
     }
 
-    /// Records a failed login. `args` are those of AUTH or HELLO. Returns how long the error must be unacked, in ms.
+    /// Records a failed login. `args` are those of AUTH or HELLO. Returns how long the error must be delayed, in ms.
     #[cold]
     pub(crate) fn note_failed_login(&self, client: &Client, args: &Args<'_>, name: &[u8]) -> u64 {
-        self.incidents.wrong_password(client.addr);
-        let name = String::from_utf8_lossy(&name[..name.len().min(NAME_LEN_MAX)]).into_owned();
-        let audit = &self.records.audit;
-        if audit.is_on() {
-            audit.add(&audit::Event::LoginFailed { user: &name, client: client.addr.to_string() });
-        }
+        let (user, delay_ms) = self.note_wrong_password(client.addr, name);
         let object = String::from_utf8_lossy(args.get(0)).into_owned();
         let running = LastCommand::of(lookup(args.get(0)).unwrap_or_default(), args);
         self.log_access(
             client,
             Some(running),
-            Event { reason: Reason::Auth, context: Context::TopLevel, object, user: name },
+            Event { reason: Reason::Auth, context: Context::TopLevel, object, user },
         );
-        self.records.failed_logins.lock().note(client.addr.ip(), clock::boot_ms())
+        delay_ms
+    }
+
+    /// As [`Node::note_failed_login`], for the console.
+    pub(crate) fn note_failed_console_login(&self, addr: SocketAddr, name: &[u8]) -> u64 {
+        let (user, delay_ms) = self.note_wrong_password(addr, name);
+        let event = Event { reason: Reason::Auth, context: Context::TopLevel, object: "console".to_owned(), user };
+        self.records.log.push(event, || format!("addr={addr}"), clock::unix_ms(), self.settings.load().acl_log_len_max);
+        delay_ms
+    }
+
+    /// Returns the name as it is recorded, and the delay of the error in ms.
+    fn note_wrong_password(&self, addr: SocketAddr, name: &[u8]) -> (String, u64) {
+        self.incidents.wrong_password(addr);
+        let name = String::from_utf8_lossy(&name[..name.len().min(NAME_LEN_MAX)]).into_owned();
+        if self.records.audit.is_on() {
+            self.records.audit.add(&audit::Event::LoginFailed { user: &name, client: addr.to_string() });
+        }
+        (name, self.records.failed_logins.lock().note(addr.ip(), clock::boot_ms()))
     }
 
     fn log_access(&self, client: &Client, running: Option<LastCommand>, event: Event) {

@@ -5,6 +5,7 @@ pub(crate) mod blocked;
 pub(crate) mod cluster_status;
 pub(crate) mod progress;
 pub(crate) mod snapshots;
+pub(crate) mod survey;
 pub(crate) mod unacked;
 mod users;
 
@@ -93,6 +94,8 @@ pub struct Node {
     pub(crate) command_logs: command_log::CommandLogs,
     /// The keys that commands use most.
     pub hot_keys: hot_keys::HotKeys,
+    /// What the console and the advice need.
+    pub(crate) survey: survey::Survey,
     /// Slow events.
     pub(crate) latency: latency::LatencyMonitor,
     /// Log lines about clients.
@@ -156,6 +159,7 @@ impl Node {
             rates: stats::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
             hot_keys: hot_keys::HotKeys::default(),
+            survey: survey::Survey::default(),
             latency: latency::LatencyMonitor::default(),
             incidents: logging::Incidents::default(),
             records,

@@ -60,6 +60,14 @@ impl Distribution {
         self.counts.iter().sum()
     }
 
+    /// The values that were added after an earlier state.
+    #[must_use]
+    pub(crate) fn since(&self, before: &Self) -> Self {
+        Self {
+            counts: self.counts.iter().zip(&before.counts).map(|(now, before)| now.saturating_sub(*before)).collect(),
+        }
+    }
+
     /// The value in µs that `percentile` percent of the values do not exceed.
     #[must_use]
     pub(crate) fn percentile_us(&self, percentile: f64) -> f64 {

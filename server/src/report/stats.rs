@@ -261,13 +261,18 @@ impl Stats {
     /// executed.
     #[must_use]
     pub(crate) fn times_of(&self, slot: usize) -> Option<Distribution> {
-        let mut sum = None;
+        Some(self.times_in(slot..slot + 1)).filter(|sum| sum.count() > 0)
+    }
+
+    /// The same for a range of counters together.
+    #[must_use]
+    pub(crate) fn times_in(&self, slots: std::ops::Range<usize>) -> Distribution {
+        let mut sum = Distribution::default();
         for worker in self.workers() {
-            if let Some(times) = worker.commands.get(slot).and_then(|counters| counters.times.get()) {
-                times.add_to(sum.get_or_insert_default());
-            }
+            let commands = worker.commands.get(slots.clone()).unwrap_or_default();
+            commands.iter().filter_map(|counters| counters.times.get()).for_each(|times| times.add_to(&mut sum));
         }
-        sum.filter(|sum| sum.count() > 0)
+        sum
     }
 
     /// Resets all counters (`CONFIG RESETSTAT`). Events at the same moment may be lost.

@@ -22,6 +22,7 @@ pub(crate) mod expiring;
 pub mod limits;
 pub(crate) mod local;
 pub(crate) mod member;
+mod observing;
 pub(crate) mod periodic;
 pub(crate) mod reload;
 pub(crate) mod snapshots;

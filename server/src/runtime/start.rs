@@ -1,7 +1,7 @@
 //! Start and end of a node.
 //!
 //! ```text
-//! start: bind ─► workers (storage) ─► control thread: accepts, keeps house, applies settings, admin HTTP, certificates
+//! start: bind ─► workers (storage) ─► admin thread ─► control thread: keeps house, applies settings ─► listener
 //! end:   shutdown ─► control stops accepting; the workers' connections send their remaining replies, and end
 //! ```
 
@@ -23,7 +23,7 @@ use super::{
     advertise, compacting, evicting, expiring, limits,
     local::LocalNode,
     member::{self, saved_catalog::CatalogFile},
-    periodic,
+    observing, periodic,
     snapshots::{
         files::{self, Remains},
         saving,
@@ -38,7 +38,7 @@ use crate::{
         thread::seeds::{Seed, SeedError},
     },
     config::{parameters, ports::ClientPorts, settings::Settings},
-    net::{admin, housekeeping as net_housekeeping, listener, worker::Workers},
+    net::{housekeeping as net_housekeeping, listener, worker::Workers},
     node::Node,
     report::{audit::Event, logging},
     system::secret::secret_u64,
@@ -209,7 +209,8 @@ impl Node {
         node.memory.note_empty();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());
         let ports = std::mem::take(&mut sockets.clients);
-        threads.push(start_control(&node, sockets, catalog).map_err(StartError::Thread)?);
+        threads.push(observing::spawn(&node, sockets.admin).map_err(give_up)?);
+        threads.push(start_control(&node, catalog).map_err(give_up)?);
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
@@ -413,35 +414,22 @@ fn start_listener(
 }
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
-fn start_control(
-    node: &Arc<Node>,
-    sockets: Sockets,
-    catalog: Option<CatalogFile>,
-) -> io::Result<thread::JoinHandle<()>> {
+fn start_control(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
     memory.spawn("control", move || {
-        runtime.block_on(control(node, sockets, catalog));
+        runtime.block_on(control(node, catalog));
         // Does not wait for a disk that hangs.
         runtime.shutdown_background();
     })
 }
 
-async fn control(node: Arc<Node>, sockets: Sockets, catalog: Option<CatalogFile>) {
+async fn control(node: Arc<Node>, catalog: Option<CatalogFile>) {
     let mut writers = JoinSet::new();
     writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
     if let Some(catalog) = catalog {
         writers.spawn(catalog.keep(node.clone()));
     }
     let mut tasks = JoinSet::new();
-    for socket in sockets.admin {
-        let node = node.clone();
-        tasks.spawn(async move {
-            // If the admin port fails, the node still serves clients.
-            if let Err(error) = admin::serve(socket, node).await {
-                tracing::error!(%error, "the admin port is closed");
-            }
-        });
-    }
     tasks.spawn(net_housekeeping::run(node.clone()));
     tasks.spawn(apply_settings(node.clone()));
     tasks.spawn(periodic::watch_certificates(node.clone()));
@@ -505,7 +493,7 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
     }
     let scheme = if settings.tls.is_for_admin { "https" } else { "http" };
     for addr in settings.admin_addrs() {
-        tracing::info!("metrics on {scheme}://{addr}/metrics");
+        tracing::info!("console on {scheme}://{addr}/ and metrics on {scheme}://{addr}/metrics");
     }
     for addr in &tls.main {
         tracing::info!("clients with TLS are served on {addr}");

@@ -204,6 +204,7 @@ impl Keyspace<'_> {
                 append_flush(shard, shard_index, db, now_ms, &mut wakes);
             }
         });
+        self.store().sampler.note_flush(db);
         self.effects.wakes = wakes;
         self.ready.append(&mut ready);
         if self.interest.tracking() {

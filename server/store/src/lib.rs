@@ -29,6 +29,7 @@ pub mod observer;
 pub(crate) mod prefetch;
 pub mod rdb;
 pub mod replicate;
+pub mod sample;
 pub mod scan;
 pub(crate) mod shard;
 pub mod shield;
@@ -86,6 +87,7 @@ pub struct Store {
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
     pub(crate) evictor: evict::Evictor,
+    pub(crate) sampler: sample::Sampler,
     pub(crate) compaction: compact::Shared,
     pub(crate) snapshot: snapshot::Running,
     pub(crate) changes: replicate::changes::ChangeLimits,
@@ -110,6 +112,7 @@ impl Store {
             wide_shards: shield::records::WideShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
+            sampler: sample::Sampler::default(),
             compaction: Default::default(),
             snapshot: Default::default(),
             changes: Default::default(),

@@ -15,6 +15,7 @@ use super::{
     key::Key,
     object::Object,
     replicate::{ShardSlots, Slots, SlotsHint},
+    sample::LatestMiss,
     shield::records::Records,
     snapshot::Unsaved,
     table::{Location, Table, TableHint},
@@ -292,6 +293,8 @@ impl Shard {
 pub(crate) struct ShardCell {
     hint: TableHint,
     pub(crate) slots_hint: SlotsHint,
+    /// Here, because each command has loaded this cache line for the lock.
+    pub(crate) latest_miss: LatestMiss,
     /// Guards everything in the shard. Lock order: shards by ascending index, then the observer's own locks.
     shard: Mutex<Shard>,
 }
@@ -301,6 +304,7 @@ impl ShardCell {
         let cell = Self {
             hint: TableHint::default(),
             slots_hint: SlotsHint::default(),
+            latest_miss: LatestMiss::default(),
             shard: Mutex::new(Shard {
                 main: Db::new(Database::default(), seed, stagger),
                 others: Vec::new(),

@@ -37,7 +37,6 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::ADMIN, C::DANGEROUS])
         .docs("Returns that the node is a master, and which nodes replicate its slots.", "O(N) for N nodes"),
     command("rondache", -2, "7.4.0")
-        .flags(&[F::WHOLE_KEYSPACE])
         .docs("Container for Rondache's own commands about the cluster, which work at every port.", "By subcommand")
         .subcommands(RONDACHE),
 ];
@@ -125,6 +124,10 @@ const CLUSTER: &[CommandSpec] = &[
 ];
 
 const RONDACHE: &[CommandSpec] = &[
+    command("advise", 2, "7.4.0")
+        .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
+        .tips(&["nondeterministic_output"])
+        .docs("Returns the hit ratio at other sizes, the families of keys and advice, as JSON.", "O(N) for N members"),
     command("forget", -3, "7.4.0")
         .syntax("[FORCE] member [member ...]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
@@ -141,7 +144,7 @@ const RONDACHE: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs("Lists the slots as CLUSTER SLOTS does, or returns null if database 0 is whole.", "O(N) for N ranges"),
     command("status", 2, "7.4.0")
-        .flags(&[F::LOADING, F::STALE])
+        .flags(&[F::LOADING, F::STALE, F::WHOLE_KEYSPACE])
         .tips(&["nondeterministic_output"])
         .docs("Returns the state of the cluster as JSON.", "O(N) for N ranges of slots"),
     command("stop", 2, "7.4.0")

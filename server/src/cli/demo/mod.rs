@@ -128,6 +128,7 @@ impl Stage {
             (format!("redis-cli -p {last} GET greeting"), "read through another"),
             (format!("redis-cli -c -p {} GET greeting", first + 1000), "as a cluster client"),
             (format!("rondache status{node} --watch"), "members, shares, hit ratio"),
+            (format!("http://127.0.0.1:{}/", first + 2000), "the console, for a browser"),
             (format!("curl http://127.0.0.1:{}/metrics", first + 2000), "what Prometheus reads"),
         ];
         let width = lines.iter().map(|(command, _)| command.len()).max().unwrap_or(0);

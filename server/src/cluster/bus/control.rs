@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
 use crate::{
-    cluster::{restart::RestartMessage, shared_catalog::CatalogMessage, status::Report},
+    cluster::{restart::RestartMessage, shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage},
     script::busy::Kind,
 };
 
@@ -57,6 +57,8 @@ pub enum Control {
     Yield(Box<Introduction>),
     /// The stop of the whole cluster, and its restart.
     Restart(RestartMessage),
+    /// What the console and `rondache advise` show.
+    Survey(SurveyMessage),
 }
 
 /// A cluster, as one of its members describes it to a node that is not a member.

@@ -98,6 +98,18 @@ pub(super) fn links(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// `RONDACHE ADVISE`
+pub(super) fn advise(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    if ctx.waiting.is_atomic() {
+        return Err(CommandError::err("a transaction cannot wait for the other members"));
+    }
+    let gathered = ctx.node.try_gather().ok_or(CommandError::Pending)?;
+    let user = ctx.session.login.user.as_ref().unwrap_or(ctx.settings.users.default_user());
+    let json = serde_json::to_string(&ctx.node.advise(&gathered, user)).map_err(CommandError::err)?;
+    ctx.reply.verbatim(*b"txt", json.as_bytes());
+    Ok(())
+}
+
 /// `RONDACHE STATUS`
 pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let keys = ctx.ks.db_sizes().iter().map(|size| size.keys as u64).sum();

@@ -50,9 +50,10 @@ fn check_port(ctx: &Ctx<'_, '_>) -> CommandResult {
     Err(CommandError::err(format_args!("This instance has cluster support disabled{}", advice.unwrap_or_default())))
 }
 
-/// `RONDACHE FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
+/// `RONDACHE ADVISE | FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
 fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match subcommand(ctx.spec, args)?.name {
+        "advise" => return describe::advise(ctx),
         "forget" => return forget(ctx, args),
         "leave" => return leave(ctx),
         "status" => return describe::status(ctx),
@@ -70,6 +71,7 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx,
             args,
             &[
+                ("ADVISE", "Show what other sizes would bring, and the families of keys, as JSON."),
                 ("FORGET [FORCE] <member> [<member> ...]", "Stop waiting for dead members that will not come back."),
                 ("LEAVE", "Give this node's slots to others, then end it."),
                 ("SLOTS", "List the owner and the replicas of each range of slots."),

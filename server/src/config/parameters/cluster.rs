@@ -96,7 +96,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.admin_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.admin_listen = listen),
-        "The addresses for HTTP: `/metrics`, `/livez`, `/readyz`, `/healthz` and `/cluster`. By default the addresses of `listen` \
+        "The addresses for HTTP: the console, `/metrics`, `/livez`, `/readyz`, `/healthz` and `/cluster`. By default the addresses of `listen` \
          with port + 2000.",
     )
     .fixed(),

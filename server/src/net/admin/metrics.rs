@@ -6,6 +6,8 @@ use rondache_store::shield::{rules::Rule, tally::Report};
 
 use super::{cluster_metrics, exposition::Out};
 use crate::{
+    advice::{Advice, Scenario},
+    cluster::{status::ClusterStatus, survey::Pulse},
     config::shield::show_prefix,
     node::Node,
     report::stats::WorkerStats,
@@ -27,7 +29,9 @@ pub(super) fn text(node: &Node) -> Result<String, fmt::Error> {
     memory(&mut out, node)?;
     shield(&mut out, node)?;
     let keys = keyspace(&mut out, node)?;
-    cluster_metrics::write(&mut out, &node.cluster_status_with(keys))?;
+    let status = node.cluster_status_with(keys);
+    predictions(&mut out, node, &status)?;
+    cluster_metrics::write(&mut out, &status)?;
     cluster_metrics::write_counts(&mut out, &node.cluster)?;
     Ok(out.0)
 }
@@ -136,6 +140,15 @@ fn shield(out: &mut Out, node: &Node) -> fmt::Result {
         out.gauges(name, help, "prefix", values)?;
     }
     Ok(())
+}
+
+/// These are of the whole cluster. Families are left out, because their names need a login.
+fn predictions(out: &mut Out, node: &Node, status: &ClusterStatus) -> fmt::Result {
+    let pulses = status.pulses(Pulse { observed: node.observe(), ..Pulse::default() });
+    let advice = Advice::predict(node.shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));
+    let each = |of: fn(&Scenario) -> f64| advice.scenarios.iter().map(move |it| (it.name.name(), of(it)));
+    out.gauges("predicted_hit_ratio", "The cluster's hit ratio at another size.", "size", each(|it| it.hit_ratio))?;
+    out.gauges("predicted_loads_per_second", "The cluster's misses at another size.", "size", each(|it| it.loads_per_s))
 }
 
 fn keyspace(out: &mut Out, node: &Node) -> Result<u64, fmt::Error> {

@@ -1,7 +1,8 @@
-//! The admin HTTP server, on the control thread: `/metrics` for Prometheus, `/livez` and `/readyz` for orchestrators
+//! The admin HTTP server: the console for people, `/metrics` for Prometheus, `/livez` and `/readyz` for orchestrators
 //! and load balancers, `/cluster` for operators and scripts. With `tls-admin` it accepts only HTTPS.
 
 mod cluster_metrics;
+mod console;
 mod exposition;
 mod host;
 mod metrics;
@@ -14,7 +15,7 @@ use std::{
 };
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     extract::State,
     http::{StatusCode, header},
     middleware,
@@ -33,6 +34,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
+pub(crate) use self::console::history::History;
 use crate::{cluster::bus::handshakes::Handshakes, node::Node};
 
 /// The largest header of a request, in bytes. Bodies are not read.
@@ -51,10 +53,10 @@ const FORBIDDEN: &[u8] =
 protected mode: only from this machine, until there is a password or --protected-mode is no\n";
 
 /// Serves requests until the node shuts down.
-pub(crate) async fn serve(listener: std::net::TcpListener, node: Arc<Node>) -> io::Result<()> {
+pub(crate) async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Arc<History>) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let places = Handshakes::default();
-    let router = router(node.clone());
+    let router = router(node.clone(), history);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -106,23 +108,24 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_PATIENCE)
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.layer(Extension(peer))))
         .await;
     if let Err(error) = served {
         tracing::debug!(%peer, %error, "an admin connection ended");
     }
 }
 
-fn router(node: Arc<Node>) -> Router {
+fn router(node: Arc<Node>, history: Arc<History>) -> Router {
     Router::new()
         .route("/metrics", get(scrape))
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/healthz", get(healthy))
         .route("/cluster", get(cluster))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "try /metrics, /livez, /readyz, /healthz or /cluster\n") })
-        .layer(middleware::from_fn_with_state(node.clone(), host::check))
-        .with_state(node)
+        .with_state(node.clone())
+        .merge(console::router(node.clone(), history))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "try /, /metrics, /livez, /readyz, /healthz or /cluster\n") })
+        .layer(middleware::from_fn_with_state(node, host::check))
 }
 
 async fn scrape(State(node): State<Arc<Node>>) -> Response {

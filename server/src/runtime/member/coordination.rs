@@ -316,6 +316,7 @@ impl Coordination {
                 self.follow_catalog(&before).await;
             }
             Control::Report(report) => self.reports.note(from, report, &self.view),
+            Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {
                 self.node.cluster.control.stops_all.store(true, Relaxed);
                 self.node.cluster.control.request_leave();

@@ -150,6 +150,7 @@ pub(crate) fn start(
         shutdown: node.shutdown.clone(),
     })?;
     follow_secrets(node, &started.net.credentials);
+    node.survey.set_links(started.net.links.clone());
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(SavedAt { path, before }) = file {

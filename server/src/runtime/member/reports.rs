@@ -33,6 +33,7 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
         copied_bytes: replication.stats.copied_bytes.load(Relaxed),
         has_dropped_changes: node.store.changes().has_dropped(),
         now_ms,
+        pulse: *node.survey.pulse.lock(),
     }
 }
 
@@ -83,6 +84,7 @@ impl Reports {
             member.memory_bytes = Some(report.memory_bytes);
             member.memory_bytes_max = Some(report.memory_bytes_max);
             member.saved_bytes = Some(report.saved_bytes);
+            member.pulse = Some(report.pulse);
             member.lag_ms = Some(report.lag_ms);
             member.clock_skew_ms = Some(*skew_ms);
         }

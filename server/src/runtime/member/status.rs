@@ -173,6 +173,7 @@ impl Statuses {
                 saved_bytes: None,
                 lag_ms: None,
                 clock_skew_ms: None,
+                pulse: None,
             };
             reports.complete(&member.info.identity, &mut shown);
             members.push(shown);

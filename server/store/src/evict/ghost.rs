@@ -6,9 +6,6 @@ const LANE_BITS: u32 = 12;
 const LANE_MASK: u64 = (1 << LANE_BITS) - 1;
 const BUCKET_MASK: u64 = (1 << (LANES * LANE_BITS)) - 1;
 
-/// The number of remembered keys, relative to the number of entries in the cache.
-const RATIO: f64 = 0.9;
-
 /// Fingerprints of keys, in buckets of one word each.
 #[derive(Debug, Default)]
 pub(super) struct Ghost {
@@ -45,7 +42,7 @@ impl Ghost {
     /// Adapts the size to that of the cache. Buckets are in hash order, so each bucket's content moves to the same
     /// relative position in the new array. A few fingerprints at the boundaries are lost.
     fn fit(&mut self, entries: usize) {
-        let wanted = ((entries as f64 * RATIO) as usize).div_ceil(LANES as usize).max(1);
+        let wanted = ((entries as f64 * super::GHOST_RATIO) as usize).div_ceil(LANES as usize).max(1);
         let len = self.buckets.len();
         if len != 0 && wanted <= len + len / 8 && wanted * 2 >= len {
             return;

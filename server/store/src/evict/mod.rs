@@ -59,15 +59,18 @@ pub const EVICTION_EFFECT: &[u8] = b"UNLINK";
 /// The number of domains.
 const DOMAINS: usize = 4;
 /// The small queue's share of the entries, in percent.
-const SMALL_PERCENT: usize = 12;
+pub(crate) const SMALL_PERCENT: usize = 12;
 /// While there is no need to evict, the small queue may hold this percentage of the entries.
-const SMALL_PERCENT_MAX: usize = 50;
+pub(crate) const SMALL_PERCENT_MAX: usize = 50;
 /// A shorter small queue is not shortened any further.
 const SMALL_LEN_MIN: usize = 64;
 /// The largest number of keys that one batch moves from the small queue to main, which limits the delay of a batch.
 const AGED_PER_BATCH_MAX: usize = 256;
 /// The initial frequency of a new key that the ghost remembers.
-const FREQUENCY_GHOST_HIT: u8 = 1;
+pub(crate) const FREQUENCY_GHOST_HIT: u8 = 1;
+
+/// The number of keys that the ghost remembers, relative to the number of entries.
+pub(crate) const GHOST_RATIO: f64 = 0.9;
 
 /// Which keys may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -209,6 +209,8 @@ impl<'s> Keyspace<'s> {
         match self.locate(key) {
             None => {
                 self.note_absent(key);
+                // A larger cache might have had it.
+                self.sample_change(key, EventClass::GENERIC, "del");
                 false
             }
             Some(place) => {

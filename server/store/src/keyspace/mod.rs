@@ -456,11 +456,12 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let found = self.look(key, touch);
+        let count = |counter: &Cell<u64>| counter.replace(counter.get() + 1).wrapping_add(self.options.random);
         if found.is_some() {
-            self.lookups.hits.set(self.lookups.hits.get() + 1);
+            self.sample_read(key, found, touch, count(&self.lookups.hits));
             return found;
         }
-        self.lookups.misses.set(self.lookups.misses.get() + 1);
+        self.sample_miss(key, touch, count(&self.lookups.misses));
         self.lookups.has_missed.set(true);
         if self.interest.events().contains(EventClass::KEY_MISS) {
             self.observer.event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
@@ -566,6 +567,7 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         self.touched_as(key, kind_of_event(event));
+        self.sample_change(key, class, event);
         self.event(key, class, event);
     }
 

@@ -1,0 +1,121 @@
+//! `rondache advise` and the console's JSON, with real nodes. The page itself is tested in `console.rs`.
+
+use std::{
+    io::{Read, Write},
+    process::Command,
+};
+
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::{ClusterProcess, NodeProcess, binary},
+    programs, wire,
+};
+use serde_json::Value;
+
+fn advice(node: &NodeProcess) -> Value {
+    serde_json::from_str(&call::<String>(&mut node.connect(), "RONDACHE ADVISE")).expect("JSON")
+}
+
+fn predicted(advice: &Value, size: &str) -> f64 {
+    let scenario = advice["scenarios"].as_array().into_iter().flatten().find(|it| it["name"] == size);
+    scenario.and_then(|it| it["hit_ratio"].as_f64()).unwrap_or_else(|| panic!("no {size} in {advice}"))
+}
+
+/// A look-aside client with skewed keys, which need some 100 MB. Returns its hit ratio.
+fn replay(node: &NodeProcess) -> f64 {
+    const READS: usize = 64_000;
+    let (mut link, mut rng, mut noise) = (node.connect(), fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
+    rng.fill(&mut noise);
+    let mut misses = 0;
+    for _ in 0..READS / 32 {
+        let numbers = Vec::from_iter((0..32).map(|_| (40_000.0 * rng.f64().powi(4)) as usize));
+        let (mut reads, mut writes) = (redis::pipe(), redis::pipe());
+        numbers.iter().for_each(|number| _ = reads.get(format!("item:{number}")));
+        let found: Vec<Option<Vec<u8>>> = reads.query(&mut link).expect("no error");
+        for (number, _) in numbers.iter().zip(found).filter(|(_, value)| value.is_none()) {
+            writes.set(format!("item:{number}"), &noise[number * 200..][..4000]);
+            misses += 1;
+        }
+        writes.cmd("PING").exec(&mut link).expect("no error");
+    }
+    1.0 - f64::from(misses) / READS as f64
+}
+
+#[test]
+fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
+    let start = |count| ClusterProcess::start(count, &["--maxmemory", "32mb", "--threads", "1"]);
+    let mut three = start(3);
+    assert!(advice(&three.nodes[0])["lacking"].as_str().is_some_and(|it| it.starts_with("Not enough data yet")));
+    let now = replay(&three.nodes[0]);
+    let report = advice(&three.nodes[1]);
+    assert!((predicted(&report, "now") - now).abs() < 0.002, "{now}: {report}");
+    let node = three.nodes[2].addr().to_string();
+    let text = programs::run(Command::new(binary()).args(["advise", "--node", &node]), b"").stdout;
+    let text = String::from_utf8_lossy(&text);
+    assert!(text.contains("A fourth node would raise hits from") && text.contains("item:*"), "{text}");
+    three.nodes[2].wait_until("has the metrics", |node| {
+        node.admin("/metrics")
+            .is_ok_and(|(_, text)| text.contains("rondache_predicted_hit_ratio{size=\"one_more\"} 0."))
+    });
+    drop(three);
+    let real = replay(&start(4).nodes[0]);
+    assert!(real > now + 0.02 && (predicted(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
+}
+
+#[test]
+fn frozen_member_is_left_out_and_named() {
+    let cluster = ClusterProcess::start(3, &["--threads", "1", "--suspicion-timeout", "60s"]);
+    cluster.nodes[2].freeze();
+    assert_eq!(advice(&cluster.nodes[0])["silent_members"].as_array().map(Vec::len), Some(1));
+    cluster.nodes[2].thaw();
+}
+
+#[test]
+fn transaction_and_script_cannot_ask_for_advice() {
+    let node = NodeProcess::alone(&[]);
+    let mut link = node.connect();
+    assert!(refusal(&mut link, "EVAL return(redis.call('rondache','advise')) 0").contains("not allowed"));
+    let mut transaction = redis::pipe();
+    assert!(transaction.atomic().cmd("RONDACHE").arg("ADVISE").exec(&mut link).is_err());
+}
+
+/// The status and the body of a request to the console.
+fn http(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, String) {
+    let (mut socket, mut response) = (wire::socket(node), String::new());
+    write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");
+    socket.read_to_string(&mut response).expect("a response");
+    (response[9..12].parse().expect("a status"), response.split_once("\r\n\r\n").expect("a body").1.to_owned())
+}
+
+#[test]
+fn token_shows_its_users_names_only_and_ends_with_the_password() {
+    let node = NodeProcess::alone(&[]);
+    let (admin, mut link) = (node.listening("admin-listen"), node.connect());
+    for prefix in ["public", "secret"] {
+        (0..400).for_each(|number| call::<()>(&mut link, &format!("SET {prefix}:{number} hidden-value")));
+        call::<()>(&mut link, &format!("SHIELD SET {prefix}:"));
+    }
+    call::<()>(&mut link, "CONFIG SET slowlog-log-slower-than 0");
+    call::<()>(&mut link, "MSET secret:1 hidden-value");
+    call::<()>(&mut link, "ACL SETUSER ann on >pw ~public:* +get");
+    call::<()>(&mut link, "ACL SETUSER default >root");
+    for path in ["overview", "advice", "keys", "key?name=public:1"] {
+        assert_eq!(http(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
+    }
+    assert_eq!(["/", "/livez", "/readyz"].map(|path| http(admin, &format!("GET {path}"), "").0), [200; 3]);
+    // ann:no, and ann:pw
+    assert_eq!(http(admin, "POST /api/session", "Basic YW5uOm5v").0, 401);
+    let session: Value = serde_json::from_str(&http(admin, "POST /api/session", "Basic YW5uOnB3").1).expect("JSON");
+    let get = |path: &str| {
+        http(admin, &format!("GET /api/{path}"), &format!("Bearer {}", session["token"].as_str().unwrap()))
+    };
+    for (status, body) in ["advice", "keys", "key?name=public:1"].map(get) {
+        assert!(
+            status == 200 && body.contains("public:") && !body.contains("secret") && !body.contains("hidden-value"),
+            "{body}"
+        );
+    }
+    assert_eq!(get("key?name=secret:1").0, 403);
+    call::<()>(&mut link, "ACL SETUSER ann resetpass >other");
+    assert_eq!(get("overview").0, 401);
+}

@@ -1,0 +1,91 @@
+// The first screen: health, charts, the ring, members and events.
+
+import { TimeChart } from "./charts.js";
+import {
+  bar, byId, bytes, command, compact, count, empty, fill, html, micros, millis, note, percent, rate, scroller, status, table, time,
+  wholePercent,
+} from "./dom.js";
+import { ring } from "./ring.js";
+
+const COLORS = ["blue", "teal", "violet", "amber", "pink", "green", "cyan", "brown"];
+const LEVEL_OF_STATE = { active: "ok", joining: "busy", leaving: "busy", suspect: "warn", dead: "bad", left: "off" };
+
+const charts = [
+  {
+    title: "Hit ratio", format: percent, tick: wholePercent, max: 1,
+    series: [{ field: "hit_ratio", label: "of reads", color: "teal" }],
+  },
+  {
+    title: "Requests", format: rate, tick: compact,
+    series: [{ field: "requests", label: "per second", color: "blue" }],
+  },
+  {
+    title: "Latency", format: micros, tick: micros, hint: "The time that commands run inside the slowest node, without the network",
+    series: [{ field: "p50_us", label: "median", color: "cyan" }, { field: "p99_us", label: "99th percentile", color: "violet" }],
+  },
+  {
+    title: "Origin loads", format: rate, tick: compact, hint: "Each read that misses counts as one load from the origin",
+    series: [
+      { field: "loads", label: "per second", color: "amber" },
+      { field: "loads_saved", label: "saved by the shield", color: "green" },
+    ],
+  },
+].map((options) => new TimeChart(byId("charts"), options));
+
+/** By name, so that a member keeps its colour while others come and go. */
+const colors = new Map();
+
+export function showOverview(overview) {
+  const members = overview.members.map((member) => ({ ...member }));
+  const compare = new Intl.Collator("en", { numeric: true }).compare;
+  const sorted = members.toSorted((a, b) => compare(a.zone, b.zone) || compare(a.name, b.name));
+  sorted.forEach((member, at) => {
+    if (!colors.has(member.name)) colors.set(member.name, COLORS[colors.size % COLORS.length]);
+    member.color = ["dead", "left"].includes(member.state) ? "grey" : colors.get(member.name);
+    member.number = at + 1;
+  });
+  fill(byId("health"), health(overview));
+  fill(byId("ring"), ring(overview, members));
+  fill(byId("members"), memberTable(sorted));
+  fill(byId("events"), eventList(overview.events));
+  for (const chart of charts) chart.show(overview.history);
+}
+
+/** A remedy has its commands in single quotes, or at its end after a colon. */
+function withCommands(remedy) {
+  const parts = remedy.split(/'(rondache \w+ [^']+)'|(?<=: )(rondache .+)$/);
+  return html("p.muted", {}, parts.map((part, at) => (at % 3 === 0 ? part : part && command(part))));
+}
+
+function health({ health, problems }) {
+  const item = ({ members, what, remedy }) =>
+    html("li", {}, html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what), withCommands(remedy));
+  return note(health.level,
+    html("h2", { "aria-live": "polite" }, status(health.level, health.sentence)),
+    problems.length > 0 && html("ul.problems", {}, problems.map(item)));
+}
+
+function memberTable(members) {
+  const name = ({ name, number, color, is_me }) => html("span.member", {},
+    html(`span.badge.${color}`, {}, number), html("b.name", { title: name }, name), is_me && html("small", {}, "this node"));
+  const slots = ({ slots_owned: owned, slots_planned: planned }) => count(owned) + (owned === planned ? "" : ` → ${count(planned)}`);
+  const memory = ({ memory_bytes: used, memory_bytes_max: max }) =>
+    used != null && max > 0 ? html("span", { title: `of ${bytes(max)}` }, bytes(used), bar([used / max, "blue"])) : bytes(used);
+  return table("Members", members, (member) => member.address, [
+    { title: "Member", cell: name },
+    { title: "State", cell: ({ state }) => status(LEVEL_OF_STATE[state], state) },
+    ...(members.some(({ zone }) => zone !== "") ? [{ title: "Zone", cell: ({ zone }) => html("span.name", { title: zone }, zone) }] : []),
+    { title: "Address", cell: ({ address }) => address },
+    { title: "Slots", isNumber: true, cell: slots, hint: "The slots that it owns → those that it should own" },
+    { title: "Replica of", isNumber: true, cell: ({ slots_copied }) => count(slots_copied), hint: "The slots that it replicates" },
+    { title: "Keys", isNumber: true, cell: ({ keys }) => count(keys) },
+    { title: "Memory", isNumber: true, cell: memory },
+    { title: "Lag", isNumber: true, cell: ({ lag_ms }) => millis(lag_ms), hint: "The replication lag" },
+  ]);
+}
+
+function eventList(events) {
+  if (events.length === 0) return empty("No events since this node started.");
+  const item = ({ at_ms, level, text }) => html("li", { "data-id": `${at_ms} ${text}` }, time(at_ms), status(level, text));
+  return scroller("Recent events", html("ol.events", {}, events.map(item)));
+}

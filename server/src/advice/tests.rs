@@ -1,0 +1,97 @@
+use super::*;
+
+const THREE: Shape = Shape { nodes: 3, replicas: 1 };
+
+/// A full node with 100,000 reads in 100 s.
+fn observed(misses: u64, simulated: [u64; SIZES]) -> Observed {
+    Observed {
+        window_ms: 100_000,
+        hits: 100_000 - misses,
+        misses,
+        evicted: 1,
+        simulated: Simulated { misses: simulated, keys: 500, weight: 8 },
+        used_bytes: 100 << 20,
+        limit_bytes: 100 << 20,
+        evicts: true,
+    }
+}
+
+fn explained(shape: Shape, member: Observed, families: &[sample::Family]) -> Advice {
+    let mut advice = Advice::predict(shape, &vec![member; shape.nodes]);
+    let reader =
+        Reader { may_see: &|name| name != "secret:*", is_shielded: &|prefix| prefix == "safe:", seed: "a:1".into() };
+    advice.explain(families.iter(), &reader);
+    advice
+}
+
+fn lines(advice: &Advice) -> Vec<String> {
+    advice.advice.iter().map(|it| format!("{} [{}]", it.text, it.command.as_deref().unwrap_or_default())).collect()
+}
+
+const FALLING: [u64; SIZES] = [30_000, 20_000, 15_000, 10_000, 6000, 5000, 4000, 2000];
+
+#[test]
+fn change_of_the_sample_is_applied_to_the_real_misses() {
+    assert_eq!(
+        lines(&explained(THREE, observed(9000, FALLING), &[])),
+        [
+            "A fourth node would raise hits from 91.0 % to 94.6 %, and lower the origin's loads from 270 to 162 a second. \
+             [rondache --join a:1]",
+            "Twice the memory on each node would raise hits from 91.0 % to 96.4 %, and lower the origin's loads from 270 to 108 \
+             a second. [CONFIG SET maxmemory 200mb]",
+        ]
+    );
+}
+
+#[test]
+fn second_node_adds_only_replicas() {
+    let advice = explained(Shape { nodes: 1, replicas: 1 }, observed(9000, FALLING), &[]);
+    assert_eq!(advice.at(Size::OneMore).map(|it| (it.capacity, it.hit_ratio)), Some((Some(1.0), 0.91)));
+    assert!(advice.at(Size::OneFewer).is_none() && lines(&advice)[0].starts_with("Two more nodes would"));
+}
+
+#[test]
+fn hot_key_that_is_always_missing_promises_no_gain() {
+    let advice = explained(THREE, observed(60_000, FALLING), &[]);
+    assert!(advice.at(Size::Unlimited).is_some_and(|it| it.hit_ratio < 0.51), "{advice:?}");
+}
+
+#[test]
+fn larger_cache_never_looks_worse() {
+    let advice = explained(THREE, observed(10_000, [9000, 12_000, 9900, 10_000, 9000, 9500, 10_100, 8000]), &[]);
+    assert!(advice.scenarios.is_sorted_by(|a, b| a.hit_ratio <= b.hit_ratio) && advice.scenarios.len() == SIZES);
+}
+
+#[test]
+fn few_reads_give_no_prediction() {
+    let advice = explained(THREE, Observed { hits: 1000, ..observed(0, FALLING) }, &[]);
+    assert_eq!(
+        advice.lacking.as_deref(),
+        Some("Not enough data yet: 3,000 of 10,000 reads since the size last changed.")
+    );
+    assert!(advice.scenarios.is_empty() && advice.advice.is_empty());
+}
+
+#[test]
+fn families_are_named_only_to_those_who_may_see_them() {
+    let family = |prefix: &str, misses, stampedes| sample::Family {
+        prefix: prefix.to_owned(),
+        misses,
+        causes: [0, 1, 0, 0],
+        stampedes,
+        ..sample::Family::default()
+    };
+    let families = [
+        family("page:", 80, 0),
+        family("user:", 10, 14),
+        family("secret:", 10, 99),
+        family("safe:", 0, 9),
+        family("$(x):", 0, 1),
+    ];
+    let advice = explained(THREE, observed(9000, [9000; SIZES]), &families);
+    let lines = lines(&advice);
+    assert_eq!(lines[0], "More memory will not help: 80 % of the misses are expiries of `page:*`. []");
+    assert!(lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[SHIELD SET user:]"), "{lines:?}");
+    assert!(lines[2].ends_with(r#"[SHIELD SET "\x24\x28x\x29:"]"#) && lines.len() == 3, "{lines:?}");
+    assert!(advice.hidden_families == 1 && !serde_json::to_string(&advice).unwrap().contains("secret"));
+}

@@ -1,0 +1,149 @@
+//! The admin thread: serves the admin port, tends the samples, and answers other members' consoles.
+//!
+//! Nothing that a client or a member waits for runs here. So no request to the admin port delays eviction, expiry or a failover.
+
+use std::{
+    io,
+    net::TcpListener,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_store::sample::{self, Conditions, Policy};
+use tokio::task::JoinSet;
+
+use crate::{
+    advice::Size,
+    cluster::survey::Pulse,
+    config::settings::EvictionPolicy,
+    net::admin::{self, History},
+    node::Node,
+    report::histogram::Distribution,
+    request::table,
+    system::clock,
+};
+
+/// The time between two ticks of a node without traffic.
+const IDLE_TICK: Duration = Duration::from_millis(300);
+/// The time between two looks at the cluster's status.
+const LOOK: Duration = Duration::from_secs(1);
+/// The time between two points of the console's charts, and between two censuses.
+const STEP: Duration = Duration::from_secs(5);
+
+/// Starts the thread. It ends when the node shuts down.
+pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
+    let mut observer =
+        Observer { size: None, counters: Counters::of(&node), looked: Instant::now(), history: Arc::default() };
+    observer.tick(&node);
+    let mut inbox = node.survey.open_inbox();
+    let run = async move {
+        let mut ports = JoinSet::new();
+        for socket in sockets {
+            let served = admin::serve(socket, node.clone(), observer.history.clone());
+            // If the admin port fails, the node still serves clients.
+            ports
+                .spawn(async { served.await.inspect_err(|error| tracing::error!(%error, "the admin port is closed")) });
+        }
+        let mut due = tokio::time::Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                () = node.shutdown.cancelled() => return,
+                () = tokio::time::sleep_until(due) => {
+                    let pause = if observer.tick(&node) { sample::TICK } else { IDLE_TICK };
+                    due = tokio::time::Instant::now() + pause;
+                }
+                Some(received) = inbox.recv() => node.on_survey(received),
+            }
+        }
+    };
+    memory.spawn("admin", move || runtime.block_on(run))
+}
+
+struct Observer {
+    /// What the counts behind the advice apply to: `maxmemory`, its policy, and the cluster's shape.
+    size: Option<(u64, EvictionPolicy, crate::advice::Shape)>,
+    counters: Counters,
+    looked: Instant,
+    history: Arc<History>,
+}
+
+/// The node's counters at a moment.
+struct Counters {
+    at: Instant,
+    /// Commands, hits, misses and saved loads.
+    counts: [u64; 4],
+    times: Distribution,
+}
+
+impl Counters {
+    fn of(node: &Node) -> Self {
+        let (reads, now_ms) = (node.reads(), clock::unix_ms());
+        let saved = node.settings.load().shield.iter().map(|rule| rule.report(now_ms).saved).sum();
+        let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved];
+        Self { at: Instant::now(), counts, times: node.stats.times_in(0..table::counters()) }
+    }
+
+    fn pulse_since(&self, before: &Self) -> Pulse {
+        let [commands, hits, misses, loads_saved] =
+            std::array::from_fn(|at| self.counts[at].saturating_sub(before.counts[at]));
+        let times = self.times.since(&before.times);
+        let latency_ns =
+            (times.count() > 0).then(|| [50.0, 99.0].map(|rank| (times.percentile_us(rank) * 1000.0) as u64));
+        let elapsed_ms = (self.at - before.at).as_millis() as u64;
+        Pulse { elapsed_ms, commands, hits, misses, loads_saved, latency_ns, ..Pulse::default() }
+    }
+}
+
+impl Observer {
+    /// Returns whether there is traffic.
+    fn tick(&mut self, node: &Node) -> bool {
+        let (settings, shape, now_ms) = (node.settings.load(), node.shape(), clock::unix_ms());
+        let limit_bytes = settings.maxmemory_bytes;
+        let size = Some((limit_bytes, settings.maxmemory_policy, shape));
+        if std::mem::replace(&mut self.size, size) != size {
+            node.restart_observation();
+        }
+        let empty_bytes = node.startup_bytes.get().copied().unwrap_or(0);
+        let rooms = Size::ALL.map(|size| node.memory.room_at(size.memory(), empty_bytes) * shape.room_by_nodes(size));
+        let policy = policy_of(settings.maxmemory_policy);
+        let is_busy = node.store.sampler().tick(&Conditions { limit_bytes, rooms, policy, now_ms });
+        if self.looked.elapsed() >= LOOK {
+            self.looked = Instant::now();
+            self.look(node, now_ms);
+        }
+        is_busy
+    }
+
+    fn look(&mut self, node: &Node, now_ms: u64) {
+        let is_step = self.counters.at.elapsed() >= STEP;
+        let mut pulse = *node.survey.pulse.lock();
+        if is_step {
+            let before = std::mem::replace(&mut self.counters, Counters::of(node));
+            pulse = self.counters.pulse_since(&before);
+            node.store.take_census(now_ms);
+        }
+        pulse.observed = node.observe();
+        *node.survey.pulse.lock() = pulse;
+        node.survey.end_round();
+        let status = node.cluster.status(&node.settings.load());
+        self.history.note_changes(&status, now_ms);
+        if is_step {
+            self.history.add_point(&status.pulses(pulse), now_ms);
+        }
+    }
+}
+
+fn policy_of(policy: EvictionPolicy) -> Policy {
+    use EvictionPolicy as P;
+    let is_volatile_only =
+        matches!(policy, P::VolatileS3Fifo | P::VolatileLru | P::VolatileLfu | P::VolatileRandom | P::VolatileTtl);
+    let queue = |frequency_max| Policy { has_small_queue: false, frequency_max, is_volatile_only };
+    match policy {
+        P::AllKeysLru | P::VolatileLru => queue(1),
+        P::AllKeysRandom | P::VolatileRandom | P::VolatileTtl => queue(0),
+        _ => Policy { is_volatile_only, ..Policy::default() },
+    }
+}

@@ -1,0 +1,263 @@
+//! Groups keys by their beginning, and counts for each group.
+//!
+//! A *family* is named by the words of its keys up to the first one that is an id, and without the last one: `user:7:name`
+//! and `user:bob` both belong to `user:*`. If names count as words, as in `user:bob:name`, the table fills up. Then the
+//! largest group of siblings is merged into its parent.
+
+use serde::{Deserialize, Serialize};
+
+use super::miniatures::Sampled;
+
+/// The family of all keys that have no other. It has the empty prefix.
+const OTHERS: u8 = 0;
+const FAMILIES_MAX: usize = 96;
+/// Fewer siblings are not merged.
+const SIBLINGS_MIN: usize = 16;
+const PREFIX_LEN_MAX: usize = 64;
+/// A longer word is an id.
+const WORD_LEN_MAX: usize = 40;
+
+/// Why a read has found no key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    /// With more memory it would have found it.
+    Evicted,
+    /// The key's TTL has ended.
+    Expired,
+    /// A client has deleted the key.
+    Deleted,
+    /// The key was never stored, or so long ago that the sample has forgotten it.
+    #[default]
+    NeverStored,
+}
+
+/// Estimates for the keys with one prefix.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Family {
+    /// The empty one stands for all keys that have no other family.
+    pub prefix: String,
+    /// The keys that are stored.
+    pub keys: u64,
+    /// Their memory without compression and replicas.
+    pub bytes: u64,
+    /// The keys that never expire.
+    pub keys_without_ttl: u64,
+    /// The keys that were not read since they were first stored, or came to this node.
+    pub keys_never_read: u64,
+    /// The reads that found their key.
+    pub hits: u64,
+    /// The reads that did not.
+    pub misses: u64,
+    /// The misses of the sampled keys for each [`Cause`]. Only their proportions count.
+    pub causes: [u64; 4],
+    /// How often several clients have loaded the same key at once.
+    pub stampedes: u64,
+}
+
+impl Family {
+    /// Adds the figures of another node or family.
+    pub fn add(&mut self, other: &Self) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+        self.keys_without_ttl += other.keys_without_ttl;
+        self.keys_never_read += other.keys_never_read;
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.causes = std::array::from_fn(|cause| self.causes[cause] + other.causes[cause]);
+        self.stampedes += other.stampedes;
+    }
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    prefix: Box<str>,
+    /// Whether it also has the keys of longer prefixes.
+    is_merged: bool,
+    /// The present period, and the one before.
+    counts: [Family; 2],
+}
+
+/// The families that a node has met. An index stays valid as long as a sampled key has it.
+#[derive(Debug)]
+pub(super) struct Families(Vec<Option<Known>>);
+
+impl Default for Families {
+    fn default() -> Self {
+        Self(vec![Some(Known::default())])
+    }
+}
+
+fn is_separator(byte: u8) -> bool {
+    matches!(byte, b':' | b'/' | b'|' | b'.' | b'#' | b'=' | b'?')
+}
+
+/// The beginning of a key that names its family.
+fn prefix_of(key: &[u8]) -> &str {
+    let head = key[..key.len().min(PREFIX_LEN_MAX)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let (mut len, mut has_name) = (0, false);
+    for word in head.split_inclusive(|it| u8::try_from(it).is_ok_and(is_separator)) {
+        let is_odd = word.len() > WORD_LEN_MAX || word.chars().any(|it| it.is_control() || it == '*');
+        let word = word.as_bytes();
+        let first_digit = word.iter().position(u8::is_ascii_digit);
+        // `v2:` and `oauth2:` are names, and so is the version in Django's `:1:`.
+        let is_id = first_digit.is_some_and(|at| word.len() - at > 2 || at == 0 && has_name);
+        if is_odd || is_id || !word.last().copied().is_some_and(is_separator) {
+            // `user_17` has no separator.
+            let stem = &word[..first_digit.unwrap_or(0)];
+            let is_named = !is_odd && stem.len() > 2 && !stem.iter().all(u8::is_ascii_hexdigit);
+            let is_numbered = word[stem.len()..].iter().all(u8::is_ascii_digit) || stem.ends_with(b"_");
+            return &head[..len + if is_named && is_numbered { stem.len() } else { 0 }];
+        }
+        (len, has_name) = (len + word.len(), has_name || word.len() > 2);
+    }
+    &head[..len]
+}
+
+/// The prefix without its last word.
+fn parent_of(prefix: &str) -> &str {
+    let words = prefix.as_bytes().split_last().map_or(&[][..], |(_, words)| words);
+    &prefix[..words.iter().rposition(|byte| is_separator(*byte)).map_or(0, |at| at + 1)]
+}
+
+impl Families {
+    fn known(&self) -> impl Iterator<Item = (u8, &Known)> {
+        self.0.iter().zip(0..).filter_map(|(known, index)| Some((index, known.as_ref()?)))
+    }
+
+    fn find(&self, prefix: &str) -> Option<u8> {
+        let has = |known: &Known| *known.prefix == *prefix || known.is_merged && prefix.starts_with(&*known.prefix);
+        self.known().find(|(_, known)| has(known)).map(|(index, _)| index)
+    }
+
+    /// The family of a key. If families are merged for it, `on_merge` gets their indexes, and that of the result.
+    pub(super) fn index_of(&mut self, key: &[u8], on_merge: impl FnOnce(&[u8], u8)) -> u8 {
+        let prefix = prefix_of(key);
+        if let Some(index) = self.find(prefix) {
+            return index;
+        }
+        let new = Some(Known { prefix: prefix.into(), ..Known::default() });
+        if let Some(free) = self.0.iter().position(Option::is_none) {
+            self.0[free] = new;
+            return free as u8;
+        }
+        if self.0.len() < FAMILIES_MAX {
+            self.0.reserve_exact(1);
+            self.0.push(new);
+            return self.0.len() as u8 - 1;
+        }
+        let mut ancestors = std::iter::successors(Some(parent_of(prefix)), |prefix| Some(parent_of(prefix)));
+        let below = |ancestor: &str| -> Vec<u8> {
+            self.known().filter(|(_, known)| known.prefix.starts_with(ancestor)).map(|(index, _)| index).collect()
+        };
+        let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_MIN).unwrap_or_default();
+        if ancestor.is_empty() {
+            return OTHERS;
+        }
+        let (merged, mut parent) =
+            (below(ancestor), Known { prefix: ancestor.into(), is_merged: true, ..Known::default() });
+        for sibling in merged.iter().filter_map(|index| self.0[usize::from(*index)].take()) {
+            parent.counts.iter_mut().zip(&sibling.counts).for_each(|(sum, counts)| sum.add(counts));
+        }
+        self.0[usize::from(merged[0])] = Some(parent);
+        on_merge(&merged, merged[0]);
+        merged[0]
+    }
+
+    fn count(&mut self, family: u8, count: impl FnOnce(&mut Family)) {
+        if let Some(known) = &mut self.0[usize::from(family)] {
+            count(&mut known.counts[0]);
+        }
+    }
+
+    pub(super) fn count_reads(&mut self, family: u8, are_hits: bool, reads: u64) {
+        self.count(family, |counts| *if are_hits { &mut counts.hits } else { &mut counts.misses } += reads);
+    }
+
+    pub(super) fn count_cause(&mut self, family: u8, cause: Cause, misses: u64) {
+        self.count(family, |counts| counts.causes[cause as usize] += misses);
+    }
+
+    pub(super) fn count_stampede(&mut self, family: u8) {
+        self.count(family, |counts| counts.stampedes += 1);
+    }
+
+    /// Forgets the older period, and the families that have neither counts nor one of the indexes `in_use`.
+    pub(super) fn begin_period(&mut self, in_use: impl Iterator<Item = u8>) {
+        let mut is_used = [false; FAMILIES_MAX];
+        in_use.chain([OTHERS]).for_each(|family| is_used[usize::from(family)] = true);
+        for (place, is_used) in self.0.iter_mut().zip(is_used) {
+            place.take_if(|known| {
+                known.counts[1] = std::mem::take(&mut known.counts[0]);
+                !is_used && known.counts[1] == Family::default()
+            });
+        }
+    }
+
+    /// The families that have keys or counts. Each sampled key stands for `weight` keys.
+    pub(super) fn report(&self, keys: impl Iterator<Item = Sampled>, weight: f64) -> Vec<Family> {
+        let mut families = vec![Family::default(); self.0.len()];
+        for key in keys {
+            let family = &mut families[usize::from(key.family)];
+            family.keys += 1;
+            family.bytes += u64::from(key.bytes);
+            family.keys_without_ttl += u64::from(!key.has_ttl);
+            family.keys_never_read += u64::from(!key.was_read);
+        }
+        let complete = |(index, known): (u8, &Known)| {
+            let mut family = std::mem::take(&mut families[usize::from(index)]);
+            for count in
+                [&mut family.keys, &mut family.bytes, &mut family.keys_without_ttl, &mut family.keys_never_read]
+            {
+                *count = (*count as f64 * weight).round() as u64;
+            }
+            known.counts.iter().for_each(|counts| family.add(counts));
+            (family != Family::default()).then(|| Family { prefix: known.prefix.to_string(), ..family })
+        };
+        self.known().filter_map(complete).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_and_last_words_are_folded() {
+        for (key, prefix) in [
+            ("user:7:name", "user:"),
+            ("user:bob", "user:"),
+            ("shop:v2:cart:9f3a77", "shop:v2:cart:"),
+            (":1:views.decorators.cache.5d41402a.en", ":1:views.decorators.cache."),
+            ("views/products/5-20261224", "views/products/"),
+            ("session:550e8400-e29b-41d4:data", "session:"),
+            ("user_17", "user_"),
+            ("app:item123", "app:item"),
+            ("deadbeef01", ""),
+            ("sess:xkQz7Pa", "sess:"),
+            ("12345:name", ""),
+            ("greeting", ""),
+            ("größe:1", "größe:"),
+            ("a\n:b", ""),
+        ] {
+            assert_eq!(prefix_of(key.as_bytes()), prefix, "{key}");
+        }
+        assert_eq!(prefix_of(b"bin:\xff\x00:x"), "bin:");
+    }
+
+    #[test]
+    fn siblings_are_merged_when_the_table_is_full() {
+        let (mut families, mut rng) = (Families::default(), fastrand::Rng::with_seed(1));
+        let mut read = |key: String| {
+            let family = families.index_of(key.as_bytes(), |_, _| {});
+            families.count_reads(family, true, 1);
+        };
+        let mut name = || String::from_iter((0..8).map(|_| rng.lowercase()));
+        read("app:page:1".to_owned());
+        (0..500).for_each(|_| read(format!("app:user:{}:name", name())));
+        (0..500).for_each(|_| read(format!("{}:name", name())));
+        let report = families.report(std::iter::empty(), 1.0);
+        let hits = |prefix: &str| report.iter().find(|family| family.prefix == prefix).map(|family| family.hits);
+        assert_eq!((hits("app:page:"), hits("app:user:"), report.len()), (Some(1), Some(500), FAMILIES_MAX));
+        assert_eq!(report.iter().map(|family| family.hits).sum::<u64>(), 1001);
+    }
+}

@@ -1,0 +1,79 @@
+//! The keys that are read most, by Space-Saving (Metwally et al., ICDT 2005) over a sample of the reads.
+
+use serde::{Deserialize, Serialize};
+
+use super::miniatures::Id;
+
+/// A key with more than this part of the sampled reads is always found.
+const COUNTERS: usize = 48;
+/// Longer keys are not counted.
+const KEY_LEN_MAX: usize = 200;
+const WINDOW_MS: u64 = 5000;
+/// Fewer samples are chance.
+const SAMPLES_MIN: u32 = 4;
+const REPORTED_MAX: usize = 10;
+
+/// A key that is read often.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotKey {
+    /// Its database.
+    pub db: usize,
+    /// Its name.
+    pub name: Vec<u8>,
+    /// An estimate.
+    pub reads_per_s: u64,
+}
+
+#[derive(Debug)]
+struct Counter {
+    id: Id,
+    name: Box<[u8]>,
+    /// The reads of the keys that had this counter before.
+    inherited: u64,
+    reads: u64,
+    samples: u32,
+}
+
+/// The counters of the present window, and the result of the one before.
+#[derive(Debug, Default)]
+pub(super) struct HotKeys {
+    counters: Vec<Counter>,
+    began_ms: u64,
+    latest: Vec<HotKey>,
+}
+
+impl HotKeys {
+    pub(super) fn count(&mut self, id: Id, key: &[u8], reads: u64) {
+        if let Some(counter) = self.counters.iter_mut().find(|counter| counter.id == id) {
+            (counter.reads, counter.samples) = (counter.reads + reads, counter.samples + 1);
+        } else if key.len() <= KEY_LEN_MAX {
+            let new = |inherited| Counter { id, name: key.into(), inherited, reads, samples: 1 };
+            if self.counters.len() < COUNTERS {
+                self.counters.push(new(0));
+            } else if let Some(least) = self.counters.iter_mut().min_by_key(|counter| counter.inherited + counter.reads)
+            {
+                *least = new(least.inherited + least.reads);
+            }
+        }
+    }
+
+    /// Ends the window if its time is over.
+    pub(super) fn advance(&mut self, now_ms: u64) {
+        let elapsed_ms = now_ms.abs_diff(self.began_ms);
+        if elapsed_ms < WINDOW_MS {
+            return;
+        }
+        self.counters.retain(|counter| counter.samples >= SAMPLES_MIN);
+        self.counters.sort_by_key(|counter| std::cmp::Reverse(counter.reads));
+        let hot = self.counters.drain(..).take(REPORTED_MAX).map(|Counter { id, name, reads, .. }| HotKey {
+            db: id.db(),
+            name: name.into(),
+            reads_per_s: (reads * 1000).div_ceil(elapsed_ms),
+        });
+        (self.latest, self.began_ms) = (hot.collect(), now_ms);
+    }
+
+    pub(super) fn report(&self) -> Vec<HotKey> {
+        self.latest.clone()
+    }
+}

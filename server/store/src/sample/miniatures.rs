@@ -1,0 +1,527 @@
+//! Small models of the cache at several sizes, which get the requests of the sampled keys (Waldspurger et al., *Cache
+//! modeling and optimization using miniature simulations*, ATC 2017). They evict as [`crate::evict`] does, and hold no
+//! values.
+//!
+//! They assume that a client loads and stores a key after a miss:
+//! - If only a miniature misses, it stores the key at once, with its last size and TTL.
+//! - If the real cache misses, the writes that follow reach only the miniatures that have missed, too.
+//!
+//! Their room is a multiple of the bytes that the real cache holds *of the sampled keys*. That covers replicas, compression
+//! and the allocator's gaps, and most of the sample's own error.
+
+use std::collections::VecDeque;
+
+use hashbrown::HashTable;
+
+use super::families::Cause;
+use crate::{
+    DATABASES,
+    bucket::META_FREQUENCY,
+    evict::{FREQUENCY_GHOST_HIT, GHOST_RATIO, SMALL_PERCENT, SMALL_PERCENT_MAX},
+};
+
+/// The number of miniatures.
+pub const SIZES: usize = 8;
+/// The index of the miniature that never evicts.
+pub const UNLIMITED: usize = SIZES - 1;
+
+/// One bit for each miniature.
+type Sizes = u8;
+const ALL: Sizes = Sizes::MAX;
+const LIMITED: Sizes = ALL & !(1 << UNLIMITED);
+
+/// The keys of the real cache may take this part of the records. The others are for the larger miniatures, and for
+/// keys that only the unlimited one remembers.
+const STORED_SHARE: usize = 5;
+/// A new key looks at no more records for one that it can replace.
+const SEARCH_LEN_MAX: usize = 256;
+/// Times wrap, so longer TTLs are cut to this: 12 days.
+const TTL_MS_MAX: u64 = 1 << 30;
+
+/// How the miniatures evict. Redis's policies are approximated: LFU by S3-FIFO, and LRU by a clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// Whether new keys are evicted first.
+    pub has_small_queue: bool,
+    /// For how many rounds accesses can save a key: 0 to 3.
+    pub frequency_max: u8,
+    /// Whether keys without a TTL are never evicted.
+    pub is_volatile_only: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self { has_small_queue: true, frequency_max: META_FREQUENCY, is_volatile_only: false }
+    }
+}
+
+/// A key's hash, with its database in the lowest bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Id(u64);
+
+impl Id {
+    pub(super) const fn new(hash: u64, db: usize) -> Self {
+        Self(hash - hash % DATABASES as u64 + db as u64)
+    }
+
+    pub(super) const fn hash(self) -> u64 {
+        self.0
+    }
+
+    pub(super) const fn db(self) -> usize {
+        self.0 as usize % DATABASES
+    }
+
+    /// The highest bits of all sampled hashes are zero.
+    const fn mixed(self) -> u64 {
+        self.0.rotate_right(DATABASES.ilog2()).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    }
+}
+
+/// A key as the real cache has it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stored {
+    pub(super) bytes: u32,
+    pub(super) deadline_ms: Option<u64>,
+}
+
+/// What a family needs to know of a stored key.
+pub(super) struct Sampled {
+    pub(super) family: u8,
+    pub(super) bytes: u32,
+    pub(super) has_ttl: bool,
+    pub(super) was_read: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Record {
+    id: Id,
+    bytes: u32,
+    /// 0: none.
+    ttl_ms: u32,
+    /// The deadline in the real cache.
+    deadline_ms: u32,
+    /// For each miniature: the key's deadline if it is there, and its place in the ghost if it is a ghost.
+    times: [u32; SIZES],
+    frequencies: [u8; SIZES],
+    /// The miniatures that have the key, those that have it in main, and those that remember it.
+    present: Sizes,
+    promoted: Sizes,
+    ghosts: Sizes,
+    /// The queues that have this record's index. A key that leaves stays in them until its turn.
+    in_small: Sizes,
+    in_main: Sizes,
+    /// The miniatures that the next write reaches.
+    loading: Sizes,
+    family: u8,
+    /// Why the unlimited miniature lacks the key.
+    cause: Cause,
+    /// Whether the real cache has the key.
+    is_stored: bool,
+    was_read: bool,
+    /// Whether the key was used since the search for a free record last came by.
+    is_recent: bool,
+    /// The censuses that have ended since the key was last seen.
+    censuses: u8,
+}
+
+#[derive(Debug)]
+struct Miniature {
+    room_bytes: u64,
+    used_bytes: u64,
+    len: usize,
+    /// Indexes of records. Bound: each has a record at most once.
+    small: VecDeque<u16>,
+    main: VecDeque<u16>,
+    /// Counts the keys that have entered the ghost.
+    ghost_end: u32,
+}
+
+/// All miniatures, with one record for each sampled key.
+#[derive(Debug)]
+pub(super) struct Miniatures {
+    records: Vec<Record>,
+    index: HashTable<u16>,
+    /// The records that no key has.
+    free: Vec<u16>,
+    len_max: usize,
+    /// The next record to replace.
+    hand: usize,
+    sizes: [Miniature; SIZES],
+    policy: Policy,
+    /// The sampled keys in the real cache.
+    stored_len: usize,
+    stored_bytes: u64,
+    rng: fastrand::Rng,
+}
+
+/// The indexes of the miniatures in a set.
+pub(super) fn each(mut sizes: Sizes) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let size = (sizes != 0).then(|| sizes.trailing_zeros() as usize % SIZES)?;
+        sizes &= sizes - 1;
+        Some(size)
+    })
+}
+
+impl Default for Miniatures {
+    fn default() -> Self {
+        let (small, main) = (VecDeque::new, VecDeque::new);
+        let empty =
+            |_| Miniature { room_bytes: u64::MAX, used_bytes: 0, len: 0, small: small(), main: main(), ghost_end: 0 };
+        Self {
+            records: Vec::new(),
+            index: HashTable::new(),
+            free: Vec::new(),
+            len_max: super::KEYS_MIN as usize,
+            hand: 0,
+            sizes: std::array::from_fn(empty),
+            policy: Policy::default(),
+            stored_len: 0,
+            stored_bytes: 0,
+            rng: fastrand::Rng::with_seed(0),
+        }
+    }
+}
+
+/// The records.
+impl Miniatures {
+    /// With a lower limit than there are records, everything begins anew.
+    pub(super) fn set_len_max(&mut self, len_max: usize) {
+        if len_max < self.records.len() {
+            *self = Self::default();
+        }
+        self.len_max = len_max;
+    }
+
+    /// Whether the sample has to shrink.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.stored_len * STORED_SHARE > self.len_max
+    }
+
+    /// Whether there is room for a sample of twice the size.
+    pub(super) fn is_sparse(&self) -> bool {
+        self.stored_len * STORED_SHARE * 3 < self.len_max
+    }
+
+    pub(super) fn stored_len(&self) -> usize {
+        self.stored_len
+    }
+
+    pub(super) fn stored(&self) -> impl Iterator<Item = Sampled> {
+        self.records.iter().filter(|record| record.is_stored).map(
+            |&Record { family, bytes, ttl_ms, was_read, .. }| Sampled { family, bytes, has_ttl: ttl_ms != 0, was_read },
+        )
+    }
+
+    pub(super) fn families(&self) -> impl Iterator<Item = u8> {
+        self.records.iter().map(|record| record.family)
+    }
+
+    pub(super) fn merge_families(&mut self, merged: &[u8], into: u8) {
+        self.records
+            .iter_mut()
+            .filter(|record| merged.contains(&record.family))
+            .for_each(|record| record.family = into);
+    }
+
+    #[inline]
+    pub(super) fn find(&self, id: Id) -> Option<usize> {
+        self.index.find(id.mixed(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
+    }
+
+    /// Makes a record for a key that no cache has. `None`: all records are needed.
+    pub(super) fn add(&mut self, id: Id, family: u8) -> Option<usize> {
+        if self.free.is_empty() && self.records.len() < self.len_max {
+            if self.records.len() == self.records.capacity() {
+                self.records
+                    .reserve_exact(self.records.len().max(SEARCH_LEN_MAX).min(self.len_max - self.records.len()));
+            }
+            self.free.push(self.records.len() as u16);
+            self.records.push(Record::default());
+        } else if self.free.is_empty() {
+            let oldest = (0..SEARCH_LEN_MAX).find_map(|_| {
+                self.hand = (self.hand + 1) % self.records.len();
+                let record = &mut self.records[self.hand];
+                let is_needed =
+                    std::mem::take(&mut record.is_recent) || record.is_stored || record.present & LIMITED != 0;
+                (!is_needed).then_some(self.hand)
+            });
+            self.forget(oldest?);
+        }
+        let at = self.free.pop()?;
+        let record = &mut self.records[usize::from(at)];
+        (record.id, record.family, record.loading, record.is_recent) = (id, family, ALL, true);
+        self.index.insert_unique(id.mixed(), at, |at| self.records[usize::from(*at)].id.mixed());
+        Some(at.into())
+    }
+
+    fn forget(&mut self, at: usize) {
+        self.delete(at);
+        let Record { id, in_small, in_main, .. } = self.records[at];
+        if let Ok(entry) = self.index.find_entry(id.mixed(), |known| usize::from(*known) == at) {
+            entry.remove();
+            self.free.push(at as u16);
+        }
+        self.records[at] = Record { in_small, in_main, ..Record::default() };
+    }
+
+    /// Follows a change of the sample's size by a factor. Only the keys for which `stays` holds are kept.
+    pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(Id) -> bool) {
+        for at in 0..self.records.len() {
+            if !stays(self.records[at].id) {
+                self.forget(at);
+            }
+        }
+        for miniature in self.sizes.iter_mut().filter(|miniature| miniature.room_bytes != u64::MAX) {
+            miniature.room_bytes = (miniature.room_bytes as f64 * factor) as u64;
+        }
+    }
+
+    /// Sets the policy, and each miniature's room relative to the real cache's content.
+    pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIZES]) {
+        self.policy = policy;
+        for size in each(LIMITED) {
+            let is_known = self.stored_bytes > 0 && rooms[size].is_finite();
+            self.sizes[size].room_bytes =
+                if is_known { (self.stored_bytes as f64 * rooms[size]) as u64 } else { u64::MAX };
+            self.make_room(size, 0);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn memory_usage(&self) -> usize {
+        let queued: usize =
+            self.sizes.iter().map(|miniature| miniature.small.capacity() + miniature.main.capacity()).sum();
+        self.records.capacity() * size_of::<Record>()
+            + self.index.allocation_size()
+            + 2 * (queued + self.free.capacity())
+    }
+}
+
+/// The events of the real cache.
+impl Miniatures {
+    /// A client has read the key. `found` returns it, if the real cache has it. Returns the miniatures that have not.
+    #[inline]
+    pub(super) fn read(
+        &mut self,
+        at: usize,
+        found: Option<impl FnOnce() -> Stored>,
+        touch: bool,
+        now_ms: u64,
+    ) -> Sizes {
+        let is_hit = found.is_some();
+        match found {
+            Some(found) => self.confirm(at, found, now_ms),
+            None => self.lose(at),
+        }
+        self.expire(at, now_ms);
+        if touch {
+            self.touch(at, ALL);
+        }
+        let record = &mut self.records[at];
+        let missed = !record.present;
+        (record.was_read, record.is_recent, record.loading) = (record.was_read || is_hit, true, missed);
+        if is_hit {
+            record.loading = ALL;
+            let deadline_ms = (now_ms as u32).wrapping_add(record.ttl_ms);
+            each(missed).for_each(|size| self.admit(at, size, deadline_ms));
+        }
+        missed
+    }
+
+    /// The family of a key that the real cache has just missed, and the reason.
+    pub(super) fn cause(&self, at: usize) -> (u8, Cause) {
+        let record = &self.records[at];
+        (record.family, if record.present & 1 << UNLIMITED != 0 { Cause::Evicted } else { record.cause })
+    }
+
+    /// The real cache has the key. If that is news, all miniatures get it.
+    #[inline]
+    pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> Stored, now_ms: u64) {
+        self.records[at].censuses = 0;
+        if !self.records[at].is_stored {
+            self.write(at, found(), false, now_ms);
+        }
+    }
+
+    /// A client has written the key. `touch`: that counts as an access.
+    pub(super) fn write(&mut self, at: usize, Stored { bytes, deadline_ms }: Stored, touch: bool, now_ms: u64) {
+        self.expire(at, now_ms);
+        let ttl_ms =
+            deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
+        let (ends_ms, deadline_ms) = ((now_ms as u32).wrapping_add(ttl_ms), deadline_ms.unwrap_or(0) as u32);
+        let record = &mut self.records[at];
+        let was_stored = std::mem::replace(&mut record.is_stored, true);
+        let (old_bytes, reached) = (std::mem::replace(&mut record.bytes, bytes), record.loading);
+        self.stored_len += usize::from(!was_stored);
+        self.stored_bytes = self.stored_bytes + u64::from(bytes) - if was_stored { old_bytes.into() } else { 0 };
+        if !was_stored || record.deadline_ms != deadline_ms {
+            (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
+            each(reached & record.present).for_each(|size| record.times[size] = ends_ms);
+        }
+        (record.is_recent, record.censuses) = (true, 0);
+        let (present, unqueued) = (record.present, record.promoted & !record.in_main);
+        self.touch(at, if touch { reached } else { 0 });
+        each(unqueued & LIMITED).for_each(|size| self.promote(at, size));
+        for size in each(if bytes == old_bytes { 0 } else { present }) {
+            self.sizes[size].used_bytes = self.sizes[size].used_bytes + u64::from(bytes) - u64::from(old_bytes);
+            self.make_room(size, 0);
+        }
+        each(reached & !present).for_each(|size| self.admit(at, size, ends_ms));
+    }
+
+    /// The real cache has evicted the key, or its TTL there has ended.
+    pub(super) fn lose(&mut self, at: usize) {
+        let record = &mut self.records[at];
+        record.loading = ALL;
+        if std::mem::take(&mut record.is_stored) {
+            self.stored_len -= 1;
+            self.stored_bytes -= u64::from(record.bytes);
+        }
+    }
+
+    /// A client has deleted the key.
+    pub(super) fn delete(&mut self, at: usize) {
+        self.lose(at);
+        self.remove(at, ALL, Cause::Deleted);
+    }
+
+    pub(super) fn delete_all(&mut self, is_deleted: impl Fn(Id) -> bool) {
+        for at in 0..self.records.len() {
+            if self.records[at].present != 0 && is_deleted(self.records[at].id) {
+                self.delete(at);
+            }
+        }
+    }
+
+    /// Forgets the keys that have left with their slots. One that only the last census lacks may have come just after it.
+    pub(super) fn end_census(&mut self) {
+        for at in 0..self.records.len() {
+            let record = &mut self.records[at];
+            record.censuses = record.censuses.saturating_add(1);
+            if record.is_stored && record.censuses > 2 {
+                self.forget(at);
+            }
+        }
+    }
+
+    pub(super) fn expire_all(&mut self, now_ms: u64) {
+        (0..self.records.len()).for_each(|at| self.expire(at, now_ms));
+    }
+
+    #[inline]
+    fn expire(&mut self, at: usize, now_ms: u64) {
+        let record = &self.records[at];
+        if record.ttl_ms != 0 && record.present != 0 {
+            let is_over = |size: usize| record.times[size].wrapping_sub(now_ms as u32).cast_signed() <= 0;
+            let over = (0..SIZES).fold(0, |over, size| over | Sizes::from(is_over(size)) << size);
+            if over & record.present != 0 {
+                self.remove(at, over, Cause::Expired);
+            }
+        }
+    }
+}
+
+/// Eviction.
+impl Miniatures {
+    #[inline]
+    fn touch(&mut self, at: usize, sizes: Sizes) {
+        for (size, frequency) in self.records[at].frequencies.iter_mut().enumerate() {
+            *frequency = (*frequency + (sizes >> size & 1)).min(self.policy.frequency_max);
+        }
+    }
+
+    fn remove(&mut self, at: usize, sizes: Sizes, cause: Cause) {
+        let record = &mut self.records[at];
+        for size in each(sizes & record.present) {
+            self.sizes[size].len -= 1;
+            self.sizes[size].used_bytes -= u64::from(record.bytes);
+        }
+        if sizes & record.present & 1 << UNLIMITED != 0 {
+            record.cause = cause;
+        }
+        (record.present, record.promoted) = (record.present & !sizes, record.promoted & !sizes);
+    }
+
+    fn admit(&mut self, at: usize, size: usize, deadline_ms: u32) {
+        self.make_room(size, self.records[at].bytes.into());
+        let (record, miniature, bit) = (&mut self.records[at], &mut self.sizes[size], 1 << size);
+        let age = miniature.ghost_end.wrapping_sub(std::mem::replace(&mut record.times[size], deadline_ms));
+        let is_remembered = record.ghosts & bit != 0 && f64::from(age) < miniature.len as f64 * GHOST_RATIO;
+        (record.present, record.ghosts) = (record.present | bit, record.ghosts & !bit);
+        record.frequencies[size] = if is_remembered { FREQUENCY_GHOST_HIT } else { 0 };
+        (miniature.len, miniature.used_bytes) = (miniature.len + 1, miniature.used_bytes + u64::from(record.bytes));
+        if size == UNLIMITED {
+            return;
+        }
+        if is_remembered || !self.policy.has_small_queue {
+            return self.promote(at, size);
+        }
+        if record.in_small & bit == 0 {
+            record.in_small |= bit;
+            miniature.small.push_back(at as u16);
+        }
+        if miniature.small.len() * 100 > miniature.len * SMALL_PERCENT_MAX + 100
+            && let Some(oldest) = self.pop_small(size)
+        {
+            self.promote(oldest, size);
+        }
+    }
+
+    fn is_evictable(&self, at: usize) -> bool {
+        !self.policy.is_volatile_only || self.records[at].ttl_ms != 0
+    }
+
+    /// Moves a key to main. There it has a random distance from the hand, as in the real table.
+    fn promote(&mut self, at: usize, size: usize) {
+        let is_evictable = self.is_evictable(at);
+        let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);
+        record.promoted |= bit;
+        if is_evictable && record.in_main & bit == 0 {
+            record.in_main |= bit;
+            main.insert(
+                if self.policy.has_small_queue { self.rng.usize(..=main.len()) } else { main.len() },
+                at as u16,
+            );
+        }
+    }
+
+    /// Takes the oldest index from the small queue. `None` if there is none, or if its key has left.
+    fn pop_small(&mut self, size: usize) -> Option<usize> {
+        let at = usize::from(self.sizes[size].small.pop_front()?);
+        let (record, bit) = (&mut self.records[at], 1 << size);
+        record.in_small &= !bit;
+        (record.present & !record.promoted & bit != 0).then_some(at)
+    }
+
+    /// Evicts keys until `bytes` more fit, or none is left to evict.
+    fn make_room(&mut self, size: usize, bytes: u64) {
+        let bit = 1 << size;
+        while self.sizes[size].used_bytes + bytes > self.sizes[size].room_bytes {
+            let miniature = &mut self.sizes[size];
+            let is_small_due = miniature.small.len() * 100 > miniature.len * SMALL_PERCENT;
+            if let Some(at) = miniature.main.pop_front_if(|_| !is_small_due).map(usize::from) {
+                let is_candidate = self.records[at].promoted & bit != 0 && self.is_evictable(at);
+                if is_candidate && self.records[at].frequencies[size] > 0 {
+                    self.records[at].frequencies[size] -= 1;
+                    self.sizes[size].main.push_back(at as u16);
+                    continue;
+                }
+                self.records[at].in_main &= !bit;
+                self.remove(at, if is_candidate { bit } else { 0 }, Cause::Evicted);
+            } else if miniature.small.is_empty() {
+                return;
+            } else if let Some(at) = self.pop_small(size) {
+                if std::mem::take(&mut self.records[at].frequencies[size]) > 0 || !self.is_evictable(at) {
+                    self.promote(at, size);
+                    continue;
+                }
+                self.remove(at, bit, Cause::Evicted);
+                let (record, miniature) = (&mut self.records[at], &mut self.sizes[size]);
+                miniature.ghost_end = miniature.ghost_end.wrapping_add(1);
+                (record.ghosts, record.times[size]) = (record.ghosts | bit, miniature.ghost_end);
+            }
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Samples of the keys and of the reads, from which a node tells what its cache brings, and what another size would.
+//!
+//! ```text
+//! keys whose hash is below a threshold ─► miniatures ─► misses at other sizes, and why keys miss ─┐
+//! every n-th read ──────────────────────► hot keys, hits and misses ──────────────────────────────┼─► for each family
+//! each shard's latest missing key ──────► stampedes ──────────────────────────────────────────────┘
+//! ```
+//! A sample by hash has all requests of its keys, which a model of eviction needs. But one hot key inside or outside of it
+//! would distort any count of hits. So those come from a sample of the reads.
+//!
+//! Both samples shrink when the traffic grows. A command never waits for them: while their lock is taken, it records
+//! nothing. [`Store::take_census`] repairs what that leaves out, and finds the keys that come and go with their slots.
+
+mod families;
+mod hot;
+mod miniatures;
+mod stampedes;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::stampedes::LatestMiss;
+use self::{
+    families::Families,
+    hot::HotKeys,
+    miniatures::{Id, Miniatures, Stored},
+};
+pub use self::{
+    families::{Cause, Family},
+    hot::HotKey,
+    miniatures::{Policy, SIZES, UNLIMITED},
+};
+use crate::{
+    SHARDS, Store,
+    entry::{EntryRef, Value},
+    key::Key,
+    keyspace::{ExpiryRole, Keyspace},
+    observer::EventClass,
+    string::StringRef,
+};
+
+/// The time between two calls of [`Sampler::tick`] while there is traffic.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// At most an eighth of the keys are in the sample.
+const THRESHOLD_MAX: u32 = 1 << 29;
+/// More requests for sampled keys in one tick halve the sample.
+const EVENTS_PER_TICK_MAX: u32 = 10_000;
+/// The sample grows no sooner than this after its last change, because the new keys lack a history.
+const GROWTH_PAUSE_MS: u64 = 60_000;
+/// After this many sampled reads in one tick, their share is halved. With a quarter of them it is doubled.
+const READS_PER_TICK: u32 = 16;
+
+/// The samples may use this part of `maxmemory` …
+const MEMORY_SHARE: u64 = 100;
+/// … of which families and hot keys take up to this much, and each sampled key this much.
+const FIXED_BYTES: u64 = 48 * 1024;
+const KEY_BYTES: u64 = 96;
+/// The number of sampled keys, those that are not stored any more included.
+const KEYS_MIN: u64 = 256;
+const KEYS_MAX: u64 = 16 * 1024;
+
+/// A census holds a shard for at most this many buckets, and waits this long for one.
+const BUCKETS_PER_LOCK: usize = 32;
+const LOCK_PATIENCE: Duration = Duration::from_millis(10);
+
+/// A node's samples.
+#[derive(Debug)]
+pub struct Sampler {
+    /// Keys whose hashes have a lower high half are sampled. So they are at the beginning of every table.
+    threshold: AtomicU32,
+    /// One less than the number of reads for which a sampled one stands, which is a power of two.
+    read_mask: AtomicU64,
+    /// Lock order: after a shard. No other lock is taken while it is held.
+    state: CachePadded<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    miniatures: Miniatures,
+    families: Families,
+    hot: HotKeys,
+    /// The misses of each miniature, scaled to all keys: in the present period, and in the one before.
+    misses: [[f64; SIZES]; 2],
+    /// Since the last tick: requests for sampled keys, and sampled reads.
+    events: u32,
+    reads: u32,
+    resized_ms: u64,
+}
+
+/// What the node tells its sampler at each tick.
+#[derive(Clone, Copy, Debug)]
+pub struct Conditions {
+    /// `maxmemory`. 0: no limit.
+    pub limit_bytes: u64,
+    /// The room of each miniature, relative to what the keys use now. It may be infinite.
+    pub rooms: [f64; SIZES],
+    /// How keys are evicted.
+    pub policy: Policy,
+    /// Unix time in ms.
+    pub now_ms: u64,
+}
+
+/// The result of the miniatures, scaled to all keys of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Simulated {
+    /// The misses at each size.
+    pub misses: [u64; SIZES],
+    /// The number of stored keys in the sample.
+    pub keys: u64,
+    /// The number of keys for which each of them stands.
+    pub weight: u64,
+}
+
+impl Default for Sampler {
+    fn default() -> Self {
+        Self { threshold: THRESHOLD_MAX.into(), read_mask: 0.into(), state: CachePadded::default() }
+    }
+}
+
+impl Sampler {
+    #[inline]
+    fn has(&self, hash: u64) -> bool {
+        ((hash >> 32) as u32) < self.threshold.load(Relaxed)
+    }
+
+    fn weight(&self) -> f64 {
+        f64::from(u32::MAX) / f64::from(self.threshold.load(Relaxed))
+    }
+
+    /// Adapts the samples to the node and its traffic. Returns whether there was any since the last call.
+    pub fn tick(&self, conditions: &Conditions) -> bool {
+        let state = &mut *self.state.lock();
+        let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
+        let keys_max = match conditions.limit_bytes {
+            0 => KEYS_MAX,
+            bytes => ((bytes / MEMORY_SHARE).saturating_sub(FIXED_BYTES) / KEY_BYTES).clamp(KEYS_MIN, KEYS_MAX),
+        };
+        state.miniatures.set_len_max(keys_max as usize);
+        let threshold = self.threshold.load(Relaxed);
+        if events > EVENTS_PER_TICK_MAX {
+            self.resize(state, threshold / 2, conditions.now_ms);
+        } else if events < EVENTS_PER_TICK_MAX / 4
+            && state.miniatures.is_sparse()
+            && threshold < THRESHOLD_MAX
+            && conditions.now_ms.abs_diff(state.resized_ms) > GROWTH_PAUSE_MS
+        {
+            self.resize(state, THRESHOLD_MAX.min(2 * threshold), conditions.now_ms);
+        }
+        if reads < READS_PER_TICK / 4 {
+            self.read_mask.store(self.read_mask.load(Relaxed) >> if reads == 0 { 3 } else { 1 }, Relaxed);
+        }
+        if events > 0 {
+            state.miniatures.expire_all(conditions.now_ms);
+        }
+        state.miniatures.configure(conditions.policy, &conditions.rooms);
+        state.hot.advance(conditions.now_ms);
+        events + reads > 0
+    }
+
+    fn resize(&self, state: &mut State, threshold: u32, now_ms: u64) {
+        let before = self.threshold.swap(threshold.max(1), Relaxed);
+        state.miniatures.scale(f64::from(threshold.max(1)) / f64::from(before), |id| self.has(id.hash()));
+        state.resized_ms = now_ms;
+    }
+
+    /// Begins a period. All counts are those of the present period and the one before.
+    pub fn begin_period(&self) {
+        let state = &mut *self.state.lock();
+        state.misses = [[0.0; SIZES], state.misses[0]];
+        state.families.begin_period(state.miniatures.families());
+    }
+
+    /// The result of the miniatures.
+    #[must_use]
+    pub fn simulated(&self) -> Simulated {
+        let state = self.state.lock();
+        Simulated {
+            misses: std::array::from_fn(|size| (state.misses[0][size] + state.misses[1][size]) as u64),
+            keys: state.miniatures.stored_len() as u64,
+            weight: self.weight().round() as u64,
+        }
+    }
+
+    /// The families of the node's own keys.
+    #[must_use]
+    pub fn families(&self) -> Vec<Family> {
+        let state = self.state.lock();
+        state.families.report(state.miniatures.stored(), self.weight())
+    }
+
+    /// The keys that were read most in the last seconds.
+    #[must_use]
+    pub fn hot_keys(&self) -> Vec<HotKey> {
+        self.state.lock().hot.report()
+    }
+
+    /// Records that a database, or all of them, were emptied.
+    pub(crate) fn note_flush(&self, db: Option<usize>) {
+        self.state.lock().miniatures.delete_all(|id| db.is_none_or(|db| db == id.db()));
+    }
+
+    /// The record of a sampled key. A new one is made if there is room.
+    fn record_of(&self, state: &mut State, id: Id, key: &[u8], now_ms: u64) -> Option<usize> {
+        if let Some(at) = state.miniatures.find(id) {
+            return Some(at);
+        }
+        while state.miniatures.is_crowded() && self.threshold.load(Relaxed) > 1 {
+            self.resize(state, self.threshold.load(Relaxed) / 4 * 3, now_ms);
+        }
+        let family = self.has(id.hash()).then(|| state.family_of(key))?;
+        state.miniatures.add(id, family)
+    }
+}
+
+impl State {
+    fn family_of(&mut self, key: &[u8]) -> u8 {
+        self.families.index_of(key, |merged, into| self.miniatures.merge_families(merged, into))
+    }
+}
+
+/// An entry's size and deadline. The size is that without compression, which the room of the miniatures covers.
+fn stored(entry: EntryRef<'_>) -> Stored {
+    /// An entry's part of its table.
+    const PLACE_BYTES: usize = 12;
+    /// Measuring a collection with more elements would take too long.
+    const MEASURED_LEN_MAX: usize = 4096;
+    const ELEMENT_BYTES: usize = 64;
+    let bytes = match entry.value() {
+        Value::String(StringRef::Compressed(string)) => entry.key().len() + string.len() + PLACE_BYTES,
+        Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ELEMENT_BYTES,
+        _ => entry.memory_usage(),
+    };
+    Stored { bytes: u32::try_from(bytes + PLACE_BYTES).unwrap_or(u32::MAX), deadline_ms: entry.deadline_ms() }
+}
+
+impl Keyspace<'_> {
+    /// Records a read. `count` counts the reads of this keyspace from a random number on.
+    #[inline]
+    pub(crate) fn sample_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, count: u64) {
+        let sampler = &self.store().sampler;
+        let is_drawn = count & sampler.read_mask.load(Relaxed) == 0;
+        if is_drawn || sampler.has(key.hash) {
+            self.record_read(key, found, touch, is_drawn);
+        }
+    }
+
+    /// As [`Keyspace::sample_read`], for a key that is missing.
+    pub(crate) fn sample_miss(&self, key: &Key<'_>, touch: bool, count: u64) {
+        let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now_ms());
+        // Such a reader waits for the first one's load, and is counted when it reads again.
+        if !(is_repeated && self.is_protected(key)) {
+            self.sample_read(key, None, touch, count);
+        }
+    }
+
+    fn is_protected(&self, key: &Key<'_>) -> bool {
+        self.options.rules.is_some_and(|rules| rules.protecting(key.bytes).is_some())
+    }
+
+    #[inline(never)]
+    fn record_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, is_drawn: bool) {
+        let (sampler, circumstances) = (&self.store().sampler, &self.circumstances);
+        let Some(mut state) = sampler.state.try_lock().filter(|_| circumstances.client_id != 0) else { return };
+        let (state, id) = (&mut *state, Id::new(key.hash, circumstances.db));
+        if is_drawn {
+            let weight = sampler.read_mask.load(Relaxed) + 1;
+            let family = state.family_of(key.bytes);
+            state.families.count_reads(family, found.is_some(), weight);
+            state.hot.count(id, key.bytes, weight);
+            state.reads += 1;
+            if state.reads.is_multiple_of(READS_PER_TICK) {
+                sampler.read_mask.store(2 * weight.min(1 << 30) - 1, Relaxed);
+            }
+        }
+        if !sampler.has(key.hash) || circumstances.role != ExpiryRole::Owner {
+            return;
+        }
+        state.events = state.events.saturating_add(1);
+        let Some(at) = sampler.record_of(state, id, key.bytes, circumstances.now_ms) else { return };
+        let missed = state.miniatures.read(at, found.map(|entry| move || stored(entry)), touch, circumstances.now_ms);
+        if missed != 0 {
+            let weight = sampler.weight();
+            miniatures::each(missed).for_each(|size| state.misses[0][size] += weight);
+        }
+        if found.is_none() {
+            let (family, cause) = state.miniatures.cause(at);
+            state.families.count_cause(family, cause, sampler.weight() as u64);
+        }
+    }
+
+    /// Records that a key was written, or has gone.
+    #[inline]
+    pub(crate) fn sample_change(&self, key: &Key<'_>, class: EventClass, event: &str) {
+        let latest_miss = self.store().latest_miss(key);
+        if latest_miss.is_of(key.hash) && event == "set" && latest_miss.note_load(self.now_ms()) {
+            self.record_stampede(key);
+        }
+        if self.store().sampler.has(key.hash) && self.circumstances.role == ExpiryRole::Owner {
+            self.record_change(key, class);
+        }
+    }
+
+    #[cold]
+    fn record_stampede(&self, key: &Key<'_>) {
+        if let Some(mut state) =
+            self.store().sampler.state.try_lock().filter(|_| self.circumstances.role == ExpiryRole::Owner)
+        {
+            let family = state.family_of(key.bytes);
+            state.families.count_stampede(family);
+        }
+    }
+
+    #[inline(never)]
+    fn record_change(&self, key: &Key<'_>, class: EventClass) {
+        let (sampler, now_ms) = (&self.store().sampler, self.now_ms());
+        let found = self.stored(key).map(stored);
+        let Some(mut state) = sampler.state.try_lock() else { return };
+        let (state, id) = (&mut *state, Id::new(key.hash, self.circumstances.db));
+        state.events = state.events.saturating_add(1);
+        if let Some(found) = found {
+            if let Some(at) = sampler.record_of(state, id, key.bytes, now_ms) {
+                state.miniatures.write(at, found, class != EventClass::GENERIC, now_ms);
+            }
+        } else if let Some(at) = state.miniatures.find(id) {
+            // The miniatures evict by themselves, and each has deadlines of its own.
+            match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.circumstances.client_id == 0 {
+                true => state.miniatures.lose(at),
+                false => state.miniatures.delete(at),
+            }
+        }
+    }
+}
+
+impl Store {
+    /// The samples.
+    #[must_use]
+    pub fn sampler(&self) -> &Sampler {
+        &self.sampler
+    }
+
+    #[inline]
+    fn latest_miss(&self, key: &Key<'_>) -> &LatestMiss {
+        &self.shards[key.shard()].latest_miss
+    }
+
+    /// Compares the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller must
+    /// hold none.
+    pub fn take_census(&self, now_ms: u64) {
+        for shard in 0..SHARDS {
+            let mut next = (0, 0);
+            loop {
+                let Some(locked) = self.lock_until(shard, Instant::now() + LOCK_PATIENCE) else { return };
+                match self.count_from(&locked, next, now_ms) {
+                    Some(rest) => next = rest,
+                    None => break,
+                }
+            }
+        }
+        self.sampler.state.lock().miniatures.end_census();
+    }
+
+    /// Visits some sampled keys of a shard, from a database and a position on. Returns where to go on.
+    fn count_from(
+        &self,
+        shard: &crate::shard::Shard,
+        (from, mut position): (usize, u32),
+        now_ms: u64,
+    ) -> Option<(usize, u32)> {
+        let (sampler, owned) = (&self.sampler, shard.owned_slots());
+        let has_keys = |db: &usize| shard.db(*db).is_some_and(|content| content.len_of(owned) > 0);
+        let db = (from..shard.db_count()).find(has_keys)?;
+        if db != from {
+            position = 0;
+        }
+        let content = shard.db(db)?;
+        for _ in 0..BUCKETS_PER_LOCK {
+            let next = content.table.scan(position, |entry| {
+                let hash = content.table.hash(entry.key());
+                if sampler.has(hash) && owned.has_key(content.database, entry.key()) {
+                    let (found, state) = (stored(entry), &mut *sampler.state.lock());
+                    if let Some(at) = sampler.record_of(state, Id::new(hash, db), entry.key(), now_ms) {
+                        state.miniatures.confirm(at, || found, now_ms);
+                    }
+                }
+            });
+            match next.filter(|next| sampler.has(u64::from(*next) << 32)) {
+                Some(next) => position = next,
+                None => return Some((db + 1, 0)),
+            }
+        }
+        Some((db, position))
+    }
+}
