@@ -9,6 +9,10 @@ const SMALL_GAIN_MIN: f64 = 0.002;
 const RELIEF_MIN: f64 = 0.2;
 /// A smaller cache is advised only after this time. Before, this one may still be filling.
 const SETTLED_S: u64 = 15 * 60;
+/// With this share of first reads among its misses, a young cache is said to be warming up.
+const YOUNG_SHARE_MIN: f64 = 0.3;
+/// Fewer stampedes are mentioned, but are no warning.
+const STAMPEDES_MIN: u64 = 3;
 /// A family is named if it has this share of the misses, or of the memory.
 const SHARE_MIN: f64 = 0.15;
 /// The largest number of families whose stampedes are named.
@@ -98,6 +102,11 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
     } else if all.is_empty() {
         all.push(sentence(Level::Ok, why_not_more(advice, now), None));
     }
+    if advice.window_s < SETTLED_S && advice.causes.never_stored > YOUNG_SHARE_MIN {
+        let share = advice.causes.never_stored * 100.0;
+        let text = format!("{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise.");
+        all.push(sentence(Level::Ok, text, None));
+    }
     let harmless = |size| advice.at(size).filter(|other| advice.window_s >= SETTLED_S && !is_gain(other, now));
     if let Some(other) = harmless(Size::Half).filter(|_| advice.is_limited) {
         let text =
@@ -143,7 +152,8 @@ fn on_stampedes(family: &Family) -> Sentence {
         named(family)
     );
     let prefix = family.name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
-    sentence(Level::Warn, text, prefix.map(|prefix| format!("SHIELD SET {}", quoted(prefix))))
+    let level = if family.stampedes < STAMPEDES_MIN { Level::Ok } else { Level::Warn };
+    sentence(level, text, prefix.map(|prefix| format!("SHIELD SET {}", quoted(prefix))))
 }
 
 fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {

@@ -36,8 +36,10 @@ use crate::{
 const ROUND: Duration = Duration::from_millis(1500);
 /// … and are awaited for this long.
 const PATIENCE: Duration = Duration::from_millis(700);
-/// Counts cover the present period and the one before.
-const PERIOD: Duration = Duration::from_mins(30);
+/// Counts cover the present period and the one before. The first periods are short, so that the misses of a cold start
+/// soon stop counting.
+const PERIOD_MIN: Duration = Duration::from_mins(5);
+const PERIOD_MAX: Duration = Duration::from_mins(30);
 /// The messages that may wait for the admin thread. Further ones are dropped.
 const INBOX_LEN_MAX: usize = 1024;
 /// The largest number of a member's slow commands that are shown.
@@ -55,8 +57,8 @@ pub(crate) struct Survey {
     round: Mutex<Option<(Instant, HashMap<Identity, Arc<Details>>)>>,
     /// Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
-    /// The beginnings of the present period, and of the one before.
-    periods: Mutex<Option<[Mark; 2]>>,
+    /// The beginnings of the present period, of the one before, and of the first.
+    periods: Mutex<Option<[Mark; 3]>>,
     /// This node's latest pulse.
     pub(crate) pulse: Mutex<Pulse>,
 }
@@ -127,17 +129,17 @@ impl Node {
         let mark = self.mark();
         let mut periods = self.survey.periods.lock();
         (0..2).for_each(|_| self.store.sampler().begin_period());
-        *periods = Some([mark; 2]);
+        *periods = Some([mark; 3]);
     }
 
     /// This node's counts behind the advice. Begins a new period if one is due.
     pub(crate) fn observe(&self) -> Observed {
         let (now, settings) = (self.mark(), self.settings.load());
         let mut periods = self.survey.periods.lock();
-        let periods = periods.get_or_insert([now; 2]);
-        if periods[0].0.elapsed() > PERIOD {
+        let periods = periods.get_or_insert([now; 3]);
+        if periods[0].0.elapsed() > (periods[0].0 - periods[2].0).clamp(PERIOD_MIN, PERIOD_MAX) {
             self.store.sampler().begin_period();
-            *periods = [now, periods[0]];
+            *periods = [now, periods[0], periods[2]];
         }
         let Mark(began, before) = periods[1];
         let [hits, misses, evicted] = std::array::from_fn(|at| now.1[at].saturating_sub(before[at]));

@@ -37,6 +37,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
     let mut observer =
         Observer { size: None, counters: Counters::of(&node), looked: Instant::now(), history: Arc::default() };
     observer.tick(&node);
+    observer.look(&node, clock::unix_ms());
     let mut inbox = node.survey.open_inbox();
     let run = async move {
         let mut ports = JoinSet::new();

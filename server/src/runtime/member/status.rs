@@ -49,6 +49,7 @@ pub(super) struct Statuses {
 struct Begun {
     at: Instant,
     slots: u32,
+    placement: u64,
 }
 
 /// The result of a walk over all slots.
@@ -211,8 +212,11 @@ impl Statuses {
             }
             return Rebalancing::default();
         }
-        let begun = self.rebalancing.get_or_insert(Begun { at: Instant::now(), slots: slots_left });
-        begun.slots = begun.slots.max(slots_left);
+        let placement = self.shows.2;
+        let begun = self.rebalancing.get_or_insert(Begun { at: Instant::now(), slots: slots_left, placement });
+        // While an outdated placement is replaced, all slots count as left.
+        let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
+        begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
         // Slots are assumed to have about the same size.
         let slot_bytes = node.memory.used_bytes() / (held.max(1) as u64);

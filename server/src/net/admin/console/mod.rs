@@ -25,7 +25,7 @@ use crate::{
     advice::{Advice, Level},
     cluster::{
         problems::{self, Problem},
-        status::{ClusterStatus, MemberState},
+        status::{ClusterStatus, MemberState, MemberStatus},
         survey::RuleCounts,
     },
     node::{
@@ -113,6 +113,12 @@ fn as_sentence(clause: &str) -> String {
     capital.unwrap_or_else(|| format!("{clause}."))
 }
 
+/// Whether all that may be going on is a join or a leave.
+fn is_planned(status: &ClusterStatus) -> bool {
+    let is_well = |member: &MemberStatus| !matches!(member.state, MemberState::Suspect | MemberState::Dead);
+    status.has_majority && !status.is_searching() && status.members.iter().all(is_well)
+}
+
 fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
     let dead = status.members.iter().filter(|member| member.state == MemberState::Dead).count();
     let live = status.members.iter().filter(|member| !member.state.is_gone()).count();
@@ -135,6 +141,7 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
                 format!("{dead} of {} nodes {} down; {rest}.", dead + live, if dead == 1 { "is" } else { "are" }),
             )
         }
+        Some(_) if is_planned(status) && problems == 0 => (Level::Ok, "All keys are served while slots move to their places.".to_owned()),
         Some(trouble) => (Level::Warn, format!("All keys are served, but {trouble}.")),
         None if problems == 1 => (Level::Warn, format!("{well}, but there is a problem.")),
         None if problems > 1 => (Level::Warn, format!("{well}, but there are {problems} problems.")),
@@ -146,6 +153,9 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
 fn problems_of(status: &ClusterStatus, gathered: &Gathered) -> Vec<Value> {
     let mut found =
         BTreeMap::<Problem, Vec<&str>>::from_iter(problems::of_cluster(status).into_iter().map(|it| (it, Vec::new())));
+    // The sentence of health says that, and it needs no remedy.
+    let passing = status.trouble().filter(|_| is_planned(status));
+    found.retain(|problem, _| Some(&problem.what) != passing.as_ref());
     for member in &gathered.members {
         member.problems.iter().for_each(|problem| found.entry(problem.clone()).or_default().push(&member.name));
     }
@@ -158,7 +168,9 @@ fn problems_of(status: &ClusterStatus, gathered: &Gathered) -> Vec<Value> {
 async fn overview(State(console): State<Arc<Console>>, visitor: Visitor) -> Json<Value> {
     let (node, history) = (&console.node, &console.history);
     let gathered = gather(node).await;
-    let status = node.cluster_status_with(node.count_keys().owned);
+    let mut status = node.cluster_status_with(node.count_keys().owned);
+    // A cache that evicts is meant to be full. The advice says whether it is too small.
+    status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health(&status, problems.len());
     let members = status.members.iter().zip(0..).map(|(member, place)| {
