@@ -32,6 +32,8 @@ pub struct NodeProcess {
     addr: SocketAddr,
     /// Contains the files that the node needs after a restart, and its log.
     dir: TempDir,
+    /// The program of its next start.
+    pub program: PathBuf,
 }
 
 /// The `rondache` binary: that in `TEST_NODE_BINARY`, or the one next to this program.
@@ -108,7 +110,7 @@ impl NodeProcess {
     #[must_use]
     pub fn start_with(command: Command, addr: SocketAddr, arguments: &[String]) -> Self {
         let dir = TempDir::with_prefix("rondache-").expect("the temporary directory is writable");
-        Self { child: spawn(command, addr, arguments, dir.path()), addr, dir }
+        Self { child: spawn(command, addr, arguments, dir.path()), addr, dir, program: binary() }
     }
 
     /// Starts a stopped node again, with the same address and directory. Returns before the node is ready.
@@ -124,7 +126,7 @@ impl NodeProcess {
     /// # Panics
     /// If the process cannot be started.
     pub fn start_again_at(&mut self, addr: SocketAddr, arguments: &[String]) {
-        (self.child, self.addr) = (spawn(Command::new(binary()), addr, arguments, self.dir.path()), addr);
+        (self.child, self.addr) = (spawn(Command::new(&self.program), addr, arguments, self.dir.path()), addr);
     }
 
     /// The file in which the node saves its cluster.

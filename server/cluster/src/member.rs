@@ -75,8 +75,10 @@ pub struct MemberInfo {
     pub zone: String,
     /// Whether it is leaving: it hands off its slots and gets no new ones.
     pub is_leaving: bool,
-    /// The oldest and the newest version of the bus protocol that it supports.
+    /// The oldest and the newest cluster version that it speaks.
     pub protocol: (u16, u16),
+    /// Its program's release, such as 0.1.0.
+    pub release: [u16; 3],
 }
 
 /// A member's memory.

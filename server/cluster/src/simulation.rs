@@ -41,6 +41,7 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
         zone: "zone-a".to_owned(),
         is_leaving: false,
         protocol: (1, 1),
+        release: [0; 3],
     }
 }
 

@@ -118,6 +118,7 @@ pub fn member(id: u128) -> MemberInfo {
         zone: String::new(),
         is_leaving: false,
         protocol: (1, 1),
+        release: [0; 3],
     }
 }
 

@@ -104,7 +104,9 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
     }
     if advice.window_s < SETTLED_S && advice.causes.never_stored > YOUNG_SHARE_MIN {
         let share = advice.causes.never_stored * 100.0;
-        let text = format!("{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise.");
+        let text = format!(
+            "{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise."
+        );
         all.push(sentence(Level::Ok, text, None));
     }
     let harmless = |size| advice.at(size).filter(|other| advice.window_s >= SETTLED_S && !is_gain(other, now));

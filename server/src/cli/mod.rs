@@ -227,7 +227,7 @@ fn grammar() -> Command {
         Command::new("weight").about("Change a node's share against the other nodes'").args(target_args()).arg(weight);
     let secret = Command::new("secret").about("Print a new secret for --cluster-secret");
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
-    let completions = Command::new("completions").about("Print the completions for a shell").arg(shell);
+    let completions = Command::new("completions").about("Print the completions for a shell").arg(shell).hide(true);
     let manual = Command::new("manual").about("Print the man page").hide(true);
     let all = Arg::new("cluster").long("cluster").action(ArgAction::SetTrue).required(true);
     let stop = Command::new("stop")

@@ -32,6 +32,16 @@ pub fn status(status: &ClusterStatus) -> String {
         0.0 => writeln!(text, "hit ratio: no reads yet"),
         all => writeln!(text, "hit ratio: {:.1} % of {all} reads since the nodes started", hits / all * 100.0),
     };
+    let (version, highest) =
+        (status.cluster_version, status.known_members().map(|(_, member)| member.cluster_version_max));
+    let _ = match highest.min().filter(|common| *common > version) {
+        _ if version == 0 => Ok(()),
+        Some(common) => writeln!(
+            text,
+            "cluster version: {version}; it rises to {common} after upgrade-delay, and then no node can go back"
+        ),
+        None => writeln!(text, "cluster version: {version}"),
+    };
     let unserved = u32::from(SLOTS) - status.slots_served();
     if unserved > 0 {
         let _ = writeln!(text, "{unserved} of {SLOTS} slots have no live owner");
@@ -78,8 +88,10 @@ fn headline(status: &ClusterStatus) -> String {
 }
 
 fn members(status: &ClusterStatus) -> String {
-    let heads =
-        ["", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG"];
+    let heads = [
+        "", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG",
+        "VERSION",
+    ];
     columns(heads, status.known_members().map(|(place, member)| row(member, place == status.myself)))
 }
 
@@ -102,7 +114,7 @@ pub(super) fn columns<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<
     text
 }
 
-fn row(member: &MemberStatus, is_me: bool) -> [String; 12] {
+fn row(member: &MemberStatus, is_me: bool) -> [String; 13] {
     let share = f64::from(member.slots_owned) / f64::from(SLOTS);
     let planned = if member.slots_planned == member.slots_owned {
         member.slots_owned.to_string()
@@ -126,6 +138,7 @@ fn row(member: &MemberStatus, is_me: bool) -> [String; 12] {
         member.keys.map_or_else(String::new, |keys| keys.to_string()),
         memory.unwrap_or_default(),
         member.lag_ms.map_or_else(String::new, |ms| format!("{ms} ms")),
+        member.release.clone(),
     ]
 }
 

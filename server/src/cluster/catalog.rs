@@ -48,6 +48,8 @@ pub enum Kind {
     Rule,
     /// A hash of the value that all members last had in their configuration for an item.
     Configured,
+    /// The cluster version: see [`super::version`].
+    Version,
     /// A library of functions.
     Library,
     /// A script from SCRIPT LOAD, by its digest.
@@ -112,6 +114,8 @@ pub(crate) struct Catalog {
     own: BTreeMap<Item, String>,
     configured: Configured,
     started_ms: u64,
+    /// The cluster versions that this program speaks.
+    versions: (u16, u16),
     /// Kept aside until the node knows the present catalog, because this one may be out of date.
     remembered: Option<Remembered>,
 }
@@ -157,6 +161,17 @@ fn marker_of((kind, name): &Item) -> Item {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
+/// The entry with a cluster version. The number is also its time, so the highest one wins, and all nodes make the same.
+pub(super) fn version_entry(number: u16) -> Change {
+    let version = Version { time: number.into(), node: NodeId(0) };
+    Change { item: (Kind::Version, String::new()), value: Some(number.to_string()), version }
+}
+
+/// The cluster version in some entries.
+pub(crate) fn version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u16> {
+    changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
+}
+
 fn default_user() -> Item {
     (Kind::User, DEFAULT_USER.to_owned())
 }
@@ -166,7 +181,16 @@ impl Catalog {
     #[must_use]
     pub(crate) fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
         let (own, configured) = (items_of(settings), configured_in(settings));
-        Self { node, clock: 0, entries: BTreeMap::new(), own, configured, started_ms, remembered: None }
+        Self {
+            node,
+            clock: 0,
+            entries: BTreeMap::new(),
+            own,
+            configured,
+            started_ms,
+            versions: settings.cluster.versions,
+            remembered: None,
+        }
     }
 
     /// Takes a configuration that was read again, as if the node had been started with it now. Returns the items that
@@ -225,10 +249,15 @@ impl Catalog {
     pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
         let Some(Remembered { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
-            is_founder.then(|| self.found());
-            return Vec::new();
+            if !is_founder {
+ return Vec::new();
+}
+            self.found();
+            return self.merge(vec![version_entry(self.versions.1)]);
         };
-        let mut items = self.merge(changes);
+        // A cluster that has never saved its catalog must not get the version of a program that came later.
+        let mut items = self.merge(vec![version_entry(super::version::FIRST)]);
+        items.extend(self.merge(changes));
         if self.is_known() {
             items.extend(edited.iter().flat_map(|item| self.configure(item, now_ms)).map(|change| change.item));
         }
@@ -379,6 +408,10 @@ impl Catalog {
                 }
                 (Kind::Rule, options) => {
                     shield::with_rule(&settings.shield, name, options).map(|rules| settings.shield = rules)
+                }
+                (Kind::Version, value) => {
+                    settings.cluster.version = value.and_then(|number| number.parse().ok()).unwrap_or(0);
+                    Ok(())
                 }
                 (Kind::Setting, Some(value)) => {
                     match parameters::lookup(name).filter(|parameter| parameter.is_of_cluster) {

@@ -24,6 +24,7 @@ pub(crate) mod shared_catalog;
 pub(crate) mod status;
 pub(crate) mod survey;
 pub(crate) mod thread;
+pub(crate) mod version;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -104,7 +105,7 @@ impl Cluster {
     pub(crate) fn alone(&self, settings: &Settings) -> ClusterStatus {
         let name = settings.cluster.name.clone();
         let mut status = ClusterStatus::alone(&self.identity, settings.node_name(), own_addrs(settings), name);
-        status.replicas = settings.cluster.replicas;
+        (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
         status.problems = self.problems.list();
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());

@@ -11,7 +11,10 @@ use rondache_protocol::bus::identity::{ClusterId, Identity};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages};
+use super::{
+    catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages, version_entry},
+    version::Rise,
+};
 use crate::{
     config::settings::{Settings, SettingsCell},
     system::clock,
@@ -75,6 +78,7 @@ struct State {
     quorum: usize,
     live: usize,
     is_founder: bool,
+    rise: Rise,
 }
 
 impl SharedCatalog {
@@ -90,6 +94,7 @@ impl SharedCatalog {
             quorum: 1,
             live: 1,
             is_founder: false,
+            rise: Rise::default(),
         };
         let [has_news, has_changed, has_code] = std::array::from_fn(|_| Notify::new());
         Self { state: Mutex::new(state), has_answers: Condvar::new(), has_news, has_changed, has_code }
@@ -246,6 +251,20 @@ impl SharedCatalog {
                 self.has_answers.notify_all();
                 Vec::new()
             }
+        }
+    }
+
+    /// Raises the cluster version if that is due.
+    pub(crate) fn raise_version(&self, view: &View, cell: &SettingsCell) {
+        let (state, settings) = (&mut *self.state.lock(), cell.load());
+        let due = state.rise.due(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
+        if let Some(version) = due.filter(|_| state.catalog.is_known()) {
+            tracing::info!(
+                "all members speak cluster version {version}, so it applies from now on; no node can go back"
+            );
+            let items = state.catalog.merge(vec![version_entry(version)]);
+            self.apply(state, items, cell);
+            self.send(state, vec![version_entry(version)]);
         }
     }
 

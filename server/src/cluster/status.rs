@@ -9,13 +9,29 @@ use std::sync::{Arc, atomic::AtomicU64};
 use hashbrown::HashMap;
 use parking_lot::RwLock;
 use rondache_cluster::member::{Addrs, WEIGHT_ONE};
-use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_protocol::{
+    bus::{hello::VERSIONS, identity::Identity},
+    slot::SLOTS,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     problems::Problem,
     routing::{Route, Routing},
     survey::Pulse,
+};
+
+/// The release of this program.
+pub(crate) const RELEASE: [u16; 3] = {
+    const fn number(digits: &str) -> u16 {
+        let Ok(number) = u16::from_str_radix(digits, 10) else { panic!("Cargo checks versions") };
+        number
+    }
+    [
+        number(env!("CARGO_PKG_VERSION_MAJOR")),
+        number(env!("CARGO_PKG_VERSION_MINOR")),
+        number(env!("CARGO_PKG_VERSION_PATCH")),
+    ]
 };
 
 /// A cluster as one of its nodes sees it.
@@ -25,6 +41,8 @@ pub struct ClusterStatus {
     pub(crate) cluster_id: String,
     /// `cluster-name`
     pub(crate) cluster_name: String,
+    /// See [`super::version`]. 0: not known yet.
+    pub(crate) cluster_version: u16,
     /// The index in `members` of the node that made this snapshot.
     pub(crate) myself: u16,
     /// Whether it has ever known another member. From then on the rules of a cluster apply.
@@ -113,6 +131,10 @@ pub struct MemberStatus {
     pub generation: u64,
     /// Its name for people.
     pub name: String,
+    /// Its program's release.
+    pub(crate) release: String,
+    /// The highest cluster version that it speaks.
+    pub(crate) cluster_version_max: u16,
     /// Its addresses.
     pub addrs: Addrs,
     /// Its state.
@@ -254,6 +276,8 @@ impl ClusterStatus {
             id: identity.id.to_string(),
             generation: identity.generation,
             name,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_version_max: VERSIONS.1,
             addrs,
             state: MemberState::Active,
             weight: WEIGHT_ONE,
@@ -273,6 +297,7 @@ impl ClusterStatus {
         Self {
             cluster_id: String::new(),
             cluster_name,
+            cluster_version: 0,
             myself: 0,
             is_clustered: false,
             has_majority: true,

@@ -216,6 +216,10 @@ impl Ctx<'_, '_> {
             remember_keys(self.node, self.session, self.spec, args);
         }
         if self.ks.records_effects() {
+            #[cfg(any(test, feature = "next-version"))]
+            if changed {
+                super::next_version::replace_effect(self, args);
+            }
             let db = self.ks.database();
             let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
             let reply = self.blocked.is_none().then(|| self.reply.buf().get(reply_from..).unwrap_or_default());

@@ -42,6 +42,8 @@ pub(crate) mod help;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;
 pub(crate) mod long_replies;
+#[cfg(any(test, feature = "next-version"))]
+pub(crate) mod next_version;
 pub(crate) mod pubsub;
 pub(crate) mod registry;
 pub(crate) mod scan_args;

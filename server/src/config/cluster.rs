@@ -5,6 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use rondache_protocol::bus::hello::VERSIONS;
 use rondache_protocol::{bus::hello::Refusal, slot::WholeDatabases};
 use rondache_store::replicate::recent::Retention;
 
@@ -103,6 +104,12 @@ pub struct ClusterSettings {
     /// `forget-after`: how long a dead member counts for the quorum, in ms, unless a new member takes its place. 0: for
     /// ever.
     pub forget_after_ms: u64,
+    /// `upgrade-delay`. `None`: never.
+    pub upgrade_delay_ms: Option<u64>,
+    /// The cluster version, from the catalog. 0: not known yet.
+    pub(crate) version: u16,
+    /// The cluster versions that this program speaks.
+    pub(crate) versions: (u16, u16),
 }
 
 impl fmt::Debug for ClusterSettings {
@@ -145,6 +152,9 @@ impl Default for ClusterSettings {
             probe_interval_ms: 300,
             suspicion_ms: 1200,
             forget_after_ms: 10 * 60 * 1000,
+            upgrade_delay_ms: Some(60 * 60 * 1000),
+            version: 0,
+            versions: (VERSIONS.0, VERSIONS.1 + u16::from(cfg!(feature = "next-version"))),
         }
     }
 }

@@ -350,7 +350,12 @@ impl Frame<'_, '_, '_> {
     #[inline]
     fn run_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) -> Result<(), Refusal> {
         let head = &planned.effect.head;
-        let command = planned.command.ok_or(Refusal::Diverged)?;
+        let command = planned.command;
+        #[cfg(any(test, feature = "next-version"))]
+        let command = command
+            .or_else(|| use crate::command::{next_version, registry};
+next_version::command_of(args.get(0), &self.replication.node.settings.load()).and_then(registry::by_index));
+        let command = command.ok_or(Refusal::Diverged)?;
         let spec = command.spec;
         if spec.is_flush() {
             let db = spec.uses_selected_database().then_some(usize::from(head.db));

@@ -19,6 +19,8 @@ mod advertise;
 mod compacting;
 pub(crate) mod evicting;
 pub(crate) mod expiring;
+#[cfg(test)]
+mod formats;
 pub mod limits;
 pub(crate) mod local;
 pub(crate) mod member;

@@ -147,6 +147,11 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 }
 
 #[test]
+fn upgrade_and_the_way_back_cause_no_error() {
+    run_all(Scenario::Upgrade, &[Situation::VersionRaised, Checked(Linearizable)]);
+}
+
+#[test]
 fn one_seed_gives_one_trace() {
     let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace());
     assert!(first == again && first != other);

@@ -46,6 +46,8 @@ pub(super) enum Scenario {
     Returning,
     /// One node is cut off again and again while its clients write.
     Flapping,
+    /// As `Calm`, during an upgrade, the way back, another upgrade, and the rise of the cluster version.
+    Upgrade,
 }
 
 /// How long a cluster may take to recover.
@@ -56,7 +58,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(12);
 impl Scenario {
     pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
         let write_acks = usize::from(match self {
-            Self::Several | Self::Replicas | Self::Dwindling => true,
+            Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
             // A node that is alone executes writes only with `write-acks 0`.
             Self::Rough | Self::Split | Self::Returning | Self::Flapping => random.u8(..3) == 0,
             _ => random.u8(..4) > 0,
@@ -90,6 +92,7 @@ impl Scenario {
             | Self::Parted
             | Self::Returning
             | Self::Flapping
+            | Self::Upgrade
             | Self::LostClaim => options,
         }
     }
@@ -102,11 +105,17 @@ impl Scenario {
         world.settle(SETTLE_MS);
         world.history.unfilled = world.options.slots;
         world.let_clients(true);
-        world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted);
+        world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted | Self::Upgrade);
+        if self == Self::Upgrade {
+            world.upgrade(|world| {
+                calm(world);
+                recover(world);
+            });
+        }
         for _ in 0..world.random.usize(2..4) {
             world.run(1_000);
             match self {
-                Self::Calm | Self::Several | Self::Replicas => calm(world),
+                Self::Calm | Self::Several | Self::Replicas | Self::Upgrade => calm(world),
                 Self::Rough | Self::Pressure => rough(world),
                 Self::Blackout => blackout(world),
                 Self::FalseStart => false_start(world),

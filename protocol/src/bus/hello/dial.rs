@@ -65,7 +65,11 @@ impl Dialer {
     fn common_version(&self, (their_min, their_max): (u16, u16)) -> Result<u16, Refusal> {
         let (min, max) = self.local.versions;
         let version = max.min(their_max);
-        if version < min.max(their_min) { Err(Refusal::NoCommonVersion { min, max }) } else { Ok(version) }
+        if version < min.max(their_min) {
+            Err(Refusal::NoCommonVersion { dialer: (min, max), accepter: (their_min, their_max) })
+        } else {
+            Ok(version)
+        }
     }
 }
 

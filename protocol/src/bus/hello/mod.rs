@@ -44,8 +44,8 @@ use super::{
 /// The first bytes of a handshake.
 pub const MAGIC: [u8; 8] = *b"RONDACHE";
 
-/// The oldest and the newest version of the bus protocol that this program supports.
-pub const VERSIONS: (u16, u16) = (3, 3);
+/// The oldest and the newest version that a cluster of this program may have. CONTRIBUTING.md says when they change.
+pub const VERSIONS: (u16, u16) = (1, 1);
 
 /// The longest payload of a handshake frame.
 pub const HELLO_LEN_MAX: usize = 10 * 1024;
@@ -105,7 +105,7 @@ pub struct Local {
     pub identity: Identity,
     /// The cluster that it is a member of, if any.
     pub cluster: Option<ClusterId>,
-    /// The versions that it supports: [`VERSIONS`], except in tests.
+    /// The cluster versions that it accepts: those of [`VERSIONS`] that are not below its cluster's.
     pub versions: (u16, u16),
     /// The key that proves its membership.
     pub key: ClusterKey,
@@ -118,7 +118,7 @@ pub struct Peer {
     pub identity: Identity,
     /// The cluster that it is a member of, if any.
     pub cluster: Option<ClusterId>,
-    /// The protocol version of this connection.
+    /// The highest cluster version that both sides speak.
     pub version: u16,
     /// The purpose of the connection.
     pub purpose: Purpose,

@@ -18,12 +18,17 @@ pub enum Refusal {
     #[error("it does not speak Rondache's bus protocol")]
     NotRondache,
     /// The two ranges of versions do not overlap.
-    #[error("it has no version of the bus protocol in common: the refusing side speaks {min} to {max}")]
+    #[error(
+        "{} is too old: the connecting node speaks the cluster versions {} to {}, and the other one {} to {}; start the \
+         release that the cluster's members run, or the one after it",
+        if dialer.1 < accepter.0 { "the connecting node's program" } else { "the other node's cluster" },
+        dialer.0, dialer.1, accepter.0, accepter.1
+    )]
     NoCommonVersion {
-        /// The oldest version that the refusing side speaks.
-        min: u16,
-        /// The newest one.
-        max: u16,
+        /// The oldest and the newest version of the side that has connected.
+        dialer: (u16, u16),
+        /// Those of the other side.
+        accepter: (u16, u16),
     },
     /// The clusters have different ids.
     #[error("it belongs to another cluster: the refusing side's is {mine}")]

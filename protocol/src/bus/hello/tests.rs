@@ -92,8 +92,11 @@ fn highest_common_version_is_chosen() {
     let [(peer, _), _] = shake(old.clone(), new.clone(), Purpose::Control, None, untouched).expect("both speak 1");
     assert_eq!(peer.version, 1);
     old.versions = (0, 0);
-    assert_eq!(refusal(old.clone(), new.clone(), Purpose::Control), Refusal::NoCommonVersion { min: 0, max: 0 });
-    assert_eq!(refusal(new, old, Purpose::Control), Refusal::NoCommonVersion { min: 1, max: 2 });
+    assert_eq!(
+        refusal(old.clone(), new.clone(), Purpose::Control),
+        Refusal::NoCommonVersion { dialer: (0, 0), accepter: (1, 2) }
+    );
+    assert_eq!(refusal(new, old, Purpose::Control), Refusal::NoCommonVersion { dialer: (1, 2), accepter: (0, 0) });
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::member::{Health, MemberInfo};
 /// An item that travels with the gossip, beside foca's own updates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "items are sent and read one at a time, never kept")]
-pub(super) enum GossipItem {
+pub enum GossipItem {
     /// A member's own info.
     Info(MemberInfo),
     /// A member's address refuses connections.

@@ -34,9 +34,10 @@ use rondache_protocol::bus::{
     identity::{Identity, NodeId},
 };
 
+pub use self::directory::GossipItem;
 pub use self::gossip::Tuning;
 use self::{
-    directory::{Directory, GossipItem, MemberState, MemberStates, check},
+    directory::{Directory, MemberState, MemberStates, check},
     exchange::{Exchange, MemberRecord, digest},
     gossip::{FocaRuntime, GossipCodec, GossipId, without_scope},
 };

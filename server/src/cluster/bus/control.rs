@@ -17,13 +17,16 @@ use rondache_protocol::bus::{
     changes::Change,
     codec::{self, CodecError, MESSAGE_LEN_MAX},
     frame::{self, FrameError, KINDS_FROM},
+    hello::VERSIONS,
     identity::{ClusterId, Identity},
 };
 use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
 use crate::{
-    cluster::{restart::RestartMessage, shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage},
+    cluster::{
+        restart::RestartMessage, shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage, version,
+    },
     script::busy::Kind,
 };
 
@@ -32,7 +35,7 @@ pub(crate) const CONTROL_KIND: u8 = KINDS_FROM;
 /// The kind of the frames that carry a [`Question`] or an [`Answer`].
 pub(crate) const QUESTION_KIND: u8 = KINDS_FROM + 1;
 
-/// Messages between members. New variants are added at the end: an older node drops what it does not know.
+/// Messages between members. CONTRIBUTING.md says how to add one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Control {
     /// Push-pull of the membership.
@@ -59,6 +62,32 @@ pub enum Control {
     Restart(RestartMessage),
     /// What the console and `rondache advise` show.
     Survey(SurveyMessage),
+    /// Stands for the message of a later release.
+    #[cfg(any(test, feature = "next-version"))]
+    Next,
+}
+
+impl Control {
+    /// Whether every member of a cluster with this version knows the message. 0: the version is not known yet.
+    pub(crate) const fn is_known_in(&self, version: u16) -> bool {
+        let since = match self {
+            Self::Members(_)
+            | Self::Coordinator(_)
+            | Self::Catalog(_)
+            | Self::Report(_)
+            | Self::DatagramKeys(_)
+            | Self::Kill(_)
+            | Self::Busy
+            | Self::Datagram(_)
+            | Self::Doubt(_)
+            | Self::Yield(_)
+            | Self::Restart(_)
+            | Self::Survey(_) => version::FIRST,
+            #[cfg(any(test, feature = "next-version"))]
+            Self::Next => 2,
+        };
+        since <= version || since <= VERSIONS.0
+    }
 }
 
 /// A cluster, as one of its members describes it to a node that is not a member.

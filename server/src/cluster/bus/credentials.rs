@@ -9,6 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use parking_lot::RwLock;
 use rondache_protocol::{
     bus::{
         hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
@@ -32,6 +33,8 @@ pub(crate) struct Credentials {
     admits: Admits,
     /// Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
+    /// The cluster version, or 0, and the versions that this program speaks.
+    versions: RwLock<(u16, (u16, u16))>,
     /// The results of the attempts to connect with these credentials.
     pub(crate) paths: Paths,
     /// The bytes that the connections with these credentials have sent.
@@ -86,7 +89,15 @@ impl Credentials {
     pub(crate) fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
         let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
-        Self { identity, keys, admits, facts: OnceLock::new(), paths: Paths::default(), traffic: Traffic::default() }
+        Self {
+            identity,
+            keys,
+            admits,
+            facts: OnceLock::new(),
+            versions: RwLock::new((0, VERSIONS)),
+            paths: Paths::default(),
+            traffic: Traffic::default(),
+        }
     }
 
     /// Replaces the secrets. An empty second one counts as none.
@@ -94,6 +105,15 @@ impl Credentials {
         let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
         let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
         self.keys.send_if_modified(|keys| keys.replace(&new));
+    }
+
+    pub(crate) fn set_versions(&self, of_cluster: u16, of_program: (u16, u16)) {
+        *self.versions.write() = (of_cluster, of_program);
+    }
+
+    /// The cluster version, if it is known.
+    pub(crate) fn version(&self) -> Option<u16> {
+        Some(self.versions.read().0).filter(|version| *version > 0)
     }
 
     /// The keys, now and after each change.
@@ -146,10 +166,11 @@ impl Credentials {
     /// The node's credentials in a handshake.
     #[must_use]
     pub(crate) fn local(&self) -> Local {
+        let (version, (min, max)) = *self.versions.read();
         Local {
             identity: self.identity,
             cluster: self.facts().map(|facts| facts.id),
-            versions: VERSIONS,
+            versions: (min.max(version), max),
             key: self.keys.borrow().0[0].0.clone(),
         }
     }

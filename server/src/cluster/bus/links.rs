@@ -5,7 +5,7 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU16, AtomicUsize, Ordering},
     },
 };
 
@@ -36,6 +36,8 @@ struct Shared {
     queues: Mutex<HashMap<Identity, Queue>>,
     /// To the [`Keeper`], which runs the links. At most one entry per member waits there.
     opened: mpsc::UnboundedSender<Opened>,
+    /// The cluster version. Messages of later ones are not sent.
+    version: AtomicU16,
 }
 
 struct Queue {
@@ -66,24 +68,25 @@ impl ControlLinks {
     /// The links, and the [`Keeper`] that must run them.
     pub(in crate::cluster) fn new() -> (Self, Keeper) {
         let (sender, opened) = mpsc::unbounded_channel();
-        let shared = Shared { queues: Mutex::default(), opened: sender };
+        let shared = Shared { queues: Mutex::default(), opened: sender, version: 0.into() };
         let links = Self { shared: Arc::new(shared) };
         (links.clone(), Keeper { links, opened })
     }
 
+    pub(crate) fn set_version(&self, version: u16) {
+        self.shared.version.store(version, Ordering::Relaxed);
+    }
+
     /// Queues a message for a member. Returns whether it was queued. A queued message can still be lost.
     pub(crate) fn send(&self, to: Identity, message: &Control) -> bool {
-        match to_frame(CONTROL_KIND, message) {
-            Ok(frame) => self.send_frame(to, frame),
-            Err(error) => {
-                tracing::error!(%error, "a control message cannot be sent");
-                false
-            }
-        }
+        self.send_all([to], message) == 1
     }
 
     /// Queues a message for several members, encoding it once. Returns how many queues took it.
     pub(crate) fn send_all(&self, to: impl IntoIterator<Item = Identity>, message: &Control) -> usize {
+        if !message.is_known_in(self.shared.version.load(Ordering::Relaxed)) {
+            return 0;
+        }
         match to_frame(CONTROL_KIND, message) {
             Ok(frame) => to.into_iter().filter(|to| self.send_frame(*to, frame.clone())).count(),
             Err(error) => {

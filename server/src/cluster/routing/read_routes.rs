@@ -120,6 +120,7 @@ mod tests {
                 zone: (*zone).to_owned(),
                 is_leaving: false,
                 protocol: (1, 1),
+                release: [0; 3],
             };
             view.members.insert(NodeId(*id), Member { info, health: Health::Alive });
         }

@@ -83,6 +83,13 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let changes = named(args)?;
+    if let Some((parameter, ..)) = changes.iter().find(|(parameter, ..)| parameter.since > ctx.settings.cluster.version)
+    {
+        return Err(refused(
+            parameter.name,
+            &format!("it needs cluster version {}; see 'rondache status'", parameter.since),
+        ));
+    }
     // The policy is the way out for a side that will never have a quorum again.
     if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
         ctx.node.check_catalog_change()?;

@@ -4,6 +4,7 @@ use super::{Form, Parameter, cluster_texts as texts};
 use crate::config::{
     cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
+    sizes::parse_duration_ms,
 };
 
 /// The largest number of replicas. A larger value is surely a mistake.
@@ -272,4 +273,18 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          address.",
     )
     .of_cluster(),
+    Parameter::text(
+        "upgrade-delay",
+        Form::Text("a duration such as 1h, or never"),
+        |s| s.cluster.upgrade_delay_ms.map_or("never".to_owned(), |ms| ms.to_string()),
+        |s, text| {
+            let delay_ms = (!text.eq_ignore_ascii_case("never")).then(|| parse_duration_ms(text).ok_or("neither a duration nor never"));
+            s.cluster.upgrade_delay_ms = delay_ms.transpose()?;
+            Ok(())
+        },
+        "The cluster version rises when all members have run a newer release for this long. Until then any of them can go back.",
+    )
+    .of_cluster(),
+    #[cfg(feature = "next-version")]
+    Parameter::number("next-setting", Form::from(0), |_| 0, |_, _| {}, "Only version 2 has this.").of_cluster().since(2),
 ];

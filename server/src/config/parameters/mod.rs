@@ -32,6 +32,8 @@ pub struct Parameter {
     pub(crate) is_fixed: bool,
     /// Whether all nodes of a cluster share its value: see `cluster::catalog`.
     pub(crate) is_of_cluster: bool,
+    /// The cluster version from which `CONFIG SET` may change it.
+    pub(crate) since: u16,
     /// Whether its value must not appear in logs.
     pub(crate) is_secret: bool,
     /// Whether `CONFIG GET` hides it.
@@ -66,6 +68,7 @@ impl Parameter {
             form,
             is_fixed: false,
             is_of_cluster: false,
+            since: 0,
             is_secret: false,
             is_hidden: false,
             doc,
@@ -112,6 +115,12 @@ impl Parameter {
 
     const fn of_cluster(mut self) -> Self {
         self.is_of_cluster = true;
+        self
+    }
+
+    #[cfg_attr(not(feature = "next-version"), expect(dead_code, reason = "there is only one cluster version so far"))]
+    const fn since(mut self, version: u16) -> Self {
+        self.since = version;
         self
     }
 

@@ -23,6 +23,7 @@ pub(super) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     ];
     let members =
         STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count()));
+    out.gauge("cluster_version", "The cluster version. 0: not known yet.", status.cluster_version)?;
     out.gauges("cluster_members", "Members by their state.", "state", members)?;
     out.gauge(
         "cluster_quorum",

@@ -35,6 +35,7 @@ use crate::{
         routing::{Peer, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
         shared_catalog::Outbox,
         thread::net::{ClusterNet, Joined, JoinedAs, Standing},
+        version,
     },
     config::{cluster as config, settings::Settings as NodeSettings},
     node::{Node, progress::StallWatch},
@@ -316,6 +317,8 @@ impl Coordination {
                 self.follow_catalog(&before).await;
             }
             Control::Report(report) => self.reports.note(from, report, &self.view),
+            #[cfg(any(test, feature = "next-version"))]
+            Control::Next => tracing::info!("a message of version 2 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {
                 self.node.cluster.control.stops_all.store(true, Relaxed);
@@ -350,6 +353,14 @@ impl Coordination {
 
     /// Lets the node follow what the catalog has changed in the settings.
     async fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
+        self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
+        let cluster = &self.node.settings.load().cluster;
+        // The version may have risen just while this node joined.
+        if let (1.., Err(reason)) = (cluster.version, version::check(cluster.version, cluster.versions)) {
+            tracing::error!("{reason}");
+            self.node.cluster.control.loss.get_or_init(|| reason);
+            return self.node.shutdown.cancel();
+        }
         let differing = self.node.cluster.catalog.agree(&self.view, &self.node.settings);
         if !differing.is_empty() {
             self.node.cluster.problems.raise(
@@ -416,6 +427,8 @@ impl Coordination {
         }
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             self.replication.beat(clock::unix_ms());
+            #[cfg(feature = "next-version")]
+            self.net.links.send_all(others(&self.view, &self.node), &Control::Next);
             self.whole_sizes.measure(&self.node);
             self.announce().await;
             limits::raise_problems(&self.node, self.view.live().count());

@@ -36,19 +36,16 @@ use rondache_cluster::{
     member::{Capacity, MemberInfo, WEIGHT_ONE},
     membership::Tuning,
 };
-use rondache_protocol::bus::hello::VERSIONS;
 
 use self::coordination::Coordination;
 use crate::{
     cluster::{
-        bus::{
-            credentials::{Admits, Credentials},
-            listener::OnRefusal,
-        },
+        bus::{credentials::Admits, listener::OnRefusal},
         own_addrs,
         saved::{self, SavedAt},
+        status::RELEASE,
         thread as cluster_thread,
-        thread::{Options, Sockets, joining::Search, seeds::Seed},
+        thread::{Options, Sockets, joining::Search, net::ClusterNet, seeds::Seed},
     },
     config::cluster::ClusterSettings,
     net::worker::Workers,
@@ -77,7 +74,8 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
         },
         zone: settings.cluster.zone.clone(),
         is_leaving: false,
-        protocol: VERSIONS,
+        protocol: settings.cluster.versions,
+        release: RELEASE,
     }
 }
 
@@ -87,13 +85,15 @@ fn admits(node: &Arc<Node>) -> Admits {
     Arc::new(move |addr| node.settings.load().admits_node(addr))
 }
 
-/// Keeps the secrets of the credentials the same as those of the settings.
-fn follow_secrets(node: &Node, credentials: &Arc<Credentials>) {
+/// Keeps the secrets and the cluster version of the connections the same as those of the settings.
+fn follow_settings(node: &Node, net: &ClusterNet) {
     // The credentials hold the node.
-    let credentials = Arc::downgrade(credentials);
+    let (credentials, links) = (Arc::downgrade(&net.credentials), net.links.clone());
     node.settings.on_change(move |settings| {
         let cluster = &settings.cluster;
+        links.set_version(cluster.version);
         if let Some(credentials) = credentials.upgrade() {
+            credentials.set_versions(cluster.version, cluster.versions);
             credentials.set_secrets(&cluster.name, &cluster.secret, &cluster.second_secret);
         }
     });
@@ -149,7 +149,7 @@ pub(crate) fn start(
         memory: node.memory.clone(),
         shutdown: node.shutdown.clone(),
     })?;
-    follow_secrets(node, &started.net.credentials);
+    follow_settings(node, &started.net);
     node.survey.set_links(started.net.links.clone());
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));

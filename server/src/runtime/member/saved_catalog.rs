@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     acl::file,
     cluster::{
-        catalog::{Change, Configured, Kind, Remembered, configured_in, put_user},
+        catalog::{Change, Configured, Kind, Remembered, configured_in, put_user, version_in},
         saved::{SavedAt, catalog_path},
+        version,
     },
     config::settings::Settings,
     node::Node,
@@ -21,7 +22,7 @@ use crate::{
 
 /// The file's content, as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Content {
+pub(in crate::runtime) struct Content {
     /// The configuration, when it was last applied.
     configured: Configured,
     changes: Vec<Change>,
@@ -58,6 +59,10 @@ impl CatalogFile {
             format!("cannot read {path}: {error}; without this file the node starts with its configured users")
         })?;
         let changes = written.as_ref().map(|content| content.changes.clone()).unwrap_or_default();
+        // The cluster may have risen since, so a saved version that is too low proves nothing.
+        if let Some(saved) = version_in(changes.iter()).filter(|saved| *saved > settings.cluster.versions.1) {
+            version::check(saved, settings.cluster.versions).map_err(|reason| format!("{path}: {reason}"))?;
+        }
         let now = configured_in(settings);
         let before = written.as_ref().map_or(&now, |content| &content.configured);
         let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));

@@ -160,6 +160,8 @@ impl Statuses {
                 id: member.info.identity.id.to_string(),
                 generation: member.info.identity.generation,
                 name: member.info.name.clone(),
+                release: member.info.release.map(|number| number.to_string()).join("."),
+                cluster_version_max: member.info.protocol.1,
                 addrs: member.info.addrs,
                 state: state(member, standing == Standing::Gone, *share),
                 weight: weights.get(&member.info.identity).copied().unwrap_or(member.info.weight),
@@ -183,6 +185,7 @@ impl Statuses {
         self.has_been_warm |= progress.is_warm;
         ClusterStatus {
             cluster_id,
+            cluster_version: node.settings.load().cluster.version,
             myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
             is_clustered: node.cluster.routing.is_clustered(),
             has_majority: view.has_quorum(),

@@ -27,7 +27,6 @@ use rondache_cluster::{
 };
 use rondache_protocol::{
     bus::{
-        hello::VERSIONS,
         identity::{ClusterId, Identity},
         replicate::SlotPosition,
     },
@@ -150,6 +149,7 @@ impl SimNode {
             partition_policy: options.policy,
             read_from: options.read_from,
             node_name: format!("host-{host}"),
+            versions: options.versions,
             ..ClusterSettings::default()
         };
         let fixed = rules::Options { wait_ms: Some(500), lease_ms: Some(3000), ..rules::Options::default() };
@@ -180,7 +180,8 @@ impl SimNode {
             dir_id: None,
             zone: String::new(),
             is_leaving: false,
-            protocol: VERSIONS,
+            protocol: options.versions,
+            release: [0; 3],
         };
         let (slots, replicas) = (options.slots, options.replicas);
         let whole_slots = options.is_whole.then_some(0).into_iter().collect();
@@ -277,6 +278,7 @@ impl SimNode {
     }
 
     pub(super) fn on_control(&mut self, now: Now, from: Identity, message: Control) {
+        assert!(message.is_known_in(self.membership.me().protocol.1), "{message:?} has reached an older program");
         match message {
             Control::Members(exchange) => self.on_exchange(now, from, exchange),
             Control::Coordinator(message) if self.is_joined => {
@@ -380,6 +382,10 @@ impl SimNode {
         }
         if age_ms.is_multiple_of(BEAT_MS) {
             self.replication.beat(clock::unix_ms());
+            self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
+            if Control::Next.is_known_in(self.node.settings.load().cluster.version) {
+                self.outbox.extend(self.others().into_iter().map(|to| Parcel::Control(to, Control::Next)));
+            }
             let question = |to| (Some(to), self.node.cluster.catalog.question());
             self.send_catalog(random.choice(self.others()).map(question).into_iter().collect());
         }

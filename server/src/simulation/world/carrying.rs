@@ -99,7 +99,7 @@ impl World {
         match what {
             What::Datagram(payload) => node.on_datagram(now, &payload),
             What::Control(from, message) => node.on_control(now, from, message),
-            What::Join(info) if node.is_joined => {
+            What::Join(info) if node.is_joined && fits(node, &info) => {
                 let joiner = info.identity;
                 let members = node.on_joiner(now, *info);
                 self.send(host, self.places[&joiner], Some(joiner), What::Welcome(members));
@@ -248,4 +248,10 @@ impl World {
             self.break_wire(wire);
         }
     }
+}
+
+/// Whether a member admits a program.
+fn fits(node: &SimNode, joiner: &MemberInfo) -> bool {
+    let version = node.node.settings.load().cluster.version;
+    version == 0 || crate::cluster::version::check(version, joiner.protocol).is_ok()
 }

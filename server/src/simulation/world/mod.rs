@@ -4,6 +4,7 @@ mod acts;
 mod carrying;
 mod catalog;
 mod faults;
+mod upgrade;
 mod verdict;
 
 use std::{
@@ -72,6 +73,8 @@ pub(super) struct Options {
     /// Whether the clients' database is whole. All keys are in slot 0 then.
     pub(super) is_whole: bool,
     pub(super) forget_after: Duration,
+    /// The cluster versions of the program with which nodes are started.
+    pub(super) versions: (u16, u16),
 }
 
 impl Options {
@@ -97,6 +100,7 @@ impl Default for Options {
             lacks_memory: false,
             is_whole: false,
             forget_after: Tuning::default().forget_after,
+            versions: (1, 1),
         }
     }
 }
@@ -117,6 +121,8 @@ pub(super) enum Situation {
     Eviction,
     /// A read got the reply to an equal one.
     MergedRead,
+    /// The cluster version rose after an upgrade.
+    VersionRaised,
 }
 
 /// A machine with an address, clocks, and at most one node.

@@ -20,7 +20,7 @@ mod tests;
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crossbeam_utils::CachePadded;
@@ -358,7 +358,7 @@ impl Store {
         for shard in 0..SHARDS {
             let mut next = (0, 0);
             loop {
-                let Some(locked) = self.lock_until(shard, Instant::now() + LOCK_PATIENCE) else { return };
+                let Some(locked) = self.lock_for(shard, LOCK_PATIENCE) else { return };
                 match self.count_from(&locked, next, now_ms) {
                     Some(rest) => next = rest,
                     None => break,

@@ -141,7 +141,9 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
                 format!("{dead} of {} nodes {} down; {rest}.", dead + live, if dead == 1 { "is" } else { "are" }),
             )
         }
-        Some(_) if is_planned(status) && problems == 0 => (Level::Ok, "All keys are served while slots move to their places.".to_owned()),
+        Some(_) if is_planned(status) && problems == 0 => {
+            (Level::Ok, "All keys are served while slots move to their places.".to_owned())
+        }
         Some(trouble) => (Level::Warn, format!("All keys are served, but {trouble}.")),
         None if problems == 1 => (Level::Warn, format!("{well}, but there is a problem.")),
         None if problems > 1 => (Level::Warn, format!("{well}, but there are {problems} problems.")),

@@ -1,0 +1,93 @@
+//! A rolling upgrade and the way back, with two real programs. `TEST_NEXT_BINARY` is a build with the feature
+//! `next-version`, which has a message, an effect and a setting that this one does not know.
+
+use std::path::{Path, PathBuf};
+
+use rondache_cluster_tests::load::{self, Load, Seen};
+use rondache_test_kit::{
+    lines::{call, refusal},
+    process::{ClusterProcess, NodeProcess, binary},
+};
+use tokio::task::block_in_place;
+
+const NODES: usize = 3;
+const KEYS: u64 = 5_000;
+const ANSWERS: u64 = 2_000;
+
+/// Does something to one node, while clients of the others work.
+async fn under_load(
+    cluster: &mut ClusterProcess,
+    seen: &mut Seen,
+    at: usize,
+    change: impl FnOnce(&mut ClusterProcess),
+) {
+    let others = Vec::from_iter((0..NODES).filter(|node| *node != at));
+    let clients = Load::start_on(&format!("{}-", seen.answered), &cluster.addrs(&others), 4);
+    clients.work(ANSWERS).await;
+    block_in_place(|| change(cluster));
+    clients.work(ANSWERS).await;
+    seen.add(clients.finish().await);
+}
+
+fn replace(cluster: &mut ClusterProcess, at: usize, program: &Path) {
+    cluster.nodes[at].terminate();
+    cluster.nodes[at].wait();
+    cluster.nodes[at].program = program.to_owned();
+    cluster.restart(at);
+}
+
+async fn roll(cluster: &mut ClusterProcess, seen: &mut Seen, program: &Path) {
+    for at in 0..NODES {
+        let change = |cluster: &mut ClusterProcess| {
+            replace(cluster, at, program);
+            cluster.wait_settled(NODES);
+        };
+        under_load(cluster, seen, at, change).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a second build: .ci/nightly upgrade"]
+async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
+    let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
+    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), Seen::default());
+    load::fill(cluster.nodes[0].addr(), "old", KEYS, 64).await.expect("the nodes serve");
+    for program in [&new, &old, &new] {
+        roll(&mut cluster, &mut seen, program).await;
+    }
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .all(|node| node.status()["cluster_version"] == 1 && !node.log().contains("version 2 has arrived"))
+    );
+    assert!(refusal(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1").contains("cluster version 2"));
+
+    let raise = |cluster: &mut ClusterProcess| {
+        call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET upgrade-delay 1s");
+        for news in ["a message of version 2 has arrived", "an effect of version 2 has arrived"] {
+            cluster.nodes.iter_mut().for_each(|node| node.wait_until(news, |node| node.log().contains(news)));
+        }
+    };
+    under_load(&mut cluster, &mut seen, 0, raise).await;
+    call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1");
+
+    let go_back_too_late = |cluster: &mut ClusterProcess| {
+        let mut fresh = NodeProcess::start(&["--join".to_owned(), cluster.nodes[1].addr().to_string()]);
+        fresh.wait_until("is refused", |node| node.log().contains("is too old"));
+        replace(cluster, 0, &old);
+        assert!(!cluster.nodes[0].wait().success() && cluster.nodes[0].log().contains("this program is too old"));
+        cluster.nodes[0].program.clone_from(&new);
+        cluster.restart(0);
+        cluster.wait_settled(NODES);
+    };
+    under_load(&mut cluster, &mut seen, 0, go_back_too_late).await;
+
+    let addr = cluster.nodes[0].addr();
+    assert!(seen.error_count() == 0 && seen.wrong.is_empty(), "{seen}");
+    assert_eq!(load::count_wrong(addr, "old", KEYS, 64).await.expect("it serves"), 0);
+    assert_eq!(load::differences(addr, &seen).await.expect("it serves"), [""; 0]);
+    for log in cluster.nodes.iter().map(NodeProcess::log) {
+        assert!(!log.contains("does not know") && !log.contains("differed from their owners"), "{log}");
+    }
+}

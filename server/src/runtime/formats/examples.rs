@@ -1,0 +1,147 @@
+//! Makes values of any type that serde can read, until each variant of each enum within it has occurred.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess,
+    Visitor, value::Error,
+};
+
+/// More than the variants of the deepest enum need.
+const ROUNDS: usize = 2000;
+
+/// Examples of a type, each with the names of the variants that no earlier one has. The first has the name "".
+pub(super) fn of<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
+    let (mut source, mut seen, mut examples) = (Source::default(), BTreeSet::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        (source.number, source.used) = (0, BTreeSet::from([String::new()]));
+        let value = T::deserialize(&mut source).expect("any values fit");
+        let new = &source.used - &seen;
+        seen.append(&mut source.used);
+        examples.extend((!new.is_empty()).then_some((value, new)));
+    }
+    examples
+}
+
+/// Each number differs from the one before, so that two fields that change places are noticed.
+#[derive(Default)]
+struct Source {
+    number: u8,
+    /// How often each enum has occurred.
+    turns: BTreeMap<&'static [&'static str], usize>,
+    used: BTreeSet<String>,
+}
+
+impl Source {
+    fn next(&mut self) -> u8 {
+        self.number = self.number % 100 + 1;
+        self.number
+    }
+}
+
+/// So many elements, or the variant with this index.
+struct Part<'s>(&'s mut Source, usize);
+
+macro_rules! simple {
+    ($($method:ident)+: |$source:ident, $visitor:ident| $body:expr) => {$(
+        fn $method<V: Visitor<'de>>(self, $visitor: V) -> Result<V::Value, Error> {
+            let $source = self;
+            $body
+        }
+    )+};
+}
+
+impl<'de> Deserializer<'de> for &mut Source {
+    type Error = Error;
+
+    simple!(deserialize_bool: |source, visitor| visitor.visit_bool(source.next().is_multiple_of(2)));
+    simple!(deserialize_str deserialize_string: |source, visitor| visitor.visit_string(format!("t{}", source.next())));
+    simple!(deserialize_option: |source, visitor| visitor.visit_some(source));
+    simple!(deserialize_seq: |source, visitor| visitor.visit_seq(Part(source, 1)));
+    simple!(deserialize_map: |source, visitor| visitor.visit_map(Part(source, 1)));
+    simple!(deserialize_any deserialize_u128: |source, visitor| visitor.visit_u8(source.next()));
+    serde::forward_to_deserialize_any!(i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char bytes byte_buf unit unit_struct identifier ignored_any);
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Part(self, len))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, len: usize, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(fields.len(), visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let turn = self.turns.entry(variants).and_modify(|turn| *turn += 1).or_default();
+        let index = *turn % variants.len();
+        self.used.insert(format!("{name}::{}", variants[index]));
+        visitor.visit_enum(Part(self, index))
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}
+
+impl<'de> SeqAccess<'de> for Part<'_> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.1.checked_sub(1) else { return Ok(None) };
+        self.1 = left;
+        seed.deserialize(&mut *self.0).map(Some)
+    }
+}
+
+impl<'de> MapAccess<'de> for Part<'_> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        self.next_element_seed(seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(&mut *self.0)
+    }
+}
+
+impl<'de> EnumAccess<'de> for Part<'_> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((seed.deserialize(IntoDeserializer::<Error>::into_deserializer(self.1 as u32))?, self))
+    }
+}
+
+impl<'de> VariantAccess<'de> for Part<'_> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self.0)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
+        self.0.deserialize_tuple(len, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.0.deserialize_tuple(fields.len(), visitor)
+    }
+}

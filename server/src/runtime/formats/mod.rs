@@ -1,0 +1,227 @@
+//! Compares all that nodes send each other, or write to their files, with the bytes in `server/formats/`.
+//!
+//! The file of a cluster version has what that version has added. Its lines never change, and a new message, effect or
+//! shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does not exist.
+
+mod examples;
+
+use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
+
+use rondache_cluster::membership::{
+    GossipItem,
+    seal::{DatagramKey, Sealer},
+};
+use rondache_protocol::{
+    bus::{
+        changes::{Change, History, Kind},
+        codec,
+        forward::{self, ChannelKind, ForwardEncoder, Invalidation, Manner, Patience, Publish, ReplyEncoder, Status},
+        frame,
+        hello::{self, VERSIONS},
+        identity::{Identity, NodeId, WriteId},
+        replicate::{self as stream, Ack, EffectHead, Fill, KeyRecord, Refusal, Rejoin, SlotPosition, Write},
+    },
+    command::{self, Flags},
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{member::saved_catalog, snapshots::files::LastRun};
+use crate::{
+    cluster::{
+        bus::control::{Answer, Control, Question},
+        restart::Header,
+        saved::SavedCluster,
+    },
+    config::parameters,
+    session::harness::Harness,
+};
+
+/// Commands whose effects are not their own words, and DUMP, whose payloads fill new replicas and snapshots.
+const COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSETEX s 100 v, GETEX s EX 50, GETEX s PERSIST, DUMP s, \
+    EXPIRE s 100, EXPIRE s -1, SETNX s 1, GETSET s 2, INCRBYFLOAT s 0.5, GETDEL s, MSET {t}a 1 b 2, MSETNX {t}c 1, \
+    MSETEX 1 {t}d 1 EX 100, DELIFEQ b 2, DELEX {t}d, INCREX n EX 100, UNLINK n, RENAME {t}a {t}e, COPY {t}e {t}f, MOVE {t}f 1, \
+    HSET h f 1 g 2, DUMP h, HINCRBYFLOAT h f 0.5, HEXPIRE h 100 FIELDS 1 f, DUMP h, HSETEX h EX 100 FIELDS 1 i 3, \
+    HGETEX h PX 500 FIELDS 1 g, HPERSIST h FIELDS 1 g, HGETDEL h FIELDS 1 i, RPUSH {t}l 1 2 3 4 5 6, DUMP {t}l, BLPOP {t}l 0, \
+    LMPOP 1 {t}l RIGHT, BLMOVE {t}l {t}m LEFT RIGHT 0, BRPOPLPUSH {t}l {t}m 0, SORT {t}m STORE {t}o, SADD {t}s a, DUMP {t}s, \
+    SUNIONSTORE {t}u {t}s, SPOP {t}s, ZADD {t}z 1 a 2 b 3 c, DUMP {t}z, ZINCRBY {t}z 0.5 a, BZPOPMIN {t}z 0, ZMPOP 1 {t}z MAX, \
+    GEOADD g 8 49 a, PFADD p a, DUMP p, XADD x * f 1, XADD x MAXLEN ~ 9 * f 2, XGROUP CREATE x g 0, \
+    XREADGROUP GROUP g c STREAMS x >, XCLAIM x g d 0 1700000000000-0, XAUTOCLAIM x g e 0 0, DUMP x, XTRIM x MINID ~ 1, \
+    SHIELD SET r:, SET r:1 v EX 100, DEL r:1";
+
+/// Names and their texts.
+type Lines = BTreeMap<String, String>;
+
+fn path_of(version: u16) -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "formats", &format!("{version}.txt")].iter().collect()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|half| char::from_digit(half.into(), 16)).collect()
+}
+
+/// Adds an example for each variant within a type. One that is stored is decoded, and encoded again.
+fn add_type<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, root: &str) {
+    let show = |value: &T| format!("{} {}", hex(&codec::encode(value).unwrap()), serde_json::to_string(value).unwrap());
+    let read = |text: &String| {
+        let digits = text.split(' ').next()?.as_bytes().chunks(2);
+        let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
+        codec::decode::<T>(&bytes.collect::<Option<Vec<u8>>>()?).ok()
+    };
+    for (value, variants) in examples::of::<T>().iter().filter(|(_, variants)| !variants.contains("Control::Next")) {
+        for name in variants.iter().map(|variant| format!("{root} {variant}").trim_end().to_owned()) {
+            let text = stored.get(&name).map(|text| read(text).as_ref().map_or("cannot be decoded".to_owned(), show));
+            lines.insert(name, text.unwrap_or_else(|| show(value)));
+        }
+    }
+}
+
+fn add_bytes(lines: &mut Lines, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = Vec::new();
+    write(&mut bytes);
+    lines.insert(name.to_owned(), hex(&bytes));
+}
+
+fn add_replication(lines: &mut Lines) {
+    let (at, write) =
+        (SlotPosition { epoch: 1, seq: 2 }, Write { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") });
+    let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
+    add_bytes(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
+    let key = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms: Some(4), access: 5, key: b"k", payload: b"v" };
+    add_bytes(lines, "record entry", |out| stream::put_entry(out, &key));
+    add_bytes(lines, "record wrote", |out| stream::put_wrote(out, 6, 7, &write));
+    let rejoin = Some(Rejoin { from: at, keys: vec![(3, 4)], row: b"r" });
+    add_bytes(lines, "record fill", |out| {
+        stream::put_fill_begin(out, &Fill { slot: 5, at, history: History(vec![at]), rejoin })
+    });
+    add_bytes(lines, "record fill end", |out| stream::put_fill_end(out, 3, at));
+    add_bytes(lines, "record lead", |out| stream::put_lead(out, 3, 4, at));
+    add_bytes(lines, "record drop", |out| stream::put_drop(out, 3, 4));
+    add_bytes(lines, "record digest", |out| stream::put_digest(out, 3, at, 4));
+    add_bytes(lines, "record heartbeat", |out| stream::put_heartbeat(out, 1));
+    add_bytes(lines, "record part", |out| stream::put_part(out, b"p", true));
+    add_bytes(lines, "record caught up", |out| stream::put_caught_up(out, 1));
+    let changes =
+        [Kind::Edit, Kind::Replace, Kind::Flush].map(|kind| Change { hash: 1, seq: 2, age_ms: 3, db: 4, kind });
+    add_bytes(lines, "record changes", |out| stream::put_changes(out, 5, 6, &changes));
+    let refusals = [Refusal::Gap, Refusal::Epoch, Refusal::NoReplica, Refusal::Diverged];
+    let refusals = refusals.map(|reason| Ack::Refused { slot: 3, position: 4, at, reason });
+    for ack in refusals
+        .into_iter()
+        .chain([Ack::Applied { position: 1 }, Ack::Shed { share: 1, is_full: true, is_behind: false }])
+    {
+        add_bytes(lines, &format!("ack {ack:?}"), |out| stream::put_ack(out, &ack));
+    }
+}
+
+fn add_remote_requests(lines: &mut Lines) {
+    use forward::kind::{FORWARD, INVALIDATE, PUBLISH, RELEASE, REPLY, REWRITTEN, TRACK, UNBLOCK, WRITTEN};
+    add_bytes(lines, "forward kinds", |out| {
+        out.extend([FORWARD, REPLY, INVALIDATE, RELEASE, UNBLOCK, PUBLISH, TRACK, WRITTEN, REWRITTEN])
+    });
+    add_bytes(lines, "forward requests", |out| {
+        let mut encoder = ForwardEncoder::begin(out, 1, 2);
+        for number in 0..9 {
+            let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_noloop, is_tracked] =
+                std::array::from_fn(|flag| flag as u64 == number);
+            let (db, age_ms, client, reader, patience, user) = (3, 4, number % 2, 5, Patience::Retries, number % 3);
+            let manner = Manner {
+                db,
+                is_resp3,
+                no_touch,
+                is_retry,
+                is_unit,
+                is_watched,
+                reads_replica,
+                is_noloop,
+                is_tracked,
+                age_ms,
+                client,
+                reader,
+                patience,
+                user,
+            };
+            encoder.request(out, manner, number, b"r");
+        }
+        encoder.finish(out);
+    });
+    add_bytes(lines, "forward replies", |out| {
+        use Status::{Done, Later, Leased, Lost, Moved, NotMine, Pending, TooFewReplicas, Unconfirmed, Unknown};
+        let mut encoder = ReplyEncoder::begin(out, 1, 10);
+        out.push(b'r');
+        for status in [Done, NotMine, Unknown, Moved, Later, Unconfirmed, TooFewReplicas, Lost, Pending] {
+            encoder.end_reply(out, status);
+        }
+        encoder.finish(out, Leased);
+    });
+    add_bytes(lines, "forward invalidations", |out| {
+        use Invalidation::{All, Begun, Key, KeyBy, ReadBy};
+        [Begun, All, Key(b"k"), KeyBy((1, 2), b"k"), ReadBy((1, 2), b"k")].iter().for_each(|it| it.encode(out));
+    });
+    for kind in [ChannelKind::Plain, ChannelKind::Shard, ChannelKind::Event] {
+        add_bytes(lines, &format!("forward {kind:?}"), |out| {
+            Publish { kind, channel: b"c", message: b"m" }.encode(out)
+        });
+    }
+    add_bytes(lines, "forward rewritten", |out| forward::encode_rewritten(1, b"r", out));
+    add_bytes(lines, "forward written", |out| {
+        forward::encode_written(1, [(2, SlotPosition { epoch: 3, seq: 4 })].into_iter(), out)
+    });
+}
+
+fn present(stored: &Lines) -> Lines {
+    let lines = &mut Lines::new();
+    add_type::<Control>(lines, stored, "control");
+    add_type::<Question>(lines, stored, "question");
+    add_type::<Answer>(lines, stored, "answer");
+    add_type::<GossipItem>(lines, stored, "gossip");
+    add_type::<hello::Purpose>(lines, stored, "handshake purpose");
+    add_type::<hello::Refusal>(lines, stored, "handshake refusal");
+    add_type::<SavedCluster>(lines, stored, "file .cluster");
+    add_type::<saved_catalog::Content>(lines, stored, "file .catalog");
+    add_type::<LastRun>(lines, stored, "file .run");
+    add_type::<Header>(lines, stored, "file .rdb");
+    add_bytes(lines, "frame", |out| frame::encode(out, 1, 2, b"payload", 100).unwrap());
+    let mut sealer = Sealer::new(&DatagramKey::new([1; 32]), Identity { generation: 2, id: NodeId(3) });
+    add_bytes(lines, "datagram", |out| out.extend(sealer.seal(b"payload").unwrap()));
+    add_replication(lines);
+    add_remote_requests(lines);
+    let mut node = Harness::unjittered();
+    for (number, line) in COMMANDS.split(", ").enumerate() {
+        let line = line.replace("SHIELD SET r:", "SHIELD SET r: JITTER 0");
+        let reply = node.run(&line);
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
+        lines.insert(
+            format!("effect {number:02} {line}"),
+            if line.starts_with("DUMP") { reply } else { node.effects().join(", ") },
+        );
+    }
+    for spec in command::all().filter(|spec| spec.flags.contains(Flags::WRITE)) {
+        lines.insert(format!("write {}", spec.name), spec.arity.to_string());
+    }
+    for parameter in parameters::all().filter(|parameter| parameter.is_of_cluster && parameter.since <= VERSIONS.1) {
+        lines.insert(format!("setting {}", parameter.name), parameter.since.to_string());
+    }
+    std::mem::take(lines)
+}
+
+#[test]
+fn formats_change_only_with_a_new_cluster_version() {
+    let files = (1..=VERSIONS.1).filter_map(|version| fs::read_to_string(path_of(version)).ok()).collect::<String>();
+    let stored: Lines =
+        files.lines().filter_map(|line| line.split_once('\t')).map(|(name, text)| (name.into(), text.into())).collect();
+    let mut lines = present(&stored);
+    for (name, text) in &stored {
+        assert_eq!(
+            lines.remove(name).as_ref(),
+            Some(text),
+            "'{name}' has changed, and earlier releases would not understand it"
+        );
+    }
+    let newest = path_of(VERSIONS.1);
+    if std::env::var_os("UPDATE_FORMATS").is_some() && !newest.exists() {
+        let mut text = String::new();
+        lines.iter().for_each(|(name, line)| writeln!(text, "{name}\t{line}").unwrap());
+        return fs::write(newest, text).unwrap();
+    }
+    assert!(lines.is_empty(), "{:?} need a new cluster version: see CONTRIBUTING.md", lines.keys());
+}
