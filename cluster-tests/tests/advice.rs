@@ -63,6 +63,25 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
 }
 
 #[test]
+fn writes_are_neither_hits_nor_misses() {
+    let node = NodeProcess::alone(&[]);
+    let mut link = node.connect();
+    for line in [
+        "HSET h f 1",
+        "EXPIRE h 9",
+        "PERSIST h",
+        "EXPIRE none 9",
+        "INCR n",
+        "SET n 1 NX",
+        "HEXPIRE h 9 FIELDS 1 f",
+        "DEL h",
+    ] {
+        call::<()>(&mut link, line);
+        assert_eq!(advice(&node)["reads"], 0, "{line}");
+    }
+}
+
+#[test]
 fn frozen_member_is_left_out_and_named() {
     let cluster = ClusterProcess::start(3, &["--threads", "1", "--suspicion-timeout", "60s"]);
     cluster.nodes[2].freeze();

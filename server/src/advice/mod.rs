@@ -21,6 +21,9 @@ const SAMPLED_KEYS_MIN: u64 = 24;
 /// The sample's changes are scaled by the ratio of real to sampled misses, but no further than this. A greater difference
 /// is due to a hot key that is always missing, and that no size would change.
 const CALIBRATION_MAX: f64 = 1.33;
+/// If the sample has this part of the reads as further misses, it does not behave as the cache does. Redis's sampled LRU
+/// on a loop is such a case.
+const DISAGREEMENT_SHARE: u64 = 5;
 /// The largest number of families in a report.
 const FAMILIES_MAX: usize = 100;
 
@@ -107,6 +110,8 @@ pub(crate) struct Observed {
     pub(crate) limit_bytes: u64,
     /// Whether its policy lets it evict.
     pub(crate) evicts: bool,
+    /// Whether it may evict keys without a TTL, too.
+    pub(crate) evicts_all: bool,
 }
 
 /// The result at one size.
@@ -204,6 +209,8 @@ pub(crate) struct Advice {
     pub(crate) used_bytes: u64,
     pub(crate) is_limited: bool,
     pub(crate) evicted_keys: u64,
+    #[serde(skip)]
+    evicts_all: bool,
     pub(crate) hit_ratio: Option<f64>,
     pub(crate) loads_per_s: f64,
     /// Why there are no scenarios.
@@ -241,6 +248,7 @@ impl Advice {
             used_bytes: sum(|it| it.used_bytes),
             is_limited,
             evicted_keys: sum(|it| it.evicted),
+            evicts_all: members.iter().all(|member| member.evicts_all),
             hit_ratio: (reads > 0).then(|| hits as f64 / reads as f64),
             loads_per_s: members.iter().map(|it| it.misses as f64 * 1000.0 / it.window_ms.max(1000) as f64).sum(),
             ..Self::default()
@@ -251,6 +259,10 @@ impl Advice {
                 Some(format!("Not enough data yet: {seen} of {wanted} reads since the size last changed."));
         } else if advice.evicted_keys > 0 && sum(|it| it.simulated.keys) < SAMPLED_KEYS_MIN {
             advice.lacking = Some("Not enough data yet: the cache holds too few keys for a sample.".to_owned());
+        } else if sum(|it| it.simulated.misses[Size::Now as usize]).saturating_sub(reads - hits)
+            > reads / DISAGREEMENT_SHARE
+        {
+            advice.lacking = Some("No prediction: the sample misses far more often than the real cache.".to_owned());
         } else {
             advice.scenarios = advice.scenarios_of(shape, members);
         }
@@ -273,6 +285,8 @@ impl Advice {
             _ => self.is_limited && shape.nodes_at(*size) > 0,
         };
         let sizes = Size::ALL.into_iter().filter(exists);
+        // The miniatures lag behind keys that a failover brings at once, and evict some that the real cache has.
+        let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
         let change = |size: Size| calibration * (simulated(size) - now);
         let scenario = |size: Size| {
             // Noise must not make a larger cache look worse than a smaller one.
@@ -280,8 +294,8 @@ impl Advice {
             let nearer = sizes.clone().filter(is_between).chain([size]).map(change);
             let change = match capacity(size).total_cmp(&1.0) {
                 std::cmp::Ordering::Less => nearer.fold(0.0, f64::max),
-                std::cmp::Ordering::Equal => 0.0,
-                std::cmp::Ordering::Greater => nearer.fold(0.0, f64::min),
+                std::cmp::Ordering::Greater if !has_spare_room => nearer.fold(0.0, f64::min),
+                _ => 0.0,
             };
             let miss_ratio = ((misses + change) / reads).clamp(0.0, 1.0);
             Scenario {

@@ -59,7 +59,7 @@ pub(super) fn all(advice: &Advice, bytes: u64, seed: &str) -> Vec<Sentence> {
     let mut all = advice.at(Size::Now).map_or_else(Vec::new, |now| on_size(advice, now, seed));
     let mut stampeded: Vec<&Family> = advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
     stampeded.sort_by_key(|family| std::cmp::Reverse(family.stampedes));
-    all.extend(stampeded.into_iter().take(STAMPEDES_NAMED_MAX).map(on_stampedes));
+    all.extend(stampeded.into_iter().filter_map(on_stampedes).take(STAMPEDES_NAMED_MAX));
     if advice.lacking.is_none() {
         let large = advice.families.iter().filter(|family| family.bytes as f64 > SHARE_MIN * bytes as f64);
         all.extend(large.filter_map(|family| on_waste(advice, family)));
@@ -109,7 +109,10 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
         );
         all.push(sentence(Level::Ok, text, None));
     }
-    let harmless = |size| advice.at(size).filter(|other| advice.window_s >= SETTLED_S && !is_gain(other, now));
+    // A sample may lack the few large keys that fill a cache. They do no harm if they fit, or get evicted as others do.
+    let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
+    let harmless =
+        |size| advice.at(size).filter(|other| is_safe && advice.window_s >= SETTLED_S && !is_gain(other, now));
     if let Some(other) = harmless(Size::Half).filter(|_| advice.is_limited) {
         let text =
             format!("Half the memory would still give {} hits, if all keys may be evicted.", percent(other.hit_ratio));
@@ -147,15 +150,21 @@ fn why_not_more(advice: &Advice, now: &Scenario) -> String {
     }
 }
 
-fn on_stampedes(family: &Family) -> Sentence {
+/// A rule harms keys that are no cached values, so there is no advice for those whose names suggest that.
+fn on_stampedes(family: &Family) -> Option<Sentence> {
+    const NO_CACHE: [&str; 7] = ["sess", "lock", "mutex", "limit", "throttl", "token", "queue"];
+    let (prefix, name) = (family.name.strip_suffix('*')?, family.name.to_lowercase());
+    if !name.contains(char::is_alphabetic) || NO_CACHE.iter().any(|word| name.contains(word)) {
+        return None;
+    }
     let (count, plural) = (count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
     let text = format!(
-        "{} had {count} stampede{plural}, in which several clients loaded the same key at once. A rule lets one of them load it.",
+        "{} had {count} stampede{plural}: one key was loaded several times at once. A rule lets one client load it. Use it \
+         only if these keys are cached values, and none is a session, a lock or a counter.",
         named(family)
     );
-    let prefix = family.name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
     let level = if family.stampedes < STAMPEDES_MIN { Level::Ok } else { Level::Warn };
-    sentence(level, text, prefix.map(|prefix| format!("SHIELD SET {}", quoted(prefix))))
+    Some(sentence(level, text, Some(format!("SHIELD SET {}", quoted(prefix)))))
 }
 
 fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
@@ -164,7 +173,7 @@ fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
     let (unread, lasting) = (share(family.keys_never_read), share(family.keys_without_ttl));
     if advice.window_s >= SETTLED_S && unread > 0.8 && family.hits < family.keys {
         let text = format!(
-            "{start}, and {:.0} % of these keys were never read. A shorter TTL would free memory.",
+            "{start}, and {:.0} % of these keys were never read. A short TTL would free memory.",
             unread * 100.0
         );
         return Some(sentence(Level::Ok, text, None));
@@ -180,7 +189,7 @@ fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
 }
 
 fn named(family: &Family) -> String {
-    if family.name == "*" { "keys without a common prefix".to_owned() } else { format!("`{}`", family.name) }
+    if family.name == "*" { "`*` (keys without a family)".to_owned() } else { format!("`{}`", family.name) }
 }
 
 fn nth(number: usize) -> String {

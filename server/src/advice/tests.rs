@@ -13,6 +13,7 @@ fn observed(misses: u64, simulated: [u64; SIZES]) -> Observed {
         used_bytes: 100 << 20,
         limit_bytes: 100 << 20,
         evicts: true,
+        evicts_all: true,
     }
 }
 
@@ -94,4 +95,27 @@ fn families_are_named_only_to_those_who_may_see_them() {
     assert!(lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[SHIELD SET user:]"), "{lines:?}");
     assert!(lines[2].ends_with(r#"[SHIELD SET "\x24\x28x\x29:"]"#) && lines.len() == 3, "{lines:?}");
     assert!(advice.hidden_families == 1 && !serde_json::to_string(&advice).unwrap().contains("secret"));
+}
+
+#[test]
+fn sample_that_does_not_behave_as_the_cache_gives_no_prediction() {
+    let advice = explained(THREE, observed(60_000, [100_000; SIZES]), &[]);
+    assert!(advice.lacking.is_some() && advice.advice.is_empty(), "{advice:?}");
+}
+
+#[test]
+fn smaller_cache_is_advised_only_if_it_can_evict_what_does_not_fit() {
+    let settled = Observed { window_ms: 1_000_000, ..observed(9000, [9000; SIZES]) };
+    let advises_half =
+        |member| lines(&explained(THREE, member, &[])).iter().any(|line| line.starts_with("Half the memory"));
+    assert!(advises_half(settled) && !advises_half(Observed { evicts_all: false, ..settled }));
+    assert!(!advises_half(Observed { evicted: 0, used_bytes: 70 << 20, ..settled }));
+}
+
+#[test]
+fn shield_is_not_advised_for_sessions_locks_or_a_whole_cache() {
+    for prefix in ["PHPREDIS_SESSION:", "lock:", "ratelimit:", ":1:", ""] {
+        let family = sample::Family { prefix: prefix.to_owned(), stampedes: 9, ..sample::Family::default() };
+        assert!(!lines(&explained(THREE, observed(9000, FALLING), &[family])).concat().contains("SHIELD"), "{prefix}");
+    }
 }

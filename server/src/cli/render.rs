@@ -188,9 +188,10 @@ mod tests {
         assert_eq!(lines[0], "cluster test: 3 members, 0 replicas of each slot");
         assert_eq!(
             lines[2],
-            "   MEMBER  ADDRESS         STATE   WEIGHT  SLOTS  SHARE                         REPLICAS"
+            "   MEMBER  ADDRESS         STATE   WEIGHT  SLOTS  SHARE                         REPLICAS  VERSION"
         );
-        assert_eq!(lines[3], "*  a       127.0.0.1:7001  active  1       5462   ███████░░░░░░░░░░░░░  33.3 %  5462");
+        let row = "*  a       127.0.0.1:7001  active  1       5462   ███████░░░░░░░░░░░░░  33.3 %  5462      ";
+        assert_eq!(lines[3], format!("{row}{}", env!("CARGO_PKG_VERSION")));
         assert!(!text.contains("moving") && !text.contains("NO QUORUM"), "{text}");
     }
 

@@ -250,8 +250,8 @@ impl Catalog {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
         let Some(Remembered { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
             if !is_founder {
- return Vec::new();
-}
+                return Vec::new();
+            }
             self.found();
             return self.merge(vec![version_entry(self.versions.1)]);
         };

@@ -48,7 +48,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let condition = Condition::parse(args, args.len())?;
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let key = ctx.key(args, 1);
-    let Some(entry) = ctx.ks.read_with(&key, true) else {
+    let Some(entry) = ctx.ks.look(&key, true) else {
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_past(&key);
         }
@@ -68,7 +68,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
 /// `PERSIST key`
 fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let has_deadline = ctx.ks.read(&key).is_some_and(|entry| entry.deadline_ms().is_some());
+    let has_deadline = ctx.ks.look(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
     // A value that may be outdated keeps its short TTL, although the client is told otherwise.
     if has_deadline && ctx.ks.admitted_deadline_ms(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);

@@ -47,6 +47,11 @@ pub enum EvictionPolicy {
 }
 
 impl EvictionPolicy {
+    /// Whether keys without a TTL are evicted, too.
+    pub(crate) const fn evicts_all(self) -> bool {
+        matches!(self, Self::AllKeysS3Fifo | Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom)
+    }
+
     /// Every policy with its name, as `maxmemory-policy` has it.
     pub const NAMED: [(Self, &'static str); 10] = [
         (Self::AllKeysS3Fifo, "allkeys-s3fifo"),

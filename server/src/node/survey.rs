@@ -111,6 +111,12 @@ pub(crate) fn may_read(user: &User, db: Option<usize>, key: &[u8]) -> bool {
     db.map_or(0..DATABASES, |db| db..db + 1).all(|db| user.check(&Call::new(get, &args.as_args(), db)).is_ok())
 }
 
+/// Whether a user may read the slow log.
+pub(crate) fn may_read_slow_log(user: &User) -> bool {
+    let (args, index) = (OwnedArgs::from_parts(["SLOWLOG", "GET"]), command::lookup(b"slowlog").unwrap_or_default());
+    user.check(&Call::new(index, &args.as_args(), 0)).is_ok()
+}
+
 fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Option<SlowCommand> {
     let spec = command::spec(command::lookup(args.first()?)?);
     let keys = keys_of(spec, args.len(), |index| args.get(index).map_or(&[][..], Vec::as_slice)).unwrap_or_default();
@@ -152,6 +158,7 @@ impl Node {
             used_bytes: self.memory.used_bytes(),
             limit_bytes: settings.maxmemory_bytes,
             evicts: settings.maxmemory_policy != EvictionPolicy::NoEviction,
+            evicts_all: settings.maxmemory_policy.evicts_all(),
         }
     }
 

@@ -352,9 +352,10 @@ impl Frame<'_, '_, '_> {
         let head = &planned.effect.head;
         let command = planned.command;
         #[cfg(any(test, feature = "next-version"))]
-        let command = command
-            .or_else(|| use crate::command::{next_version, registry};
-next_version::command_of(args.get(0), &self.replication.node.settings.load()).and_then(registry::by_index));
+        let command = command.or_else(|| {
+            use crate::command::{next_version, registry};
+            next_version::command_of(args.get(0), &self.replication.node.settings.load()).and_then(registry::by_index)
+        });
         let command = command.ok_or(Refusal::Diverged)?;
         let spec = command.spec;
         if spec.is_flush() {

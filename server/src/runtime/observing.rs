@@ -139,8 +139,7 @@ impl Observer {
 
 fn policy_of(policy: EvictionPolicy) -> Policy {
     use EvictionPolicy as P;
-    let is_volatile_only =
-        matches!(policy, P::VolatileS3Fifo | P::VolatileLru | P::VolatileLfu | P::VolatileRandom | P::VolatileTtl);
+    let is_volatile_only = !policy.evicts_all();
     let queue = |frequency_max| Policy { has_small_queue: false, frequency_max, is_volatile_only };
     match policy {
         P::AllKeysLru | P::VolatileLru => queue(1),

@@ -44,12 +44,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 /// SHIELD's subcommands.
 const SHIELD: &[CommandSpec] = &[
     command("del", 3, Group::Server)
+        .syntax("prefix")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .docs("Removes the rule of a prefix.", "O(N) for N rules"),
     subcommand("get", 3).syntax("key").docs("Returns the rule that applies to a key.", "O(log N) for N rules"),
     subcommand("help", 2).docs("Explains the subcommands.", "O(1)"),
     subcommand("list", 2).docs("Returns all rules.", "O(N) for N rules"),
     command("set", -3, Group::Server)
+        .syntax("prefix [option value ...]")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::IDEMPOTENT])
         .docs("Protects the keys that begin with a prefix.", "O(N) for N rules"),
     subcommand("stats", -2)

@@ -40,6 +40,12 @@ struct Handshake {
 }
 
 impl Handshakes {
+    /// With a lower limit.
+    pub(crate) fn at_most(len_max: usize) -> Self {
+        let all = Self::default();
+        Self { len_max: all.len_max.min(len_max), ..all }
+    }
+
     /// Starts a handshake. The caller must end it as soon as the returned receiver resolves. It counts until the
     /// receiver is dropped.
     ///

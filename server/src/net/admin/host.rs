@@ -17,6 +17,8 @@ use crate::{config::settings::Settings, node::Node};
 
 /// Accepts requests that cannot come from a foreign web page.
 pub(super) async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    // Otherwise one connection's pipelined requests would all run before `/livez`.
+    tokio::task::yield_now().await;
     // Browsers always send the header, so a client without it is not a browser.
     let is_known =
         request.headers().get(header::HOST).is_none_or(|host| is_known(host.as_bytes(), &node.settings.load()));

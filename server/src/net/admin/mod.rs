@@ -37,6 +37,8 @@ use tokio_rustls::TlsAcceptor;
 pub(crate) use self::console::history::History;
 use crate::{cluster::bus::handshakes::Handshakes, node::Node};
 
+/// Each connection has some 40 KB, which count against `maxmemory`.
+const CONNECTIONS_MAX: usize = 32;
 /// The largest header of a request, in bytes. Bodies are not read.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The timeout for a TLS handshake, for a request's header, and for the next request on the same connection.
@@ -55,7 +57,7 @@ protected mode: only from this machine, until there is a password or --protected
 /// Serves requests until the node shuts down.
 pub(crate) async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Arc<History>) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let places = Handshakes::default();
+    let places = Handshakes::at_most(CONNECTIONS_MAX);
     let router = router(node.clone(), history);
     loop {
         let accepted = tokio::select! {

@@ -475,8 +475,10 @@ impl<'s> Keyspace<'s> {
         self.look(key, false)
     }
 
+    /// As [`Keyspace::peek`], and counts as an access if `touch` is set. A write is neither a hit nor a miss.
     #[inline(always)]
-    pub(crate) fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+    #[must_use]
+    pub fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);

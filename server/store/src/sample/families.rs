@@ -77,6 +77,12 @@ struct Known {
     counts: [Family; 2],
 }
 
+impl Known {
+    fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(&other.counts).for_each(|(sum, counts)| sum.add(counts));
+    }
+}
+
 /// The families that a node has met. An index stays valid as long as a sampled key has it.
 #[derive(Debug)]
 pub(super) struct Families(Vec<Option<Known>>);
@@ -96,21 +102,34 @@ fn prefix_of(key: &[u8]) -> &str {
     let head = key[..key.len().min(PREFIX_LEN_MAX)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let (mut len, mut has_name) = (0, false);
     for word in head.split_inclusive(|it| u8::try_from(it).is_ok_and(is_separator)) {
-        let is_odd = word.len() > WORD_LEN_MAX || word.chars().any(|it| it.is_control() || it == '*');
+        let is_odd = word.chars().any(|it| it.is_control() || it == '*');
         let word = word.as_bytes();
         let first_digit = word.iter().position(u8::is_ascii_digit);
-        // `v2:` and `oauth2:` are names, and so is the version in Django's `:1:`.
-        let is_id = first_digit.is_some_and(|at| word.len() - at > 2 || at == 0 && has_name);
-        if is_odd || is_id || !word.last().copied().is_some_and(is_separator) {
-            // `user_17` has no separator.
-            let stem = &word[..first_digit.unwrap_or(0)];
-            let is_named = !is_odd && stem.len() > 2 && !stem.iter().all(u8::is_ascii_hexdigit);
-            let is_numbered = word[stem.len()..].iter().all(u8::is_ascii_digit) || stem.ends_with(b"_");
-            return &head[..len + if is_named && is_numbered { stem.len() } else { 0 }];
+        // `v2:`, `web01:` and `sha256:` are names, and so is the version in Django's `:1:`.
+        let is_hex = word.iter().all(|byte| byte.is_ascii_hexdigit() || is_separator(*byte));
+        let is_id = match first_digit {
+            Some(0) => has_name || word.len() > 2,
+            Some(_) => word.iter().filter(|byte| byte.is_ascii_digit()).count() > 3 || is_hex && word.len() > 3,
+            None => false,
+        };
+        if is_odd || is_id || word.len() > WORD_LEN_MAX || !word.last().copied().is_some_and(is_separator) {
+            return &head[..len + if is_odd { 0 } else { stem_len(word) }];
         }
-        (len, has_name) = (len + word.len(), has_name || word.len() > 2);
+        (len, has_name) = (len + word.len(), has_name || word.iter().any(u8::is_ascii_alphabetic));
     }
     &head[..len]
+}
+
+/// The length of the name in a word such as `item17`, `user_17` or `task-meta-5f0c…`. 0: it is only an id.
+fn stem_len(word: &[u8]) -> usize {
+    let (stem, rest) = word.split_at(word.iter().position(u8::is_ascii_digit).unwrap_or(0));
+    let len = match stem.iter().rposition(|byte| matches!(byte, b'-' | b'_')) {
+        _ if rest.iter().all(u8::is_ascii_digit) => stem.len(),
+        Some(at) => at + 1,
+        None => 0,
+    };
+    let is_name = len > 2 && !stem[..len].iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
+    if is_name { len } else { 0 }
 }
 
 /// The prefix without its last word.
@@ -130,7 +149,8 @@ impl Families {
     }
 
     /// The family of a key. If families are merged for it, `on_merge` gets their indexes, and that of the result.
-    pub(super) fn index_of(&mut self, key: &[u8], on_merge: impl FnOnce(&[u8], u8)) -> u8 {
+    /// `may_displace`: in a full table a new family takes the place of the one with the fewest reads.
+    pub(super) fn index_of(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
         let prefix = prefix_of(key);
         if let Some(index) = self.find(prefix) {
             return index;
@@ -151,12 +171,21 @@ impl Families {
         };
         let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_MIN).unwrap_or_default();
         if ancestor.is_empty() {
-            return OTHERS;
+            let reads = |known: &Known| known.counts.iter().map(|counts| counts.hits + counts.misses).sum::<u64>();
+            let least = may_displace.then(|| self.known().skip(1).min_by_key(|(index, known)| (reads(known), !*index)));
+            let Some((index, _)) = least.flatten() else { return OTHERS };
+            let displaced = std::mem::replace(&mut self.0[usize::from(index)], new);
+            self.0[usize::from(OTHERS)]
+                .iter_mut()
+                .zip(displaced)
+                .for_each(|(others, displaced)| others.add(&displaced));
+            on_merge(&[index], OTHERS);
+            return index;
         }
         let (merged, mut parent) =
             (below(ancestor), Known { prefix: ancestor.into(), is_merged: true, ..Known::default() });
         for sibling in merged.iter().filter_map(|index| self.0[usize::from(*index)].take()) {
-            parent.counts.iter_mut().zip(&sibling.counts).for_each(|(sum, counts)| sum.add(counts));
+            parent.add(&sibling);
         }
         self.0[usize::from(merged[0])] = Some(parent);
         on_merge(&merged, merged[0]);
@@ -232,6 +261,9 @@ mod tests {
             ("session:550e8400-e29b-41d4:data", "session:"),
             ("user_17", "user_"),
             ("app:item123", "app:item"),
+            ("celery-task-meta-f50e8400-e29b-41d4-a716-446655440000", "celery-task-meta-"),
+            ("tenant12:user:5", "tenant12:user:"),
+            ("a:7:5", "a:"),
             ("deadbeef01", ""),
             ("sess:xkQz7Pa", "sess:"),
             ("12345:name", ""),
@@ -248,16 +280,18 @@ mod tests {
     fn siblings_are_merged_when_the_table_is_full() {
         let (mut families, mut rng) = (Families::default(), fastrand::Rng::with_seed(1));
         let mut read = |key: String| {
-            let family = families.index_of(key.as_bytes(), |_, _| {});
+            let family = families.index_of(key.as_bytes(), true, |_, _| {});
             families.count_reads(family, true, 1);
         };
         let mut name = || String::from_iter((0..8).map(|_| rng.lowercase()));
-        read("app:page:1".to_owned());
+        (0..5).for_each(|_| read("app:page:1".to_owned()));
         (0..500).for_each(|_| read(format!("app:user:{}:name", name())));
         (0..500).for_each(|_| read(format!("{}:name", name())));
+        (0..9).for_each(|_| read("late:1".to_owned()));
         let report = families.report(std::iter::empty(), 1.0);
         let hits = |prefix: &str| report.iter().find(|family| family.prefix == prefix).map(|family| family.hits);
-        assert_eq!((hits("app:page:"), hits("app:user:"), report.len()), (Some(1), Some(500), FAMILIES_MAX));
-        assert_eq!(report.iter().map(|family| family.hits).sum::<u64>(), 1001);
+        assert_eq!((hits("app:page:"), hits("app:user:"), report.len()), (Some(5), Some(500), FAMILIES_MAX));
+        assert_eq!(hits("late:"), Some(9));
+        assert_eq!(report.iter().map(|family| family.hits).sum::<u64>(), 1014);
     }
 }

@@ -216,14 +216,14 @@ impl Sampler {
         while state.miniatures.is_crowded() && self.threshold.load(Relaxed) > 1 {
             self.resize(state, self.threshold.load(Relaxed) / 4 * 3, now_ms);
         }
-        let family = self.has(id.hash()).then(|| state.family_of(key))?;
+        let family = self.has(id.hash()).then(|| state.family_of(key, false))?;
         state.miniatures.add(id, family)
     }
 }
 
 impl State {
-    fn family_of(&mut self, key: &[u8]) -> u8 {
-        self.families.index_of(key, |merged, into| self.miniatures.merge_families(merged, into))
+    fn family_of(&mut self, key: &[u8], may_displace: bool) -> u8 {
+        self.families.index_of(key, may_displace, |merged, into| self.miniatures.merge_families(merged, into))
     }
 }
 
@@ -273,7 +273,7 @@ impl Keyspace<'_> {
         let (state, id) = (&mut *state, Id::new(key.hash, circumstances.db));
         if is_drawn {
             let weight = sampler.read_mask.load(Relaxed) + 1;
-            let family = state.family_of(key.bytes);
+            let family = state.family_of(key.bytes, true);
             state.families.count_reads(family, found.is_some(), weight);
             state.hot.count(id, key.bytes, weight);
             state.reads += 1;
@@ -314,7 +314,7 @@ impl Keyspace<'_> {
         if let Some(mut state) =
             self.store().sampler.state.try_lock().filter(|_| self.circumstances.role == ExpiryRole::Owner)
         {
-            let family = state.family_of(key.bytes);
+            let family = state.family_of(key.bytes, true);
             state.families.count_stampede(family);
         }
     }
@@ -328,7 +328,7 @@ impl Keyspace<'_> {
         state.events = state.events.saturating_add(1);
         if let Some(found) = found {
             if let Some(at) = sampler.record_of(state, id, key.bytes, now_ms) {
-                state.miniatures.write(at, found, class != EventClass::GENERIC, now_ms);
+                state.miniatures.write(at, found, true, now_ms);
             }
         } else if let Some(at) = state.miniatures.find(id) {
             // The miniatures evict by themselves, and each has deadlines of its own.

@@ -63,6 +63,7 @@ async fn check_password(node: &Node, basic: &str, peer: SocketAddr) -> Result<(A
     let name = parts.next().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_USER.as_bytes());
     let password = parts.next().unwrap_or_default();
     if let Some(user) = node.settings.load().users.log_in(name, password) {
+        node.note_login_from(peer, user);
         return Ok((user.clone(), PasswordHash::of(password)));
     }
     tokio::time::sleep(Duration::from_millis(node.note_failed_console_login(peer, name))).await;
@@ -99,7 +100,6 @@ pub(super) async fn log_in(
 ) -> Result<Json<Value>, Refusal> {
     let (user, password) =
         check_password(&console.node, credential(&headers, "Basic").ok_or(NEEDS_LOGIN)?, peer).await?;
-    console.node.note_login_from(peer, &user);
     let token = format!("{:016x}{:016x}", secret_u64(), secret_u64());
     let mut logins = console.logins.0.lock();
     let own = || logins.iter().enumerate().filter(|(_, login)| login.user == *user.name()).map(|(at, _)| at);

@@ -30,7 +30,7 @@ use crate::{
     },
     node::{
         Node,
-        survey::{Gathered, may_read},
+        survey::{Gathered, may_read, may_read_slow_log},
     },
     system::clock,
 };
@@ -220,6 +220,7 @@ async fn keys(State(console): State<Arc<Console>>, Visitor { user, .. }: Visitor
         }
         slow.extend(member.slow.iter().map(|command| (command, &member.name)));
     }
+    slow.truncate(if may_read_slow_log(&user) { usize::MAX } else { 0 });
     let mut hot = Vec::from_iter(hot);
     hot.sort_by_key(|(_, reads_per_s)| std::cmp::Reverse(*reads_per_s));
     slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.at_ms));
