@@ -16,6 +16,8 @@ from pathlib import Path
 PORTS = (19101, 19102)
 BATCHES = 3000
 DEPTH = 16
+# Enough that the share of sampled keys hardly depends on the node's seed.
+KEYS = 2048
 START_TIMEOUT_S = 120
 GET = "GET page:{{a}}{}"
 SET = "SET page:{{a}}{} " + "v" * 64
@@ -69,12 +71,13 @@ def node(command, port, *options):
 
 def count(process, folder, connection, request):
     control = lambda action: subprocess.run(["callgrind_control", action, str(process.pid)], capture_output=True)
-    batch = [request.format(number) for number in range(DEPTH)]
-    call(connection, batch)
+    batches = [[request.format(number) for number in range(first, first + DEPTH)] for first in range(0, KEYS, DEPTH)]
+    for batch in batches:
+        call(connection, batch)
     before = set(folder.iterdir())
     control("--zero")
-    for _ in range(BATCHES):
-        call(connection, batch)
+    for turn in range(BATCHES):
+        call(connection, batches[turn % len(batches)])
     control("--dump")
     threads = [file.read_text() for file in set(folder.glob("callgrind.out.*")) - before]
     totals = (int(re.search(r"(?m)^totals: (\d+)", text)[1]) for text in threads if "::net::connection" in text)
@@ -91,7 +94,7 @@ def measure(binary):
     joining = ["--join", f"127.0.0.1:{PORTS[0]}", "--weight", "0"]
     with node([binary], PORTS[0]) as (*_, owner), node(counted, PORTS[1], *joining) as entry:
         wait_for(lambda: b"cluster_members_alive:2" in call(entry[2], ["INFO cluster"])[0])
-        call(owner, [SET.format(number) for number in range(DEPTH)])
+        call(owner, [SET.format(number) for number in range(KEYS)])
         yield "forwarded GET, at the entry node", count(*entry, GET)
 
 

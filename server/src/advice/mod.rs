@@ -13,6 +13,7 @@ use rondache_store::sample::{self, SIZES, Simulated};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::sentences::{count, percent, size};
+use crate::memory::DIVISIBLE_BYTES_MIN;
 
 /// A prediction needs this many reads …
 const READS_MIN: u64 = 10_000;
@@ -281,7 +282,9 @@ impl Advice {
             Size::Now => true,
             // Without eviction a full node refuses writes, which no miniature knows.
             _ if !members.iter().all(|member| member.evicts) => false,
-            Size::Quarter | Size::Half => true,
+            Size::Quarter | Size::Half => {
+                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= DIVISIBLE_BYTES_MIN)
+            }
             _ => self.is_limited && shape.nodes_at(*size) > 0,
         };
         let sizes = Size::ALL.into_iter().filter(exists);

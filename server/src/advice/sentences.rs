@@ -127,8 +127,8 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
 
 fn why_not_more(advice: &Advice, now: &Scenario) -> String {
     let start = match advice.at(Size::Half) {
-        None => "Other sizes are not predicted, because maxmemory-policy evicts nothing",
         _ if !advice.is_limited => "The memory has no limit, so no miss is due to its size",
+        None => "Other sizes are not predicted, because maxmemory-policy evicts nothing",
         _ if advice.evicted_keys == 0 => "More memory will not help so far, because no key was evicted",
         _ => "More memory will not help",
     };

@@ -66,6 +66,9 @@ pub(crate) const BACKLOG_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
+/// A node without a limit that uses less has no smaller size worth simulating.
+pub(crate) const DIVISIBLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
 /// A reply may always have this many bytes.
 pub(crate) const REPLY_BYTES_ALLOWED: usize = 64 * 1024 * 1024;
 
@@ -143,8 +146,11 @@ impl Memory {
     /// the node's use without keys. Without a limit a lower factor applies to the present use.
     pub(crate) fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
         let used = self.held().by_keys() as f64;
-        let limit =
-            self.limit.lock().bytes_at(factor).unwrap_or(if factor < 1.0 { used * factor } else { f64::INFINITY });
+        let limit = self
+            .limit
+            .lock()
+            .bytes_at(factor)
+            .unwrap_or(if factor < 1.0 && used >= DIVISIBLE_BYTES_MIN as f64 { used * factor } else { f64::INFINITY });
         (limit - empty_bytes as f64).max(0.0) / (used - empty_bytes as f64).max(1.0)
     }
 

@@ -436,8 +436,8 @@ fn keys_are_of(
     args: &Args<'_>,
     first: Option<HashedKey>,
 ) -> bool {
-    if spec.single_key {
-        return first.is_some_and(|key| key.slot == slot);
+    if let Some(key) = first.filter(|_| spec.single_key) {
+        return key.slot == slot;
     }
     slots_of(db, spec, args, |_| {}) == Slots::One(slot)
 }

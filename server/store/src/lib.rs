@@ -36,6 +36,7 @@ pub mod shield;
 pub(crate) mod size_class;
 pub mod slots;
 pub mod snapshot;
+pub(crate) mod stampedes;
 pub mod string;
 pub(crate) mod table;
 pub mod types;

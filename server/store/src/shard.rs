@@ -15,9 +15,9 @@ use super::{
     key::Key,
     object::Object,
     replicate::{ShardSlots, Slots, SlotsHint},
-    sample::LatestMiss,
     shield::records::Records,
     snapshot::Unsaved,
+    stampedes::LatestMiss,
     table::{Location, Table, TableHint},
     waiters::{Waiters, WatchFlag},
 };

@@ -14,7 +14,6 @@
 mod families;
 mod hot;
 mod miniatures;
-mod stampedes;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +26,6 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::stampedes::LatestMiss;
 use self::{
     families::Families,
     hot::HotKeys,
@@ -44,14 +42,15 @@ use crate::{
     key::Key,
     keyspace::{ExpiryRole, Keyspace},
     observer::EventClass,
+    stampedes::LatestMiss,
     string::StringRef,
 };
 
 /// The time between two calls of [`Sampler::tick`] while there is traffic.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// At most an eighth of the keys are in the sample.
-const THRESHOLD_MAX: u32 = 1 << 29;
+/// At most a twelfth of the keys are in the sample. A read of one takes some 400 instructions more.
+const THRESHOLD_MAX: u32 = u32::MAX / 12;
 /// More requests for sampled keys in one tick halve the sample.
 const EVENTS_PER_TICK_MAX: u32 = 10_000;
 /// The sample grows no sooner than this after its last change, because the new keys lack a history.

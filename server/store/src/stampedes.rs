@@ -44,13 +44,13 @@ impl LatestMiss {
     }
 
     #[inline]
-    pub(super) fn is_of(&self, hash: u64) -> bool {
+    pub(crate) fn is_of(&self, hash: u64) -> bool {
         self.0.load(Relaxed) as u32 == hash as u32
     }
 
     /// Returns whether the key has just missed, and was not stored since.
     #[inline]
-    pub(super) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
+    pub(crate) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
         let (known, is_same) = (self.get(), self.is_of(hash));
         let is_recent = known.age_s(now_ms) <= MISSES_APART_S;
         let is_repeated = is_same && is_recent && known.loads == 0;
@@ -62,7 +62,7 @@ impl LatestMiss {
     }
 
     /// Records a SET of the key. Returns whether that makes its misses a stampede.
-    pub(super) fn note_load(&self, now_ms: u64) -> bool {
+    pub(crate) fn note_load(&self, now_ms: u64) -> bool {
         let known = self.get();
         let is_load = known.loads < known.misses && known.age_s(now_ms) <= LOAD_S_MAX;
         self.set(Missing { loads: known.loads + u8::from(is_load), ..known });
