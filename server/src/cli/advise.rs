@@ -81,7 +81,8 @@ fn text(advice: &Advice) -> Result<String, fmt::Error> {
 }
 
 fn row(family: &Family) -> [String; 8] {
-    let share = |keys: u64| if family.keys == 0 { String::new() } else { format!("{} %", keys * 100 / family.keys) };
+    let share =
+        |keys: u64| (keys * 100).checked_div(family.keys).map_or_else(String::new, |share| format!("{share} %"));
     [
         family.name.clone(),
         count(family.keys),

@@ -48,13 +48,15 @@ const SLOW_LEN_MAX: usize = 20;
 /// A message of another member.
 pub(crate) type Received = (Identity, SurveyMessage);
 
+type Answers = HashMap<Identity, Arc<Details>>;
+
 /// The state of the gathering. No other lock is taken while one of these is held, but for the sampler's after `periods`.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     links: OnceLock<ControlLinks>,
     inbox: OnceLock<mpsc::Sender<Received>>,
     /// When the members were last asked, and their answers. Bound: one for each member.
-    round: Mutex<Option<(Instant, HashMap<Identity, Arc<Details>>)>>,
+    round: Mutex<Option<(Instant, Answers)>>,
     /// Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
     /// The beginnings of the present period, of the one before, and of the first.

@@ -45,7 +45,7 @@ pub enum Control {
     /// Settings, users, rules and code.
     Catalog(CatalogMessage),
     /// The state of the sender: keys, memory, lag.
-    Report(Report),
+    Report(Box<Report>),
     /// The datagram keys that the sender knows.
     DatagramKeys(Vec<DatagramKey>),
     /// SCRIPT KILL or FUNCTION KILL.

@@ -316,7 +316,7 @@ impl Coordination {
                 self.send_catalog(replies);
                 self.follow_catalog(&before).await;
             }
-            Control::Report(report) => self.reports.note(from, report, &self.view),
+            Control::Report(report) => self.reports.note(from, *report, &self.view),
             #[cfg(any(test, feature = "next-version"))]
             Control::Next => tracing::info!("a message of version 2 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
@@ -440,7 +440,7 @@ impl Coordination {
             self.follow_catalog(&self.node.settings.load()).await;
         }
         if let Some(report) = self.reports.due(&self.node, &self.replication, &self.view) {
-            self.net.links.send_all(others(&self.view, &self.node), &Control::Report(report));
+            self.net.links.send_all(others(&self.view, &self.node), &Control::Report(Box::new(report)));
         }
         self.tell_workers();
         if self.ticks.is_multiple_of(READS_TICKS) {
