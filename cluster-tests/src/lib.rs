@@ -12,8 +12,9 @@
 
 pub mod flood;
 pub mod load;
-pub mod netns;
 pub mod open_loop;
 pub mod progress;
 pub mod scenario;
 pub mod wire;
+
+pub use rondache_test_kit::netns;

@@ -3,12 +3,14 @@
 //! | module | holds |
 //! |---|---|
 //! | [`process`] | nodes and clusters as processes: start, kill, freeze, stop |
+//! | [`netns`] | machines with their own network, which can be disconnected |
 //! | [`ports`] | free ports for a node |
 //! | [`lines`] | commands through redis-rs, for tests of what a command does |
 //! | [`wire`] | a connection without a client library, for tests of the exact bytes |
 //! | [`programs`] | other programs, which may not be installed |
 
 pub mod lines;
+pub mod netns;
 pub mod ports;
 pub mod process;
 pub mod programs;

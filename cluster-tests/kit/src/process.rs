@@ -129,6 +129,11 @@ impl NodeProcess {
         (self.child, self.addr) = (spawn(Command::new(&self.program), addr, arguments, self.dir.path()), addr);
     }
 
+    /// As [`NodeProcess::start_again`], with a command as for [`NodeProcess::start_with`].
+    pub fn start_again_with(&mut self, command: Command, arguments: &[String]) {
+        self.child = spawn(command, self.addr, arguments, self.dir.path());
+    }
+
     /// The file in which the node saves its cluster.
     #[must_use]
     pub fn saved_cluster(&self) -> PathBuf {

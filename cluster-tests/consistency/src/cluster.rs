@@ -1,0 +1,294 @@
+//! One cluster in one mode, and its rounds. A round has one fault and its own keys:
+//!
+//! ```text
+//! clients start    fault begins    repair    nodes agree    updates end    last reads
+//!       |---- 1 s ----|-- seconds --|----------|---- 1 s ----|-- 3 leases --|
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::SocketAddr,
+    ops::Range,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Mutex,
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use fastrand::Rng;
+use rondache_test_kit::{
+    lines,
+    netns::Network,
+    process::{NodeProcess, wait_agreed},
+};
+use tempfile::TempDir;
+
+use crate::workload::{self, KEYS, LEASE, Phase, Record, Stage, Workload};
+
+/// Three for the members, and one for a node that joins.
+pub(crate) const MACHINES: usize = 4;
+const PORT: u16 = 6379;
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mode {
+    pub(crate) write_acks: u8,
+    pub(crate) policy: &'static str,
+    pub(crate) read_from: &'static str,
+    pub(crate) has_whole_databases: bool,
+}
+
+impl Mode {
+    pub(crate) const DEFAULT: Self =
+        Self { write_acks: 0, policy: "available", read_from: "owner", has_whole_databases: false };
+    pub(crate) const STRICT: Self = Self { write_acks: 1, policy: "majority", ..Self::DEFAULT };
+    pub(crate) const ALL: [Self; 6] = [
+        Self::DEFAULT,
+        Self { write_acks: 1, ..Self::DEFAULT },
+        Self { write_acks: 0, ..Self::STRICT },
+        Self::STRICT,
+        Self { read_from: "replica", ..Self::STRICT },
+        Self { has_whole_databases: true, ..Self::STRICT },
+    ];
+
+    pub(crate) fn title(self) -> String {
+        let reads = if self.read_from == "owner" { String::new() } else { format!(", read-from {}", self.read_from) };
+        let databases = if self.has_whole_databases { ", whole databases" } else { "" };
+        format!("write-acks {}, {}{reads}{databases}", self.write_acks, self.policy)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    Kill,
+    Freeze,
+    Partition,
+    Clock,
+    Join,
+    Leave,
+    Upgrade,
+}
+
+impl Fault {
+    /// All faults in a random order. The leave follows the join, so that the other faults meet three members.
+    pub(crate) fn schedule(rng: &mut Rng) -> Vec<Self> {
+        use Fault::*;
+        let mut groups = [&[Kill][..], &[Freeze], &[Partition], &[Clock], &[Join, Leave], &[Upgrade]];
+        rng.shuffle(&mut groups);
+        groups.concat()
+    }
+
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+/// The course of a fault.
+#[derive(Clone, Debug)]
+pub(crate) struct Event {
+    pub(crate) fault: Fault,
+    /// The machine that a kill, freeze, partition, step of the clock or leave concerns.
+    pub(crate) victim: usize,
+    /// The fault began at some moment of this time.
+    pub(crate) onset: Range<Duration>,
+    pub(crate) repair: Duration,
+    /// All nodes agreed again.
+    pub(crate) calm: Duration,
+}
+
+/// The things that all clusters share.
+pub(crate) struct Site {
+    pub(crate) network: Network,
+    pub(crate) program: PathBuf,
+    pub(crate) upgrade_to: PathBuf,
+    pub(crate) libfaketime: PathBuf,
+}
+
+pub(crate) struct Cluster<'a> {
+    site: &'a Site,
+    mode: Mode,
+    /// The network's number of this cluster's machine 0.
+    first_machine: usize,
+    program: &'a Path,
+    nodes: Vec<NodeProcess>,
+    /// Has a file for each machine, with the offset of its clock.
+    clocks: TempDir,
+    began: Instant,
+    /// The logs of nodes that have left.
+    old_logs: BTreeMap<usize, String>,
+}
+
+impl<'a> Cluster<'a> {
+    pub(crate) fn start(site: &'a Site, mode: Mode, first_machine: usize) -> io::Result<Self> {
+        let (program, clocks, began) = (site.program.as_path(), TempDir::new()?, Instant::now());
+        let mut cluster =
+            Self { site, mode, first_machine, program, nodes: Vec::new(), clocks, began, old_logs: BTreeMap::new() };
+        for _ in 1..MACHINES {
+            cluster.add()?;
+        }
+        wait_agreed(&mut cluster.nodes);
+        cluster.began = Instant::now();
+        Ok(cluster)
+    }
+
+    /// The log of each machine's node.
+    pub(crate) fn logs(&self) -> BTreeMap<usize, String> {
+        let running = self.nodes.iter().map(|node| (self.machine_of(node), node.log()));
+        self.old_logs.clone().into_iter().chain(running).collect()
+    }
+
+    pub(crate) fn round(&mut self, fault: Fault, rng: &mut Rng) -> io::Result<(Event, Vec<Record>)> {
+        let stage = &Stage {
+            began: self.began,
+            addrs: (0..MACHINES).map(|machine| self.addr(machine)).collect(),
+            has_whole_databases: self.mode.has_whole_databases,
+            phase: Mutex::new(Phase::Busy),
+        };
+        thread::scope(|scope| {
+            let mut keys = Vec::new();
+            for (workload, number) in Workload::ALL.into_iter().flat_map(|one| (0..KEYS).map(move |at| (one, at))) {
+                let rng = rng.fork();
+                keys.push(scope.spawn(move || workload::run(stage, &fault.name(), workload, number, rng)));
+            }
+            let victim = rng.usize(..self.nodes.len());
+            // In a thread, so that the clients also end if it panics.
+            let event = scope.spawn(move || self.direct(stage, fault, victim)).join();
+            stage.enter(Phase::Over);
+            let records = keys.into_iter().map(|key| key.join().expect("the last reads succeed")).collect();
+            Ok((event.expect("the cluster recovers")?, records))
+        })
+    }
+
+    /// Causes a fault at one of the nodes, repairs it, and leads the clients through the phases.
+    fn direct(&mut self, stage: &Stage, fault: Fault, at: usize) -> io::Result<Event> {
+        let victim = self.machine_of(&self.nodes[at]);
+        thread::sleep(SECOND);
+        let start = self.began.elapsed();
+        match fault {
+            Fault::Kill => self.nodes[at].kill(),
+            Fault::Freeze => self.nodes[at].freeze(),
+            Fault::Partition => self.with_others(victim, Network::part)?,
+            Fault::Clock => self.step_clock(at, 3600)?,
+            Fault::Join => self.add()?,
+            Fault::Leave => self.remove(at),
+            Fault::Upgrade => self.upgrade(),
+        }
+        let onset = start..self.began.elapsed();
+        thread::sleep(match fault {
+            Fault::Kill | Fault::Clock => 2 * SECOND,
+            Fault::Freeze => 4 * SECOND,
+            Fault::Partition => 7 * SECOND,
+            Fault::Join | Fault::Leave | Fault::Upgrade => Duration::ZERO,
+        });
+        stage.enter(Phase::Repair);
+        let repair = self.began.elapsed();
+        match fault {
+            Fault::Kill => self.restart(at),
+            Fault::Freeze => self.nodes[at].thaw(),
+            Fault::Partition => self.with_others(victim, Network::rejoin)?,
+            Fault::Clock => self.step_clock(at, 0)?,
+            Fault::Join | Fault::Leave | Fault::Upgrade => {}
+        }
+        wait_agreed(&mut self.nodes);
+        let calm = self.began.elapsed();
+        thread::sleep(SECOND);
+        stage.enter(Phase::Quiet);
+        // The shield may take three leases. The rest is for the last `DEL`.
+        thread::sleep(3 * LEASE + SECOND / 2);
+        Ok(Event { fault, victim, onset, repair, calm })
+    }
+
+    fn add(&mut self) -> io::Result<()> {
+        let machine = self.nodes.len();
+        fs::write(self.clock(machine), "+0")?;
+        let mut node = NodeProcess::start_with(self.command(machine), self.addr(machine), &self.arguments(machine));
+        node.wait_ready();
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    fn stop(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        node.terminate();
+        assert!(node.wait().success(), "a node could not leave; its log ends so:\n{}", node.log_tail());
+    }
+
+    fn remove(&mut self, at: usize) {
+        self.stop(at);
+        let node = self.nodes.remove(at);
+        self.old_logs.insert(self.machine_of(&node), node.log());
+    }
+
+    fn restart(&mut self, at: usize) {
+        let machine = self.machine_of(&self.nodes[at]);
+        let (command, arguments) = (self.command(machine), self.arguments(machine));
+        self.nodes[at].start_again_with(command, &arguments);
+    }
+
+    fn upgrade(&mut self) {
+        self.program = &self.site.upgrade_to;
+        for at in 0..self.nodes.len() {
+            self.stop(at);
+            self.restart(at);
+            wait_agreed(&mut self.nodes);
+        }
+    }
+
+    /// Sets the offset of a node's clock, and waits until `TIME` shows it.
+    fn step_clock(&mut self, at: usize, offset_s: u64) -> io::Result<()> {
+        // The node must never read a file that is half written.
+        let next = self.clocks.path().join("next");
+        fs::write(&next, format!("+{offset_s}"))?;
+        fs::rename(next, self.clock(self.machine_of(&self.nodes[at])))?;
+        let mut connection = self.nodes[at].connect();
+        self.nodes[at].wait_until("follows libfaketime", |_| {
+            let (its_s, _): (u64, u64) = lines::call(&mut connection, "TIME");
+            SystemTime::UNIX_EPOCH.elapsed().is_ok_and(|own| its_s.abs_diff(own.as_secs() + offset_s) < 60)
+        });
+        Ok(())
+    }
+
+    fn with_others(&self, victim: usize, change: fn(&Network, usize, usize) -> io::Result<()>) -> io::Result<()> {
+        let mut others = self.nodes.iter().map(|node| self.machine_of(node)).filter(|other| *other != victim);
+        others.try_for_each(|other| change(&self.site.network, self.first_machine + victim, self.first_machine + other))
+    }
+
+    fn command(&self, machine: usize) -> Command {
+        let mut command = self.site.network.command(self.first_machine + machine, Path::new("env"));
+        command.arg(format!("LD_PRELOAD={}", self.site.libfaketime.display()));
+        command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", self.clock(machine).display()));
+        command.args(["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]).arg(self.program);
+        command
+    }
+
+    fn arguments(&self, machine: usize) -> Vec<String> {
+        let Mode { write_acks, policy, read_from, .. } = self.mode;
+        let line = format!(
+            "--write-acks {write_acks} --partition-policy {policy} --read-from {read_from} --threads 2 \
+             --protected-mode no --cluster-secret only-for-the-consistency-report-{}",
+            self.first_machine
+        );
+        let mut arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        arguments.extend(["--shield-rules".to_owned(), format!("{:?}: LEASE {LEASE:?}", Workload::Shielded)]);
+        let others = self.nodes.iter().map(NodeProcess::addr).filter(|addr| *addr != self.addr(machine));
+        let seeds: Vec<_> = others.map(|addr| addr.to_string()).collect();
+        if !seeds.is_empty() {
+            arguments.extend(["--join".to_owned(), seeds.join(",")]);
+        }
+        arguments
+    }
+
+    fn addr(&self, machine: usize) -> SocketAddr {
+        SocketAddr::new(self.site.network.addr(self.first_machine + machine), PORT)
+    }
+
+    fn machine_of(&self, node: &NodeProcess) -> usize {
+        (0..MACHINES).find(|machine| self.addr(*machine) == node.addr()).expect("a node runs on a machine")
+    }
+
+    fn clock(&self, machine: usize) -> PathBuf {
+        self.clocks.path().join(machine.to_string())
+    }
+}

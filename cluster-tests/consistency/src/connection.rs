@@ -1,0 +1,89 @@
+//! A client's connection. It sends no request twice, and survives the end of its node.
+
+use std::{
+    io::{self, ErrorKind, Read, Write},
+    net::{SocketAddr, TcpStream},
+};
+
+use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+use rondache_test_kit::{PATIENCE, wire};
+
+use crate::history::{Command, Outcome};
+
+const UNLOCK: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+
+pub(crate) struct Connection {
+    stream: TcpStream,
+    decoder: ReplyDecoder,
+    received: Vec<u8>,
+    /// The client-side cache, which holds the reply to one `GET`. An invalidation empties it.
+    pub(crate) cached: Option<Outcome>,
+}
+
+impl Connection {
+    pub(crate) fn open(addr: SocketAddr, database: usize, is_tracking: bool) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut connection = Self { stream, decoder: ReplyDecoder::default(), received: Vec::new(), cached: None };
+        let tracking = if is_tracking { "ON" } else { "OFF" };
+        for words in [&["HELLO", "3"][..], &["SELECT", &database.to_string()], &["CLIENT", "TRACKING", tracking]] {
+            if let Value::Error(text) = connection.query(words)? {
+                return Err(io::Error::other(text.escape_ascii().to_string()));
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Applies the invalidations that have arrived. Returns whether the connection is still open.
+    pub(crate) fn poll(&mut self) -> bool {
+        self.stream.set_nonblocking(true).is_ok()
+            && self.reply().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+            && self.stream.set_nonblocking(false).is_ok()
+    }
+
+    /// Sends a command. `ttl_s` applies to `Set` and `Lock`. After an error the connection is of no use.
+    pub(crate) fn execute(&mut self, key: &str, command: Command, ttl_s: Option<&str>) -> io::Result<Outcome> {
+        let ttl = ttl_s.map_or(Vec::new(), |seconds| vec!["EX", seconds]);
+        let reply = match command {
+            Command::Get => self.query(&["GET", key]),
+            Command::Set(value) => self.query(&[&["SET", key, &value.to_string()], &ttl[..]].concat()),
+            Command::Del => self.query(&["DEL", key]),
+            Command::Incr => self.query(&["INCR", key]),
+            Command::Push(job) => self.query(&["RPUSH", key, &job.to_string()]),
+            Command::Pop => self.query(&["LPOP", key]),
+            Command::Lock(token) => self.query(&[&["SET", key, &token.to_string(), "NX"], &ttl[..]].concat()),
+            Command::Unlock(token) => self.query(&["EVAL", UNLOCK, "1", key, &token.to_string()]),
+        }?;
+        let text = wire::text_of(&reply);
+        Ok(match reply {
+            Value::Error(_) if text.contains("nothing was executed") || text.starts_with("LOADING") => Outcome::Refused,
+            Value::Error(_) => Outcome::Unknown,
+            Value::Null => Outcome::Reply(None),
+            _ if text == "OK" => Outcome::Reply(Some(1)),
+            _ => Outcome::Reply(Some(text.parse().expect("clients write only numbers"))),
+        })
+    }
+
+    fn query(&mut self, words: &[&str]) -> io::Result<Value> {
+        self.stream.write_all(&wire::request(words))?;
+        self.reply()
+    }
+
+    fn reply(&mut self) -> io::Result<Value> {
+        loop {
+            let decoded = self.decoder.decode(&self.received).expect("the node sends well-formed replies");
+            self.received.drain(..decoded.consumed);
+            match decoded.value {
+                Some(Value::Push(_)) => self.cached = None,
+                Some(reply) => return Ok(reply),
+                None => {
+                    let mut bytes = [0; 512];
+                    match self.stream.read(&mut bytes)? {
+                        0 => return Err(ErrorKind::UnexpectedEof.into()),
+                        len => self.received.extend_from_slice(&bytes[..len]),
+                    }
+                }
+            }
+        }
+    }
+}

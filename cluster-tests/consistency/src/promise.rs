@@ -1,0 +1,127 @@
+//! The promises of docs/guarantees.md as checks. "Row" means a row of its table "What can be lost".
+
+use std::time::Duration;
+
+use porcupine_rs::CheckResult;
+
+use crate::{
+    cluster::{Event, Fault, Mode},
+    history::{self, Command, Outcome, Request},
+    losses::{self, Loss},
+    workload::{LEASE, Record, Workload},
+};
+
+/// The limit for "the last milliseconds" of row 1.
+const LAG_MAX: Duration = Duration::from_millis(200);
+/// The limit for the "2 s" of row 5, with a second for a busy machine.
+const REFUSAL_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Promise {
+    /// Rows 1, 2 and 5.
+    NothingLost,
+    /// Row 1 with `write-acks 0`.
+    LastMoment,
+    /// Row 4, and row 5 with `write-acks 0`.
+    NoLie,
+}
+
+impl Promise {
+    pub(crate) fn of(mode: Mode, fault: Fault) -> Self {
+        match fault {
+            Fault::Kill | Fault::Freeze if mode.write_acks == 0 => Self::LastMoment,
+            Fault::Partition if mode.write_acks == 0 || mode.policy == "available" => Self::NoLie,
+            _ => Self::NothingLost,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::NothingLost => "nothing lost",
+            Self::LastMoment => "only the last moment",
+            Self::NoLie => "no lie afterwards",
+        }
+    }
+}
+
+/// Returns how a key breaks the promise of its mode, if it does.
+pub(crate) fn breach(mode: Mode, event: &Event, record: &Record) -> Option<&'static str> {
+    let promise = Promise::of(mode, event.fault);
+    let is_write_of_minority = |request: &Request| {
+        let is_late = request.sent > event.onset.end + REFUSAL_MAX && request.ended < event.repair;
+        request.machine == event.victim && request.command != Command::Get && request.is_acknowledged() && is_late
+    };
+    if event.fault == Fault::Partition && mode.policy == "majority" && record.history.iter().any(is_write_of_minority) {
+        return Some("a node without a quorum acknowledged a write");
+    }
+    // The death of an owner with `write-acks 0` is an exception to "no lie".
+    let may_lie = promise == Promise::LastMoment && event.fault == Fault::Kill;
+    for (loss, time) in losses::of(record) {
+        match loss {
+            Loss::UndoneWrite if !may_lie => return Some("an old value stays"),
+            Loss::OldRead if !may_lie && time > event.calm && mode.read_from == "owner" => {
+                return Some("an old value was read in a calm cluster");
+            }
+            Loss::StaleCopy => return Some("a client-side cache was not invalidated"),
+            Loss::StaleShielded
+                if promise != Promise::NoLie && event.fault != Fault::Clock && !is_slow_load(record) =>
+            {
+                return Some("an outdated value stays under a rule");
+            }
+            _ => {}
+        }
+    }
+    // A lock has a deadline, and a clock that jumps ahead expires keys early.
+    let may_expire = record.workload == Workload::Lock && event.fault == Fault::Clock;
+    if record.workload.is_cache() || promise == Promise::NoLie || may_expire {
+        return None;
+    }
+    match history::check(&binding(mode, event, record)) {
+        CheckResult::Ok => None,
+        CheckResult::Illegal => Some("not linearizable"),
+        CheckResult::Unknown => Some("undecided, because the checker timed out"),
+    }
+}
+
+/// Whether a cache's last value may come from a load that took longer than `LEASE`, from its `GET` to its `SET`.
+fn is_slow_load(Record { history, .. }: &Record) -> bool {
+    let Some(last) = history.last() else { return false };
+    history.iter().filter(|set| set.explains(last)).any(|set| {
+        let get = history.iter().rfind(|get| get.machine == set.machine && get.sent < set.sent);
+        get.is_some_and(|get| set.ended - get.sent > LEASE)
+    })
+}
+
+/// The history without what the guarantees allow to go wrong.
+fn binding(mode: Mode, event: &Event, record: &Record) -> Vec<Request> {
+    let mut history = record.history.clone();
+    let last = history.pop();
+    history.retain(|request| request.command != Command::Get || !may_be_wrong(mode, event, &record.history, request));
+    if Promise::of(mode, event.fault) == Promise::LastMoment {
+        let is_recent = |request: &&mut Request| {
+            request.is_acknowledged() && request.ended + LAG_MAX > event.onset.start && request.sent < event.onset.end
+        };
+        history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
+        // If a frozen node continues, the strings that its lost writes replaced are deleted.
+        if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
+            let (machine, sent) = (event.victim, event.repair);
+            history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });
+        }
+    }
+    history.extend(last);
+    history
+}
+
+fn may_be_wrong(mode: Mode, event: &Event, history: &[Request], read: &Request) -> bool {
+    let is_during_fault = read.ended > event.onset.start && read.sent < event.calm;
+    // Until a partition heals, each side serves its own values.
+    let is_cut_off = event.fault == Fault::Partition && read.machine == event.victim && is_during_fault;
+    // A read may show a write that is not confirmed yet, and that a failover undoes.
+    let is_unconfirmed = |write: &Request| {
+        write.explains(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
+    };
+    let may_be_undone = matches!(event.fault, Fault::Kill | Fault::Freeze | Fault::Partition)
+        && read.sent < event.onset.end
+        && history.iter().any(is_unconfirmed);
+    mode.read_from != "owner" || is_cut_off || may_be_undone
+}

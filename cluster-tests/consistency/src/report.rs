@@ -1,0 +1,160 @@
+//! The results of the rounds, as tables and as a plot.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use porcupine_rs::CheckResult;
+
+use crate::{
+    cluster::{Event, Mode},
+    history::{self, Request},
+    losses::{self, Loss},
+    promise::{self, Promise},
+    workload::Record,
+};
+
+const HEADER: &str = "| fault | requests | errors | slowest | not linearizable | lost | stale in caches | promise |
+|---|--:|--:|--:|--:|---|--:|---|";
+
+/// The plot's geometry, in pixels.
+const LEFT: u32 = 60;
+const WIDTH: u32 = 820;
+const PANEL: u32 = 160;
+const HEIGHT: u32 = 100;
+/// The width of the time span that one point of a line stands for.
+const STEP: u32 = 4;
+
+/// A round with its judgement.
+pub(crate) struct Round {
+    mode: Mode,
+    event: Event,
+    pub(crate) records: Vec<Record>,
+    /// Porcupine's verdicts on the histories as they were recorded.
+    verdicts: Vec<CheckResult>,
+    losses: Vec<(Loss, Duration)>,
+    /// Each key that breaks the promise, and how.
+    pub(crate) breaches: Vec<String>,
+}
+
+impl Round {
+    pub(crate) fn judge(mode: Mode, event: Event, records: Vec<Record>) -> Self {
+        let checked = records.iter().filter(|record| !record.workload.is_cache());
+        let verdicts = checked.map(|record| history::check(&record.history)).collect();
+        let losses = records.iter().flat_map(losses::of).collect();
+        let breach = |record: &Record| Some(format!("{}: {}", record.key, promise::breach(mode, &event, record)?));
+        let breaches = records.iter().filter_map(breach).collect();
+        Self { mode, event, records, verdicts, losses, breaches }
+    }
+
+    fn requests(&self) -> impl Iterator<Item = &Request> {
+        self.records.iter().flat_map(|record| &record.history)
+    }
+
+    pub(crate) fn row(&self) -> String {
+        let mut counts = BTreeMap::<Loss, usize>::new();
+        self.losses.iter().for_each(|(loss, _)| *counts.entry(*loss).or_default() += 1);
+        let stale = [Loss::StaleCopy, Loss::StaleAside, Loss::StaleShielded].map(|loss| counts.remove(&loss));
+        let lost: Vec<_> = counts.iter().map(|(loss, count)| format!("{}: {count}", loss.name())).collect();
+        let verdicts = |wanted| self.verdicts.iter().filter(|verdict| **verdict == wanted).count();
+        let undecided = match verdicts(CheckResult::Unknown) {
+            0 => String::new(),
+            count => format!(", {count} timed out"),
+        };
+        let kept = if self.breaches.is_empty() { "kept" } else { "**BROKEN**" };
+        let cells = [
+            self.event.fault.name(),
+            self.requests().count().to_string(),
+            self.requests().filter(|request| !request.is_acknowledged()).count().to_string(),
+            format!("{:.1} s", self.requests().map(latency).max().unwrap_or_default().as_secs_f64()),
+            format!("{} of {}{undecided}", verdicts(CheckResult::Illegal), self.verdicts.len()),
+            lost.join(", "),
+            stale.map(|count| count.unwrap_or(0).to_string()).join(" / "),
+            format!("{}: {kept}", Promise::of(self.mode, self.event.fault).name()),
+        ];
+        format!("| {} |", cells.join(" | "))
+    }
+
+    /// All that is needed to examine a breach.
+    pub(crate) fn evidence(&self) -> String {
+        let mut text = format!("{:?}\n{:?}\n{}\n", self.mode, self.event, self.breaches.join("\n"));
+        for record in &self.records {
+            text.extend(record.history.iter().map(|request| format!("{} {request:?}\n", record.key)));
+        }
+        text
+    }
+}
+
+fn latency(request: &Request) -> Duration {
+    request.ended - request.sent
+}
+
+/// A table for each mode.
+pub(crate) fn tables(modes: &[Vec<Round>]) -> String {
+    let mut text = String::new();
+    for rounds in modes {
+        let mut sorted: Vec<_> = rounds.iter().collect();
+        sorted.sort_by_key(|round| round.event.fault);
+        text += &format!("\n### {}\n\n{HEADER}\n", rounds[0].mode.title());
+        text.extend(sorted.iter().map(|round| round.row() + "\n"));
+        text.extend(rounds.iter().flat_map(|round| &round.breaches).map(|breach| format!("\n- {breach}\n")));
+    }
+    text
+}
+
+/// A panel for each mode, on a white ground of its own.
+pub(crate) fn plot(modes: &[Vec<Round>]) -> String {
+    let end = modes.iter().flatten().flat_map(Round::requests).map(|request| request.ended).max().unwrap_or_default();
+    let x = |time: Duration| LEFT + (time.div_duration_f64(end) * f64::from(WIDTH)) as u32;
+    let height = 70 + PANEL * modes.len() as u32;
+    let mut svg = format!(
+        r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 {height}" font-family="system-ui, sans-serif" font-size="12" fill="#222">
+<rect width="100%" height="100%" fill="#fff"/>
+<text x="{LEFT}" y="22" font-size="13"><tspan fill="#0072b2">━ slowest request</tspan><tspan dx="20" fill="#777">━ median</tspan><tspan dx="20" fill="#c00">▮ errors</tspan><tspan dx="20" fill="#b36b00">● anomalies (without those of the cache that has no rule)</tspan></text>
+"##
+    );
+    for (at, rounds) in modes.iter().enumerate() {
+        svg += &format!("<g transform=\"translate(0 {})\">\n{}</g>\n", 72 + PANEL * at as u32, panel(rounds, x));
+    }
+    for seconds in (0..=end.as_secs()).step_by(20) {
+        let (x, y) = (x(Duration::from_secs(seconds)), height - 20);
+        svg += &format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"middle\">{seconds} s</text>\n");
+    }
+    svg + "</svg>\n"
+}
+
+fn panel(rounds: &[Round], x: impl Fn(Duration) -> u32) -> String {
+    // Five decades, from 0.1 ms to 10 s.
+    let y = |time: Duration| ((1.0 - time.as_secs_f64().log10()).clamp(0.0, 5.0) * f64::from(HEIGHT / 5)) as u32;
+    let column = |time| x(time) / STEP * STEP;
+    let mut svg =
+        format!(r#"<text x="{LEFT}" y="-20" font-size="14" font-weight="600">{}</text>"#, rounds[0].mode.title());
+    for Round { event, .. } in rounds {
+        let (left, name) = (x(event.onset.start), event.fault.name());
+        let width = (x(event.calm) - left).max(1);
+        svg += &format!(r##"<rect x="{left}" width="{width}" height="{HEIGHT}" fill="#e9e4f5"/>"##);
+        svg += &format!("<text x=\"{left}\" y=\"-4\">{name}</text>\n");
+    }
+    for (label, ms) in [("1 ms", 1), ("30 ms", 30), ("1 s", 1000)] {
+        let y = y(Duration::from_millis(ms));
+        svg += &format!(r##"<path d="M{LEFT} {y}h{WIDTH}" stroke="#ccc"/>"##);
+        svg += &format!("<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{label}</text>\n", LEFT - 6, y + 4);
+    }
+    let requests = || rounds.iter().flat_map(Round::requests);
+    let mut latencies = BTreeMap::<u32, Vec<Duration>>::new();
+    requests().for_each(|request| latencies.entry(column(request.sent)).or_default().push(latency(request)));
+    latencies.values_mut().for_each(|column| column.sort());
+    for (percentile, colour) in [(50, "#777"), (100, "#0072b2")] {
+        let point = |(x, all): (&u32, &Vec<_>)| format!("{x},{} ", y(all[(all.len() - 1) * percentile / 100]));
+        let points: String = latencies.iter().map(point).collect();
+        svg += &format!("<polyline points=\"{points}\" fill=\"none\" stroke=\"{colour}\"/>\n");
+    }
+    let losses = rounds.iter().flat_map(|round| &round.losses).filter(|(loss, _)| *loss != Loss::StaleAside);
+    let dots: BTreeSet<_> = losses.map(|(_, time)| column(*time)).collect();
+    let dots: String = dots.iter().map(|x| format!("M{x} {}h.1", HEIGHT + 16)).collect();
+    let errors: BTreeSet<_> = requests().filter(|one| !one.is_acknowledged()).map(|one| column(one.sent)).collect();
+    let errors: String = errors.iter().map(|x| format!("M{x} {}v8", HEIGHT + 2)).collect();
+    svg += &format!(r##"<path d="{errors}" stroke="#c00" stroke-width="3"/>"##);
+    svg + &format!(r##"<path d="{dots}" stroke="#b36b00" stroke-width="6" stroke-linecap="round"/>"##)
+}
