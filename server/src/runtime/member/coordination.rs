@@ -511,8 +511,9 @@ pub(crate) fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
 /// Asks the coordinator to compare slot tables with all members. Resolved when all have replied.
 pub(super) type Fence = oneshot::Sender<()>;
 
-/// Limit for the others to report what they own. A slower node is treated like a dead one: its rows arrive later.
-const FENCE_DEADLINE: Duration = Duration::from_millis(1_000);
+/// The limits of the attempts in which the others report what they own. A member may be slow just because it is taking
+/// over this node's slots. After the last attempt it is treated like a dead one: its rows arrive later.
+pub(crate) const FENCE_DEADLINES_MS: [u64; 3] = [1_000, 2_000, 4_000];
 
 /// Sends a heartbeat while the cluster's thread runs. After a gap, requests wait until another member has confirmed
 /// that this node is still a member, and all members have reported the slots that they took over meanwhile.
@@ -552,13 +553,14 @@ pub(super) async fn keep_guard(node: Arc<Node>, net: ClusterNet, fences: mpsc::S
 /// Asks whether this node is still a member. If so, waits for the slots that the others have taken over.
 async fn check_standing(net: &ClusterNet, fences: &mpsc::Sender<Fence>) -> Standing {
     let standing = net.confirm_membership().await;
-    if standing == Standing::Member {
+    for deadline_ms in FENCE_DEADLINES_MS.into_iter().filter(|_| standing == Standing::Member) {
         let (asked, answered) = oneshot::channel();
         if fences.send(asked).await.is_err() {
             return Standing::Unknown;
         }
-        // Members that do not reply in time report later, as after any partition.
-        let _ = timeout(FENCE_DEADLINE, answered).await;
+        if timeout(Duration::from_millis(deadline_ms), answered).await.is_ok() {
+            break;
+        }
     }
     standing
 }

@@ -562,11 +562,9 @@ impl SimNode {
     }
 }
 
-/// As in `thread/net.rs` …
+/// As in `thread/net.rs`.
 const WITNESSES: usize = 3;
 const WITNESS_DEADLINE_MS: u64 = 500;
-/// … and in `runtime/member/coordination.rs`.
-const FENCE_DEADLINE_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 enum Guarding {
@@ -576,7 +574,7 @@ enum Guarding {
     /// It has asked other nodes whether they see it as a member.
     Asking { round: u64, until_ms: u64, unanswered: usize, is_member: bool },
     /// It waits until all members have reported which slots they own.
-    Fencing { until_ms: u64 },
+    Fencing { until_ms: u64, attempt: usize },
 }
 
 impl SimNode {
@@ -588,7 +586,7 @@ impl SimNode {
                 }
             }
             Guarding::Asking { until_ms, is_member, .. } if now.ms >= until_ms => self.end_asking(now, is_member),
-            Guarding::Fencing { until_ms } if now.ms >= until_ms => self.open(),
+            Guarding::Fencing { until_ms, attempt } if now.ms >= until_ms => self.fence(now, attempt + 1),
             Guarding::Asking { .. } | Guarding::Fencing { .. } => {}
         }
     }
@@ -633,7 +631,12 @@ impl SimNode {
             self.guarding = Guarding::Beating;
             return;
         }
-        self.guarding = Guarding::Fencing { until_ms: now.ms + FENCE_DEADLINE_MS };
+        self.fence(now, 0);
+    }
+
+    fn fence(&mut self, now: Now, attempt: usize) {
+        let Some(deadline_ms) = coordination::FENCE_DEADLINES_MS.get(attempt) else { return self.open() };
+        self.guarding = Guarding::Fencing { until_ms: now.ms + deadline_ms, attempt };
         self.drive(now, |coordinator, io| coordinator.fence(io));
         self.end_fence();
     }
