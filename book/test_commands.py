@@ -90,7 +90,7 @@ class Commands(unittest.TestCase):
         self.play(*played)
 
     def test_rules_in_sentences_and_tables_are_accepted(self):
-        rules = [f"redis-cli {span}\n" for span in SPANS if re.match(r"SHIELD SET [^…]", span)]
+        rules = [f"redis-cli {span}\n" for span in SPANS if re.match(r"SHIELD SET [^…[]+$", span)]
         self.assertGreater(len(rules), 5)
         (page := self.folder / "rules.md").write_text(f"```sh\n{''.join(rules)}```\n")
         self.play(page)

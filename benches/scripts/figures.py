@@ -78,9 +78,11 @@ def started(command, **options):
 
 
 def output(*command):
-    environment = {**os.environ, "TEST_NODE_BINARY": ARGS.rondache}
-    with started(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
-        text, errors = process.communicate(timeout=TOOL_TIMEOUT_S)
+    # The servers run in the temporary folder, and would load a dump.rdb that another program has left there.
+    with tempfile.TemporaryDirectory() as folder:
+        environment = {**os.environ, "TEST_NODE_BINARY": ARGS.rondache, "TMPDIR": folder}
+        with started(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
+            text, errors = process.communicate(timeout=TOOL_TIMEOUT_S)
     if process.returncode:
         raise RuntimeError(f"{' '.join(map(str, command))} ended with {process.returncode}:\n{text}{errors}")
     return text
