@@ -84,9 +84,11 @@ pub trait Backend: Send + Sync + 'static {
 
 impl Backend for Client {
     async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, BackendError> {
-        // A key of another type counts as missing for MGET, and is an error for GET.
-        let mut values: Vec<Option<Bytes>> = self.query(Cmd::new("MGET").arg(&key[..])).await?;
-        Ok(values.pop().flatten())
+        match self.query(Cmd::new("GET").arg(&key[..])).await {
+            // As for MGET, a key of another type counts as missing.
+            Err(error) if error.code() == Some("WRONGTYPE") => Ok(None),
+            value => Ok(value?),
+        }
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, BackendError> {

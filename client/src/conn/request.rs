@@ -87,7 +87,7 @@ impl<'a> Request<'a> {
         loop {
             let encode = |out: &mut Vec<u8>| payload.encode_to(out);
             let taken = match payload {
-                Payload::One(cmd) if cmd.parent_spec().is_some_and(|spec| spec.is_mergeable()) => {
+                Payload::One(cmd) if cmd.parent_spec().is_some_and(|spec| spec.name == "get") => {
                     self.conn.queue().enqueue_read(self.deadline, cx.waker(), encode)
                 }
                 _ => self.conn.queue().enqueue(payload.commands(), self.deadline, cx.waker(), encode),

@@ -65,6 +65,26 @@ async fn a_thousand_tasks_on_two_processes_make_one_load() {
 }
 
 #[tokio::test]
+async fn a_burst_of_reads_of_one_key_reaches_the_node_as_a_few() {
+    let node = TestNode::start();
+    let client = node.connect().await;
+    let cache = Cache::new(client.clone());
+    let load = || async { Ok::<_, io::Error>(user()) };
+    cache.get_or_load("hot", &options(), load).await.expect("a load");
+    until("the value is cached", async || is_stored(&client, "hot").await).await;
+    let mut tasks = JoinSet::new();
+    for cache in std::iter::repeat_n(cache, 1000) {
+        tasks.spawn(async move { cache.get("hot", &options()).await });
+    }
+    for read in tasks.join_all().await {
+        assert_eq!(read.expect("a read"), Some(user()));
+    }
+    let info: String = client.query(Cmd::new("INFO").arg("stats")).await.expect("INFO");
+    let hits = info.lines().find_map(|line| line.strip_prefix("keyspace_hits:")?.parse::<u32>().ok());
+    assert!(matches!(hits, Some(1..200)), "{hits:?} reads reached the node");
+}
+
+#[tokio::test]
 async fn a_value_that_was_loading_while_another_process_invalidated_it_is_not_cached() {
     let node = TestNode::start();
     let (cache, elsewhere) = (Cache::new(node.connect().await), Cache::new(node.connect().await));

@@ -5,8 +5,9 @@
 //! `in_flight`. Each caller waits on a *slot* of this queue (not a slot of the cluster). Slots are reused, so a request
 //! allocates no memory. If a caller stops waiting, its slot is free at once, and its reply is dropped when it arrives.
 //!
-//! Equal reads that are queued one after the other, before any of them is sent, are sent once and share the reply. So
-//! a hot key costs its owner little. A null is not shared, because it may be the shield's order to load the value.
+//! Equal GETs that are queued one after the other, before any of them is sent, are sent once and share the reply. A
+//! null is not shared, because it may be the shield's order to load the value. Other reads are not merged: the reply is
+//! cloned under the queue's lock, which is cheap only for a string.
 
 use std::{collections::VecDeque, sync::Arc, task::Waker, time::Instant};
 
@@ -197,7 +198,7 @@ impl Queue {
         Ok((slot, self.wake_driver()))
     }
 
-    /// As [`Queue::enqueue`], for one read that may share its reply with equal ones.
+    /// As [`Queue::enqueue`], for one GET that may share its reply with equal ones.
     #[inline]
     pub(crate) fn enqueue_read(
         &mut self,
