@@ -147,7 +147,8 @@ fn a_full_node_keeps_a_steady_number_of_keys() {
     let mut connection = node.connect();
     set_all(&mut connection, 0..60_000, 1000);
     let (least, most) = extremes_while_writing(&mut connection, 60_000, 150);
-    assert!(least > 24_000, "only {least} keys of 1 KB in 32 MB");
+    // The samples for the advice may take 1 %.
+    assert!(least > 24_000 / 100 * 99, "only {least} keys of 1 KB in 32 MB");
     assert!(most - least <= (most + least) / 50, "between {least} and {most} keys");
 }
 
