@@ -58,7 +58,7 @@ pub enum Kind {
 
 impl Kind {
     pub(crate) fn is_code(self) -> bool {
-        self >= Self::Library
+        matches!(self, Self::Library | Self::Script)
     }
 }
 
@@ -365,9 +365,11 @@ impl Catalog {
     }
 
     /// The changes that the node remembers, once it knows the present catalog. The cluster may have missed some.
+    /// The cluster version is not among them, because the members may have gone back to a release that lacks it.
     pub(super) fn take_remembered(&mut self) -> Vec<Change> {
         let is_known = self.is_known();
-        self.remembered.take_if(|_| is_known).map(|remembered| remembered.changes).unwrap_or_default()
+        let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
+        changes.filter(|change| change.item.0 != Kind::Version).collect()
     }
 
     /// Forgets the oldest tombstones. All nodes forget the same ones, so that they do not send them to each other again.
@@ -394,7 +396,16 @@ impl Catalog {
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
         for Change { item, value, version } in self.entries.values() {
-            std::hash::Hash::hash(&(item, value, Some(version).filter(|_| !item.0.is_code())), &mut hash);
+            // Not by `Hash`, whose output may change with the compiler.
+            hash.update(&[item.0 as u8, u8::from(value.is_some())]);
+            for text in [&item.1].into_iter().chain(value) {
+                hash.update(&(text.len() as u64).to_le_bytes());
+                hash.update(text.as_bytes());
+            }
+            if !item.0.is_code() {
+                hash.update(&version.time.to_le_bytes());
+                hash.update(&version.node.0.to_le_bytes());
+            }
         }
         hash.digest()
     }
@@ -558,6 +569,15 @@ mod tests {
         let mut joiner = Member::new(2, &[]);
         joiner.learn(&Member::founder(&[("requirepass", "secret")]));
         assert!(joiner.0.agree(&[], 200).is_empty() && !joiner.accepts("other"));
+    }
+
+    #[test]
+    fn returning_node_brings_its_changes_but_no_higher_cluster_version() {
+        let mut returning = Member::new(2, &[]);
+        let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
+        returning.0.remember(Remembered { cluster: ClusterId(1), changes, edited: Vec::new() });
+        returning.learn(&Member::founder(&[]));
+        assert_eq!(Vec::from_iter(returning.0.take_remembered().into_iter().map(|change| change.item)), [user("u")]);
     }
 
     #[test]

@@ -137,7 +137,7 @@ impl SavedCluster {
 }
 
 /// The first line for this content.
-fn head_of(body: &str) -> String {
+pub(crate) fn head_of(body: &str) -> String {
     format!("{MAGIC}{:016x}", xxhash_rust::xxh3::xxh3_64(body.as_bytes()))
 }
 

@@ -1,10 +1,11 @@
 //! The cluster version: which messages, effects, shared settings and files the members may use.
 //!
 //! Each release speaks a range of versions. The cluster has one, in its catalog, and every member's range contains it. It
-//! rises when all members have been able to speak a higher one for `upgrade-delay`, and never falls. Until then a member
-//! uses nothing of the higher version, so any of them can go back to the release before.
+//! rises when all members have been there and able to speak a higher one for `upgrade-delay`, and never falls. Until then
+//! a member uses nothing of the higher version, so any of them can go back to the release before.
 
-use rondache_cluster::member::{Standing, View};
+use rondache_cluster::member::View;
+use rondache_protocol::bus::identity::Identity;
 
 /// The version of a cluster whose catalog names none.
 pub(crate) const FIRST: u16 = 1;
@@ -24,29 +25,84 @@ pub(crate) fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> 
     ))
 }
 
+/// [`Rise::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
+const GAP_MS_MAX: u64 = 5_000;
+
 /// Decides when the version rises.
 #[derive(Debug, Default)]
 pub(super) struct Rise {
-    /// The highest version that all members speak, and since when.
-    common: Option<(u16, u64)>,
+    /// The members at the last call, if all of them were there and spoke a higher version.
+    members: Vec<Identity>,
+    /// The time of that call, and since when none of them has been away.
+    checked_ms: u64,
+    since_ms: u64,
 }
 
 impl Rise {
     /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
+    ///
+    /// A member that is away may be on its way back to the release before. So the delay then begins anew.
     pub(super) fn due(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
-        let members = || view.standings().filter(|(_, standing)| *standing != Standing::Gone);
-        let common = members().map(|(member, _)| member.info.protocol.1).min()?;
-        let since_ms = self.common.filter(|(known, _)| *known == common).map_or(now_ms, |(_, since_ms)| since_ms);
-        self.common = Some((common, since_ms));
-        // A member that is away, or about to be, may be on its way back to the release before.
-        let are_all_there = members().all(|(member, standing)| standing == Standing::Alive && !member.info.is_leaving);
-        (common > version && are_all_there && now_ms - since_ms >= delay_ms?).then_some(common)
+        let before = std::mem::take(&mut self.members);
+        let common = view.live().map(|member| member.info.protocol.1).min().filter(|common| *common > version)?;
+        if view.counted() > view.live().count() || view.live().any(|member| member.info.is_leaving) {
+            return None;
+        }
+        let have_stayed = !before.is_empty() && before.iter().all(|member| view.is_alive(member));
+        if !have_stayed || now_ms - self.checked_ms > GAP_MS_MAX {
+            self.since_ms = now_ms;
+        }
+        (self.members, self.checked_ms) = (view.live().map(|member| member.info.identity).collect(), now_ms);
+        (now_ms - self.since_ms >= delay_ms?).then_some(common)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rondache_cluster::{
+        member::{Health, Member, MemberInfo},
+        simulation::info,
+    };
+
     use super::*;
+
+    /// A member's id, the highest version that it speaks, and its health.
+    type Members<'a> = &'a [(u128, u16, Health)];
+
+    const NEW: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 3, Health::Alive)];
+
+    /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
+    fn second_of_rise(seconds: impl Iterator<Item = u64>, members_at: impl Fn(u64) -> Members<'static>) -> Option<u64> {
+        let (mut rise, mut held) = (Rise::default(), Rise::default());
+        seconds.into_iter().find(|second| {
+            let member = |(id, max, health): &(u128, u16, Health)| {
+                let info = MemberInfo { protocol: (1, *max), ..info(*id, 1) };
+                (info.identity.id, Member { info, health: *health })
+            };
+            let view = View { version: 1, members: members_at(*second).iter().map(member).collect() };
+            assert_eq!(held.due(1, &view, None, second * 1000), None);
+            rise.due(1, &view, Some(10_000), second * 1000) == Some(2)
+        })
+    }
+
+    #[test]
+    fn version_rises_only_after_all_members_have_spoken_it_for_the_whole_delay() {
+        assert_eq!(second_of_rise(0..100, |_| NEW), Some(10));
+        let old: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 1, Health::Alive)];
+        let dead: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 2, Health::Dead)];
+        for members in [old, dead] {
+            assert_eq!(
+                second_of_rise(0..100, |second| if (9..30).contains(&second) { members } else { NEW }),
+                Some(40)
+            );
+        }
+    }
+
+    #[test]
+    fn delay_begins_anew_when_a_member_has_left_or_this_node_was_frozen() {
+        assert_eq!(second_of_rise(0..100, |second| if second < 9 { NEW } else { &NEW[..2] }), Some(19));
+        assert_eq!(second_of_rise((0..9).chain(50..100), |_| NEW), Some(60));
+    }
 
     #[test]
     fn program_outside_the_version_is_told_which_way() {

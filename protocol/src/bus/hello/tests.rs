@@ -64,6 +64,38 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
+/// The dialer is written out as cluster version 1 has it, so this test must never change.
+#[test]
+fn dialer_of_version_1_is_understood() {
+    let (accepter, greeting) = Accepter::start(local(2, Some(9), "s")).unwrap();
+    let (opening, ephemeral) = parse(&greeting).payload.split_at(12);
+    assert_eq!((parse(&greeting).kind, &opening[..8]), (1, &b"RONDACHE"[..]));
+    assert_eq!(opening[8..], [1, 0, 2, 0]);
+
+    let key = blake3::derive_key("rondache v1 bus handshake", b"\x04\0\0\0\0\0\0\0shops");
+    let builder = Builder::new("Noise_NNpsk2_25519_AESGCM_SHA256".parse().unwrap());
+    let mut noise = builder.psk(2, &key).unwrap().prologue(opening).unwrap().build_responder().unwrap();
+    let (mut plain, mut sealed) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
+    noise.read_message(ephemeral, &mut plain).unwrap();
+    let len = noise.write_message(&[1, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
+    let (peer, answer, records) = accepter.on_frame(parse(&framed(2, &sealed[..len]))).unwrap().admit().unwrap();
+    let identity = Identity { generation: 7, id: NodeId(3) };
+    assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 1, purpose: Purpose::Forward });
+
+    let mut noise = noise.into_transport_mode().unwrap();
+    noise.read_message(parse(&answer).payload, &mut plain).unwrap();
+    assert_eq!((parse(&answer).kind, &plain[..7]), (3, &[0, 1, 9, 251, 0xe8, 0x03, 2][..]));
+
+    let mut records = records.unwrap();
+    for number in 2..(1 << 16) + 3 {
+        let len = records.seal(b"r", &mut sealed).unwrap();
+        assert_eq!((&sealed[..2], noise.read_message(&sealed[2..len], &mut plain)), (&[0, 17][..], Ok(1)));
+        if number == 1 << 16 {
+            noise.rekey_incoming();
+        }
+    }
+}
+
 #[test]
 fn connection_is_encrypted_if_there_is_a_secret() {
     let ends = |secret| {

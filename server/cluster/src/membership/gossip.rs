@@ -342,9 +342,42 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::{
+        membership::{Membership, Output},
+        simulation::info,
+    };
 
     fn codec() -> GossipCodec {
         GossipCodec { directory: Directory::new(NodeId(0)) }
+    }
+
+    /// The id of `info(number, 1)`, as cluster version 1 has it.
+    fn id_bytes(number: u8) -> Vec<u8> {
+        [&[0; 15][..], &[number], &1_u64.to_be_bytes(), &[0; 4], &[4, 10, 0, 0, number], &16379_u16.to_be_bytes()]
+            .concat()
+    }
+
+    /// Foca decides what follows the header. So this fails if a new foca would not understand earlier releases.
+    #[test]
+    fn ping_of_version_1_is_acknowledged_and_its_news_is_passed_on() {
+        let news = [id_bytes(3), vec![0, 5, 0]].concat();
+        let ping = [id_bytes(2), vec![0, 0], id_bytes(1), vec![0, 7], vec![0, 1], news.clone()].concat();
+        let ack = [id_bytes(1), vec![0, 0], id_bytes(2), vec![1, 7]].concat();
+        let mut membership = Membership::new(info(1, 1), Tuning::default(), 1, 0);
+        membership.on_payload(0, &ping).unwrap();
+        let is_ack = |payload: &[u8]| payload.starts_with(&ack) && payload.windows(news.len()).any(|part| part == news);
+        let outputs = membership.take_outputs();
+        assert!(outputs.iter().any(|output| matches!(output, Output::Datagram { payload, .. } if is_ack(payload))));
+    }
+
+    #[test]
+    fn messages_keep_the_numbers_of_version_1() {
+        let names = "Ping Ack PingReq IndirectPing IndirectAck ForwardedAck Announce Feed Gossip Broadcast TurnUndead";
+        for (kind, name) in (0..).zip(names.split(' ')) {
+            let bytes = [id_bytes(2), vec![0, 0], id_bytes(1), vec![kind], id_bytes(3), vec![7]].concat();
+            let message = format!("{:?}", codec().decode_header(&bytes[..]).unwrap().message);
+            assert_eq!(message.split(['(', ' ']).next(), Some(name));
+        }
     }
 
     prop_compose! {

@@ -103,6 +103,8 @@ pub struct Introduction {
     pub(crate) since_ms: u64,
     /// The other clusters that the answering member has found among its seeds.
     pub(crate) at_seeds: Vec<ClusterId>,
+    /// Its cluster version, if the answering member knows it.
+    pub(crate) version: Option<u16>,
 }
 
 impl Introduction {

@@ -44,6 +44,7 @@ use crate::{
         },
         problems::Problems,
         status::GossipStats,
+        version,
     },
     report::logging::Quiet,
 };
@@ -242,7 +243,12 @@ impl Driver {
     }
 
     /// Two clusters merge if each finds the other among its own seeds.
-    fn on_lookout(&mut self, Lookout { welcome, others }: Lookout) {
+    fn on_lookout(&mut self, Lookout { welcome, others, version_refusals }: Lookout) {
+        for refusal in version_refusals {
+            let remedy = "if that node is of this cluster, the two sides serve different data: restart the older \
+                          program's nodes with the newer release";
+            self.ends.problems.raise(2 * LOOK_PAUSE_MAX, refusal, remedy);
+        }
         if let Some(welcome) = welcome {
             self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
             self.membership.on_welcome(self.now_ms(), welcome.members);
@@ -253,6 +259,10 @@ impl Driver {
         others.iter().for_each(|other| self.raise_other_cluster(other.facts.id, "is among this node's seeds"));
         // Only the best one counts. Otherwise two lesser clusters could merge first, and then outrank it.
         let winner = others.into_iter().max_by_key(Introduction::rank).filter(is_mutual);
+        // A member that yields has lost its keys by the time that it could be refused.
+        let view = self.membership.view();
+        let suits_all = |version| view.live().all(|member| version::check(version, member.info.protocol).is_ok());
+        let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
         if let Some(winner) = winner.filter(|winner| winner.rank() > own.rank()) {
             // If the channel is full, the next look finds the same.
             let _ = self.ends.merges.try_send(Merge::Yield(winner));
@@ -273,8 +283,8 @@ impl Driver {
         self.ends.problems.raise(
             MERGE_PATIENCE,
             format!("another cluster with the same name and secret ({id}) {relation}"),
-            "the two merge if each has the other in its --join; give clusters that are to stay apart their own \
-             --cluster-name",
+            "the two merge if each has the other in its --join, and all nodes speak the larger one's cluster version; \
+             give clusters that are to stay apart their own --cluster-name",
         );
     }
 
@@ -287,6 +297,7 @@ impl Driver {
             counted: view.counted(),
             since_ms: view.oldest()?.info.identity.generation,
             at_seeds: self.at_seeds.clone(),
+            version: self.credentials.version(),
         })
     }
 

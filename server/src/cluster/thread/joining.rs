@@ -111,6 +111,8 @@ struct Round {
     found: Vec<Found>,
     /// Problems by address, for the log.
     troubles: Vec<String>,
+    /// Those of them that are about versions.
+    version_refusals: Vec<String>,
 }
 
 /// What a member has found at its seeds.
@@ -120,6 +122,8 @@ pub(super) struct Lookout {
     pub(super) welcome: Option<Welcome>,
     /// Other clusters.
     pub(super) others: Vec<Introduction>,
+    /// Nodes with which this one has no cluster version in common.
+    pub(super) version_refusals: Vec<String>,
 }
 
 impl Search {
@@ -193,7 +197,8 @@ impl Search {
             tracing::debug!("a seed cannot be asked: {trouble}");
         }
         let clusters = round.members.into_iter().map(|(_, cluster)| cluster);
-        Lookout { welcome, others: clusters.filter(|cluster| Some(cluster.facts.id) != own).collect() }
+        let others = clusters.filter(|cluster| Some(cluster.facts.id) != own).collect();
+        Lookout { welcome, others, version_refusals: round.version_refusals }
     }
 
     /// Asks the seeds, and up to `members_max` former members, but for the addresses that are `known`.
@@ -249,6 +254,10 @@ impl Search {
                     stranger()
                 }
                 Err(DialError::Hello(HelloError::Refused(Refusal::NoSecret))) if !is_seed => stranger(),
+                Err(DialError::Hello(HelloError::Refusing(refusal @ Refusal::NoCommonVersion { .. }))) => {
+                    round.version_refusals.push(format!("{addr}: {refusal}"));
+                    (Found::Refusal, refusal.to_string())
+                }
                 Err(error) => (found_by(&error), error.to_string()),
             };
             round.found.push(found);

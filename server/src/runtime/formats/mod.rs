@@ -2,6 +2,8 @@
 //!
 //! The file of a cluster version has what that version has added. Its lines never change, and a new message, effect or
 //! shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does not exist.
+//!
+//! The handshake and gossip's messages have tests with `version_1` in their names, in their crates.
 
 mod examples;
 
@@ -20,19 +22,30 @@ use rondache_protocol::{
         hello::{self, VERSIONS},
         identity::{Identity, NodeId, WriteId},
         replicate::{self as stream, Ack, EffectHead, Fill, KeyRecord, Refusal, Rejoin, SlotPosition, Write},
+        secret::ClusterKey,
     },
     command::{self, Flags},
 };
+use rondache_store::{key::Key, replicate::testing::digest_of};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{member::saved_catalog, snapshots::files::LastRun};
+use super::{
+    member::saved_catalog,
+    snapshots::{HEADER_FIELD, files::LastRun},
+};
 use crate::{
+    acl::user::User,
     cluster::{
-        bus::control::{Answer, Control, Question},
+        bus::control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question},
+        catalog::{Catalog, configured_in},
         restart::Header,
-        saved::SavedCluster,
+        saved::{self, SavedCluster},
     },
-    config::parameters,
+    config::{
+        parameters,
+        settings::{DebugCommand, Settings},
+    },
+    replication::link::{KIND_ACKS, KIND_RECORDS},
     session::harness::Harness,
 };
 
@@ -45,8 +58,16 @@ const COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSET
     LMPOP 1 {t}l RIGHT, BLMOVE {t}l {t}m LEFT RIGHT 0, BRPOPLPUSH {t}l {t}m 0, SORT {t}m STORE {t}o, SADD {t}s a, DUMP {t}s, \
     SUNIONSTORE {t}u {t}s, SPOP {t}s, ZADD {t}z 1 a 2 b 3 c, DUMP {t}z, ZINCRBY {t}z 0.5 a, BZPOPMIN {t}z 0, ZMPOP 1 {t}z MAX, \
     GEOADD g 8 49 a, PFADD p a, DUMP p, XADD x * f 1, XADD x MAXLEN ~ 9 * f 2, XGROUP CREATE x g 0, \
-    XREADGROUP GROUP g c STREAMS x >, XCLAIM x g d 0 1700000000000-0, XAUTOCLAIM x g e 0 0, DUMP x, XTRIM x MINID ~ 1, \
-    SHIELD SET r:, SET r:1 v EX 100, DEL r:1";
+    XREADGROUP GROUP g c STREAMS x >, XCLAIM x g d 0 1700000000000-0, XAUTOCLAIM x g e 0 0, DUMP x, XTRIM x MAXLEN 1, \
+    SHIELD SET r:, SET r:1 v EX 100, DEL r:1, SADD {t}s b, ZADD {t}z 1 a, SET s v";
+
+/// Nodes compare hashes of the texts that these become, and take a difference for a change of their configuration.
+const CONFIGURATION: [(&str, &str); 4] = [
+    ("requirepass", "p"),
+    ("user", "u on >q ~a:* %R~b:* &c +@read -keys +config|get (~d +set)"),
+    ("shield-rules", "a: WAIT 2s LOADS 5 JITTER 7"),
+    ("upgrade-delay", "90m"),
+];
 
 /// Names and their texts.
 type Lines = BTreeMap<String, String>;
@@ -73,6 +94,37 @@ fn add_type<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, 
             lines.insert(name, text.unwrap_or_else(|| show(value)));
         }
     }
+}
+
+/// As [`add_type`], for JSON. A stored example only has to be readable, so a field with a default may be added.
+fn add_file<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, extension: &str) {
+    for (value, variants) in examples::of::<T>() {
+        for name in variants.iter().map(|variant| format!("file {extension} {variant}").trim_end().to_owned()) {
+            let read =
+                |text: &String| serde_json::from_str::<T>(text).map_or_else(|no| no.to_string(), |_| text.clone());
+            let text = stored.get(&name).map_or_else(|| serde_json::to_string(&value).unwrap(), read);
+            lines.insert(name, text);
+        }
+    }
+}
+
+/// Adds what nodes compute each by itself, and then compare.
+fn add_digests(lines: &mut Lines, node: &mut Harness) {
+    lines.insert("digest of values".to_owned(), node.run("DEBUG DIGEST"));
+    let key = Key::new(node.node().store.database(0), b"{t}", 1);
+    lines.insert("digest of a slot".to_owned(), digest_of(&node.node().store, key.slot).to_string());
+    lines.insert("digest of a key".to_owned(), format!("{} {}", key.hash, key.slot));
+    lines.insert("digest of a user".to_owned(), User::new("u", false).id().to_string());
+    add_bytes(lines, "digest of secrets", |out| out.extend(ClusterKey::new("n", "s").combine(&[1; 32])));
+    let (mut settings, mut catalog) = (Settings::default(), Catalog::new(NodeId(1), &Settings::default(), 0));
+    for (name, value) in CONFIGURATION {
+        parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
+    }
+    for (item, hash) in configured_in(&settings) {
+        lines.insert(format!("digest of {item:?}"), hash.to_string());
+        catalog.set(item, Some(hash.to_string()), 2);
+    }
+    lines.insert("digest of a catalog".to_owned(), catalog.digest().to_string());
 }
 
 fn add_bytes(lines: &mut Lines, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
@@ -162,6 +214,8 @@ fn add_remote_requests(lines: &mut Lines) {
             Publish { kind, channel: b"c", message: b"m" }.encode(out)
         });
     }
+    let decoded = (forward::decode_track(&[1]), forward::decode_release(b"\x02\0\0\0\0\0\0\0"));
+    assert_eq!((decoded, forward::decode_unblock(b"\x03\0\0\0\0\0\0\0\x01")), ((Ok(true), Ok(2)), Ok((3, true))));
     add_bytes(lines, "forward rewritten", |out| forward::encode_rewritten(1, b"r", out));
     add_bytes(lines, "forward written", |out| {
         forward::encode_written(1, [(2, SlotPosition { epoch: 3, seq: 4 })].into_iter(), out)
@@ -176,16 +230,19 @@ fn present(stored: &Lines) -> Lines {
     add_type::<GossipItem>(lines, stored, "gossip");
     add_type::<hello::Purpose>(lines, stored, "handshake purpose");
     add_type::<hello::Refusal>(lines, stored, "handshake refusal");
-    add_type::<SavedCluster>(lines, stored, "file .cluster");
-    add_type::<saved_catalog::Content>(lines, stored, "file .catalog");
-    add_type::<LastRun>(lines, stored, "file .run");
-    add_type::<Header>(lines, stored, "file .rdb");
+    add_file::<SavedCluster>(lines, stored, ".cluster");
+    add_file::<saved_catalog::Content>(lines, stored, ".catalog");
+    add_file::<LastRun>(lines, stored, ".run");
+    add_file::<Header>(lines, stored, ".rdb");
+    lines.insert("file heads".to_owned(), format!("{} {HEADER_FIELD}", saved::head_of("{}")));
+    add_bytes(lines, "frame kinds", |out| out.extend([CONTROL_KIND, QUESTION_KIND, KIND_RECORDS, KIND_ACKS]));
     add_bytes(lines, "frame", |out| frame::encode(out, 1, 2, b"payload", 100).unwrap());
     let mut sealer = Sealer::new(&DatagramKey::new([1; 32]), Identity { generation: 2, id: NodeId(3) });
     add_bytes(lines, "datagram", |out| out.extend(sealer.seal(b"payload").unwrap()));
     add_replication(lines);
     add_remote_requests(lines);
-    let mut node = Harness::unjittered();
+    let mut node =
+        Harness::new(Settings { ttl_jitter_percent: 0, debug_command: DebugCommand::Yes, ..Settings::default() });
     for (number, line) in COMMANDS.split(", ").enumerate() {
         let line = line.replace("SHIELD SET r:", "SHIELD SET r: JITTER 0");
         let reply = node.run(&line);
@@ -195,6 +252,7 @@ fn present(stored: &Lines) -> Lines {
             if line.starts_with("DUMP") { reply } else { node.effects().join(", ") },
         );
     }
+    add_digests(lines, &mut node);
     for spec in command::all().filter(|spec| spec.flags.contains(Flags::WRITE)) {
         lines.insert(format!("write {}", spec.name), spec.arity.to_string());
     }

@@ -5,7 +5,7 @@
 //! The file also lists what the node's configuration said. An item that differs there at the next start was edited by an
 //! operator. Such an edit wins if this node starts the cluster again.
 
-use std::{fs, io, sync::Arc};
+use std::{fmt::Display, fs, io, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,18 @@ use crate::{
 /// The file's content, as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::runtime) struct Content {
+    /// As [`Head::cluster_version`].
+    cluster_version: u16,
     /// The configuration, when it was last applied.
     configured: Configured,
     changes: Vec<Change>,
+}
+
+/// The part of the file that every release can read.
+#[derive(Deserialize)]
+struct Head {
+    /// The cluster's version when the file was written.
+    cluster_version: u16,
 }
 
 /// The file, and what it contains.
@@ -35,12 +44,20 @@ pub(crate) struct CatalogFile {
     remembered: Option<Remembered>,
 }
 
-fn read(path: &str) -> io::Result<Option<Content>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+/// `versions`: those that this program speaks.
+fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
+    let unreadable = |error: &dyn Display| {
+        format!("cannot read {path}: {error}; without this file the node starts with its configured users")
+    };
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(unreadable(&error)),
+    };
+    let Head { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
+    // The cluster may have risen since, so a saved version that is too low proves nothing.
+    version::check(cluster_version.max(versions.0), versions).map_err(|reason| format!("{path}: {reason}"))?;
+    serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))
 }
 
 impl CatalogFile {
@@ -55,14 +72,8 @@ impl CatalogFile {
             let _ = fs::remove_file(&path);
             return Ok(Self { path, written: None, remembered: None });
         };
-        let written = read(&path).map_err(|error| {
-            format!("cannot read {path}: {error}; without this file the node starts with its configured users")
-        })?;
+        let written = read(&path, settings.cluster.versions)?;
         let changes = written.as_ref().map(|content| content.changes.clone()).unwrap_or_default();
-        // The cluster may have risen since, so a saved version that is too low proves nothing.
-        if let Some(saved) = version_in(changes.iter()).filter(|saved| *saved > settings.cluster.versions.1) {
-            version::check(saved, settings.cluster.versions).map_err(|reason| format!("{path}: {reason}"))?;
-        }
         let now = configured_in(settings);
         let before = written.as_ref().map_or(&now, |content| &content.configured);
         let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));
@@ -117,7 +128,9 @@ impl CatalogFile {
             .written
             .as_ref()
             .filter(|_| !shared.is_founder() && shared.read(|catalog| catalog.pending().count() > 0));
-        let content = Content { configured: unapplied.map_or(configured, |old| old.configured.clone()), changes };
+        let configured = unapplied.map_or(configured, |old| old.configured.clone());
+        let cluster_version = version_in(changes.iter()).unwrap_or(version::FIRST);
+        let content = Content { cluster_version, configured, changes };
         if self.written.as_ref() != Some(&content) {
             let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
             // Disks may be slow, and this thread accepts connections.
@@ -125,5 +138,19 @@ impl CatalogFile {
             self.written = Some(content);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_of_a_later_version_is_recognised_although_it_cannot_be_decoded() {
+        let path = std::env::temp_dir().join(format!("rondache-{}.catalog", fastrand::u64(..)));
+        fs::write(&path, r#"{"changes": [{"item": ["Tag", "t"]}], "cluster_version": 2}"#).unwrap();
+        let [old, new] = [(1, 1), (1, 2)].map(|versions| read(&path.to_string_lossy(), versions).unwrap_err());
+        fs::remove_file(path).unwrap();
+        assert!(old.contains("this program is too old") && new.contains("cannot read"), "{old}\n{new}");
     }
 }

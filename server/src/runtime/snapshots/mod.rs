@@ -13,4 +13,4 @@ pub(crate) mod loading;
 pub(crate) mod saving;
 
 /// The auxiliary field with the [`Header`](crate::cluster::restart::Header) of a member's snapshot, as JSON.
-const HEADER_FIELD: &str = "rondache";
+pub(super) const HEADER_FIELD: &str = "rondache";

@@ -32,6 +32,11 @@ pub fn content_of(store: &Store, slot: u16) -> Content {
     content
 }
 
+/// The digest by which a replica compares a slot with its owner's.
+pub fn digest_of(store: &Store, slot: u16) -> u128 {
+    store.lock(usize::from(slot) % SHARDS).digest_slot(slot)
+}
+
 /// One effect, as the slot's replicas apply it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToldEffect {
