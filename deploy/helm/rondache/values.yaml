@@ -46,8 +46,8 @@ zone:
   # One zone for all pods.
   name: ""
 
-# A volume keeps keys, users, rules and functions when all pods restart. It needs about as much room as a pod's
-# memory. Kubernetes cannot add one to a running release.
+# A volume keeps keys, users, rules and functions when all pods restart. It needs room for the values without
+# compression, which can be several times a pod's memory. Kubernetes cannot add one to a running release.
 persistence:
   enabled: false
   size: 1Gi

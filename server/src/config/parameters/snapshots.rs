@@ -20,8 +20,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
             Ok(())
         },
         "The node writes a [snapshot](snapshots.md) when one of these times has passed since the last, and keys have changed \
-         so often. It rests for three times as long as the last one took. If `save` is set to nothing, a planned stop writes \
-         no snapshot either.",
+         so often. It rests for three times as long as the last one took. An empty `save` in the configuration also turns off \
+         the snapshot of a planned stop. The default does not.",
     ),
     Parameter::text(
         "appendonly",
