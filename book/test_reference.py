@@ -121,12 +121,12 @@ class Reference(unittest.TestCase):
         self.start_node("second", f"--join=127.0.0.1:{port}@{bus}")
 
         def complete_metrics():
-            # Only a series shows the labels, so every metric needs one. No code counts an event.
+            # Only a series shows the labels, so every metric needs one.
             for words in [("SET", "text", "a"), ("INCR", "text"), ("GET",), ("MGET", *range(5000))]:
                 with contextlib.suppress(Refused):
                     client(*words)
             text = fetch(f"http://127.0.0.1:{admin}/metrics")
-            if empty := [name for name, *_, labels in families(text) if labels is None and name != "rondache_events_total"]:
+            if empty := [name for name, *_, labels in families(text) if labels is None]:
                 raise OSError(f"no series: {empty}")
             # This one appears when the second node has reported its memory.
             return "rondache_cluster_headroom_bytes" in text and text

@@ -7,7 +7,6 @@ use std::sync::{
 };
 
 use crossbeam_utils::CachePadded;
-use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_store::keyspace::KeyspaceCounts;
 
@@ -235,8 +234,6 @@ pub struct Stats {
     pub(crate) connections_refused: AtomicU64,
     /// Clients that were closed because of the size of their buffers.
     pub(crate) clients_evicted: AtomicU64,
-    /// Rare events by name.
-    pub events: DashMap<&'static str, u64>,
 }
 
 impl Stats {
@@ -283,7 +280,6 @@ impl Stats {
         self.connections.store(0, Relaxed);
         self.connections_refused.store(0, Relaxed);
         self.clients_evicted.store(0, Relaxed);
-        self.events.clear();
     }
 
     /// The counters of each worker.

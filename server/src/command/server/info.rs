@@ -327,9 +327,6 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     for (reason, count) in node.records.log.counts() {
         report.field(reason.counter(), count);
     }
-    for (event, count) in node.stats.events.iter().map(|entry| (*entry.key(), *entry.value())) {
-        report.field(event, count);
-    }
 }
 
 fn errors(ctx: &Ctx<'_, '_>) -> u64 {

@@ -163,8 +163,6 @@ fn keyspace(out: &mut Out, node: &Node) -> Result<u64, fmt::Error> {
     let keys = node.count_keys();
     out.gauge("keys", "Keys that the node owns, in all databases.", keys.owned)?;
     out.gauge("keys_copied", "Keys that the node holds as a replica.", keys.copied)?;
-    let events: Vec<(&str, u64)> = node.stats.events.iter().map(|event| (*event.key(), *event.value())).collect();
-    out.counters("events", "Rare events.", "event", events)?;
     Ok(keys.owned)
 }
 
