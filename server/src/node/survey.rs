@@ -36,6 +36,8 @@ use crate::{
 const ROUND: Duration = Duration::from_millis(1500);
 /// … and are awaited for this long.
 const PATIENCE: Duration = Duration::from_millis(700);
+/// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
+const SHARD_PATIENCE: Duration = Duration::from_millis(200);
 /// Counts cover the present period and the one before. The first periods are short, so that the misses of a cold start
 /// soon stop counting.
 const PERIOD_MIN: Duration = Duration::from_mins(5);
@@ -264,13 +266,13 @@ impl Node {
         advice
     }
 
-    /// Describes a key, without counting as an access. `None`: this node does not own it, or its shard is busy.
+    /// Describes a key, without counting as an access. `None`: this node does not own it, or a long command holds its shard.
     #[expect(clippy::option_option, reason = "an answer, which may be that there is no such key")]
     fn find_own(&self, db: usize, name: &[u8]) -> Option<Option<KeyFacts>> {
         let mut ks = self.keyspace();
         ks.select(db);
         let key = ks.key(name);
-        if !(0..3).any(|_| ks.try_hold_one(key.shard())) || !self.cluster.routing.is_mine(key.slot) {
+        if !ks.try_hold_one_for(key.shard(), SHARD_PATIENCE) || !self.cluster.routing.is_mine(key.slot) {
             return None;
         }
         Some(ks.peek(&key).map(|entry| KeyFacts {

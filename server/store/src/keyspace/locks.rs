@@ -110,6 +110,13 @@ impl<'s> Keyspace<'s> {
         self.holds(shard)
     }
 
+    /// As [`Keyspace::try_hold_one`], but waits for the shard this long.
+    pub fn try_hold_one_for(&mut self, shard: usize, patience: Duration) -> bool {
+        self.release();
+        self.locks.held = self.store.lock_for(shard, patience).map_or(Held::None, |guard| Held::One(shard, guard));
+        self.holds(shard)
+    }
+
     fn lock_many(&mut self, shards: &mut Vec<usize>, patience: Patience) -> Result<(), Busy> {
         shards.sort_unstable();
         shards.dedup();
