@@ -176,6 +176,8 @@ pub(crate) struct ClientFacts {
 pub struct Clients {
     next_id: AtomicU64,
     by_id: DashMap<u64, Arc<Client>>,
+    /// Held while clients are chosen for `maxmemory-clients`. Lock order: before those of any client.
+    pub(crate) evicting: Mutex<()>,
 }
 
 impl Clients {

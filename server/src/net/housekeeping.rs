@@ -75,6 +75,8 @@ pub(crate) fn enforce(node: &Node) {
     if bytes_max == 0 {
         return;
     }
+    // Two threads at once would choose the same client, and count it twice.
+    let _alone = node.clients.evicting.lock();
     let mut clients = Vec::new();
     let mut sum = 0;
     for client in node.clients.all() {
