@@ -6,6 +6,8 @@ use std::{
     time::Instant,
 };
 
+use rondache_protocol::command::{CommandSpec, Flags};
+
 use super::{
     Conn,
     queue::{Outcome, Refusal},
@@ -87,7 +89,7 @@ impl<'a> Request<'a> {
         loop {
             let encode = |out: &mut Vec<u8>| payload.encode_to(out);
             let taken = match payload {
-                Payload::One(cmd) if cmd.parent_spec().is_some_and(|spec| spec.name == "get") => {
+                Payload::One(cmd) if cmd.parent_spec().is_some_and(is_get) => {
                     self.conn.queue().enqueue_read(self.deadline, cx.waker(), encode)
                 }
                 _ => self.conn.queue().enqueue(payload.commands(), self.deadline, cx.waker(), encode),
@@ -105,6 +107,11 @@ impl<'a> Request<'a> {
             }
         }
     }
+}
+
+/// GET is the only mergeable command that returns a whole string, and so the only one that the shield acts on.
+fn is_get(spec: &CommandSpec) -> bool {
+    spec.is_mergeable() && spec.flags.contains(Flags::SHIELDED)
 }
 
 impl Future for Request<'_> {
