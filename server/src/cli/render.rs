@@ -36,10 +36,15 @@ pub fn status(status: &ClusterStatus) -> String {
         (status.cluster_version, status.known_members().map(|(_, member)| member.cluster_version_max));
     let _ = match highest.min().filter(|common| *common > version) {
         _ if version == 0 => Ok(()),
-        Some(common) => writeln!(
-            text,
-            "cluster version: {version}; it rises to {common} after upgrade-delay, and then no node can go back"
-        ),
+        Some(common) => match status.upgrade_delay_ms {
+            None => writeln!(text, "cluster version: {version}; 'upgrade-delay never' holds it below {common}"),
+            Some(delay_ms) => writeln!(
+                text,
+                "cluster version: {version}; it rises to {common} when all members have been there for {} s \
+                 (upgrade-delay), and then no node can go back",
+                delay_ms / 1000
+            ),
+        },
         None => writeln!(text, "cluster version: {version}"),
     };
     let unserved = u32::from(SLOTS) - status.slots_served();

@@ -365,11 +365,11 @@ impl Catalog {
     }
 
     /// The changes that the node remembers, once it knows the present catalog. The cluster may have missed some.
-    /// The cluster version is not among them, because the members may have gone back to a release that lacks it.
-    pub(super) fn take_remembered(&mut self) -> Vec<Change> {
+    /// A cluster version above `version_max` is not among them.
+    pub(super) fn take_remembered(&mut self, version_max: u16) -> Vec<Change> {
         let is_known = self.is_known();
         let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
-        changes.filter(|change| change.item.0 != Kind::Version).collect()
+        changes.filter(|change| version_in([change].into_iter()).is_none_or(|version| version <= version_max)).collect()
     }
 
     /// Forgets the oldest tombstones. All nodes forget the same ones, so that they do not send them to each other again.
@@ -572,12 +572,16 @@ mod tests {
     }
 
     #[test]
-    fn returning_node_brings_its_changes_but_no_higher_cluster_version() {
-        let mut returning = Member::new(2, &[]);
-        let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
-        returning.0.remember(Remembered { cluster: ClusterId(1), changes, edited: Vec::new() });
-        returning.learn(&Member::founder(&[]));
-        assert_eq!(Vec::from_iter(returning.0.take_remembered().into_iter().map(|change| change.item)), [user("u")]);
+    fn returning_node_brings_its_cluster_version_only_up_to_a_limit() {
+        for (version_max, brought) in [(1, None), (2, Some(2))] {
+            let mut returning = Member::new(2, &[]);
+            let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
+            returning.0.remember(Remembered { cluster: ClusterId(1), changes, edited: Vec::new() });
+            returning.learn(&Member::founder(&[]));
+            let changes = returning.0.take_remembered(version_max);
+            assert!(changes.iter().any(|change| change.item == user("u")));
+            assert_eq!(version_in(changes.iter()), brought);
+        }
     }
 
     #[test]

@@ -96,6 +96,10 @@ pub(crate) fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
                 format!("start it again or repair its network; if it has ended for good: rondache forget {name}");
             problems.push(problem(format!("{name} is dead, frozen or cut off"), &remedy));
         }
+        if member.cluster_version_max < status.cluster_version {
+            let what = format!("the program of {name} is too old for cluster version {}", status.cluster_version);
+            problems.push(problem(what, "restart it with the release that the other members run"));
+        }
         if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > LAG_MS_MAX) {
             let remedy = "give the links or the replicas more capacity, or slow the writers with write-acks 1";
             problems.push(problem(format!("replicas are {} s behind {name}", lag_ms / 1000), remedy));

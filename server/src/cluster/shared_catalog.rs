@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::{
     catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages, version_entry},
-    version::Rise,
+    version::{self, Rise},
 };
 use crate::{
     config::settings::{Settings, SettingsCell},
@@ -77,6 +77,8 @@ struct State {
     /// How many members make a quorum, and how many are alive, this node included.
     quorum: usize,
     live: usize,
+    /// See [`version::spoken_by_half`].
+    version_of_half: u16,
     is_founder: bool,
     rise: Rise,
 }
@@ -93,6 +95,7 @@ impl SharedCatalog {
             answers: BTreeMap::new(),
             quorum: 1,
             live: 1,
+            version_of_half: version::FIRST,
             is_founder: false,
             rise: Rise::default(),
         };
@@ -220,6 +223,7 @@ impl SharedCatalog {
     pub(crate) fn see(&self, view: &View) {
         let mut state = self.state.lock();
         (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
+        state.version_of_half = version::spoken_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
         self.has_answers.notify_all();
     }
@@ -230,7 +234,7 @@ impl SharedCatalog {
         match message {
             CatalogMessage::Changes(changes) => {
                 let mut items = state.catalog.merge(changes);
-                let remembered = state.catalog.take_remembered();
+                let remembered = state.catalog.take_remembered(state.version_of_half);
                 if !remembered.is_empty() {
                     items.extend(state.catalog.merge(remembered.clone()));
                     self.send(state, remembered);

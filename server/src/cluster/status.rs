@@ -43,6 +43,8 @@ pub struct ClusterStatus {
     pub(crate) cluster_name: String,
     /// See [`super::version`]. 0: not known yet.
     pub(crate) cluster_version: u16,
+    /// `upgrade-delay`. `None`: the version is held.
+    pub(crate) upgrade_delay_ms: Option<u64>,
     /// The index in `members` of the node that made this snapshot.
     pub(crate) myself: u16,
     /// Whether it has ever known another member. From then on the rules of a cluster apply.
@@ -298,6 +300,7 @@ impl ClusterStatus {
             cluster_id: String::new(),
             cluster_name,
             cluster_version: 0,
+            upgrade_delay_ms: None,
             myself: 0,
             is_clustered: false,
             has_majority: true,

@@ -1,7 +1,7 @@
 //! The cluster version: which messages, effects, shared settings and files the members may use.
 //!
 //! Each release speaks a range of versions. The cluster has one, in its catalog, and every member's range contains it. It
-//! rises when all members have been there and able to speak a higher one for `upgrade-delay`, and never falls. Until then
+//! rises when all members have been there and able to speak a higher one for `upgrade-delay`. Until then
 //! a member uses nothing of the higher version, so any of them can go back to the release before.
 
 use rondache_cluster::member::View;
@@ -23,6 +23,16 @@ pub(crate) fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> 
     Err(format!(
         "this program is too {age}: it speaks the cluster versions {min} to {max}, and the cluster has version {version}; {remedy}"
     ))
+}
+
+/// The highest version that at least half of the live members speak.
+///
+/// A restarted node brings the version of its files up to this one. The members that lack it have missed the rise, and
+/// end. If most members lack it, the node has risen alone, and the cluster must not end because of that.
+pub(super) fn spoken_by_half(view: &View) -> u16 {
+    let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
+    versions.sort_unstable();
+    versions.get(versions.len() / 2).copied().unwrap_or(FIRST)
 }
 
 /// [`Rise::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
@@ -71,15 +81,25 @@ mod tests {
 
     const NEW: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 3, Health::Alive)];
 
+    fn view(members: Members<'_>) -> View {
+        let member = |(id, max, health): &(u128, u16, Health)| {
+            let info = MemberInfo { protocol: (1, *max), ..info(*id, 1) };
+            (info.identity.id, Member { info, health: *health })
+        };
+        View { version: 1, members: members.iter().map(member).collect() }
+    }
+
+    #[test]
+    fn one_new_member_outweighs_one_old_member_but_not_two() {
+        let members = [(1, 2, Health::Alive), (2, 1, Health::Alive), (3, 1, Health::Alive)];
+        assert_eq!([2, 3].map(|len| spoken_by_half(&view(&members[..len]))), [2, 1]);
+    }
+
     /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
     fn second_of_rise(seconds: impl Iterator<Item = u64>, members_at: impl Fn(u64) -> Members<'static>) -> Option<u64> {
         let (mut rise, mut held) = (Rise::default(), Rise::default());
         seconds.into_iter().find(|second| {
-            let member = |(id, max, health): &(u128, u16, Health)| {
-                let info = MemberInfo { protocol: (1, *max), ..info(*id, 1) };
-                (info.identity.id, Member { info, health: *health })
-            };
-            let view = View { version: 1, members: members_at(*second).iter().map(member).collect() };
+            let view = view(members_at(*second));
             assert_eq!(held.due(1, &view, None, second * 1000), None);
             rise.due(1, &view, Some(10_000), second * 1000) == Some(2)
         })

@@ -19,9 +19,10 @@ pub enum Refusal {
     NotRondache,
     /// The two ranges of versions do not overlap.
     #[error(
-        "{} is too old: the connecting node speaks the cluster versions {} to {}, and the other one {} to {}; start the \
+        "the program of the {} node is too old: the connecting node speaks the cluster versions {} to {}, and the \
+         accepting node {} to {}; start the \
          release that the cluster's members run, or the one after it",
-        if dialer.1 < accepter.0 { "the connecting node's program" } else { "the other node's cluster" },
+        if dialer.1 < accepter.0 { "connecting" } else { "accepting" },
         dialer.0, dialer.1, accepter.0, accepter.1
     )]
     NoCommonVersion {

@@ -9,7 +9,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::RwLock;
 use rondache_protocol::{
     bus::{
         hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
@@ -34,7 +33,7 @@ pub(crate) struct Credentials {
     /// Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
     /// The cluster version, or 0, and the versions that this program speaks.
-    versions: RwLock<(u16, (u16, u16))>,
+    versions: watch::Sender<(u16, (u16, u16))>,
     /// The results of the attempts to connect with these credentials.
     pub(crate) paths: Paths,
     /// The bytes that the connections with these credentials have sent.
@@ -94,7 +93,7 @@ impl Credentials {
             keys,
             admits,
             facts: OnceLock::new(),
-            versions: RwLock::new((0, VERSIONS)),
+            versions: watch::Sender::new((0, VERSIONS)),
             paths: Paths::default(),
             traffic: Traffic::default(),
         }
@@ -108,12 +107,24 @@ impl Credentials {
     }
 
     pub(crate) fn set_versions(&self, of_cluster: u16, of_program: (u16, u16)) {
-        *self.versions.write() = (of_cluster, of_program);
+        self.versions.send_replace((of_cluster, of_program));
     }
 
     /// The cluster version, if it is known.
     pub(crate) fn version(&self) -> Option<u16> {
-        Some(self.versions.read().0).filter(|version| *version > 0)
+        Some(self.versions.borrow().0).filter(|version| *version > 0)
+    }
+
+    /// Checks that the cluster admits a program with these versions. A node that has just joined waits for the catalog
+    /// first, unless it speaks only one version itself.
+    ///
+    /// # Errors
+    /// The reason why not, with the remedy.
+    pub(crate) async fn check_version(&self, of_program: (u16, u16)) -> Result<(), String> {
+        let mut versions = self.versions.subscribe();
+        let known = versions.wait_for(|(version, (min, max))| *version > 0 || min == max).await;
+        let (version, (min, _)) = *known.map_err(|closed| closed.to_string())?;
+        crate::cluster::version::check(version.max(min), of_program)
     }
 
     /// The keys, now and after each change.
@@ -166,7 +177,7 @@ impl Credentials {
     /// The node's credentials in a handshake.
     #[must_use]
     pub(crate) fn local(&self) -> Local {
-        let (version, (min, max)) = *self.versions.read();
+        let (version, (min, max)) = *self.versions.borrow();
         Local {
             identity: self.identity,
             cluster: self.facts().map(|facts| facts.id),

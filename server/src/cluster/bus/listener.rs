@@ -195,7 +195,7 @@ impl BusListener {
     async fn check_joiner(&self, question: &Question) -> Result<(), String> {
         let Question::Join(_, info) = question else { return Ok(()) };
         self.credentials.admits(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
-        self.credentials.version().map_or(Ok(()), |version| crate::cluster::version::check(version, info.protocol))?;
+        self.credentials.check_version(info.protocol).await?;
         if self.view.borrow().get(&info.identity).is_some() {
             // A member that was cut off asks again.
             return Ok(());

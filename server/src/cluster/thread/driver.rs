@@ -245,7 +245,7 @@ impl Driver {
     /// Two clusters merge if each finds the other among its own seeds.
     fn on_lookout(&mut self, Lookout { welcome, others, version_refusals }: Lookout) {
         for refusal in version_refusals {
-            let remedy = "if that node is of this cluster, the two sides serve different data: restart the older \
+            let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
                           program's nodes with the newer release";
             self.ends.problems.raise(2 * LOOK_PAUSE_MAX, refusal, remedy);
         }

@@ -186,6 +186,7 @@ impl Statuses {
         ClusterStatus {
             cluster_id,
             cluster_version: node.settings.load().cluster.version,
+            upgrade_delay_ms: node.settings.load().cluster.upgrade_delay_ms,
             myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
             is_clustered: node.cluster.routing.is_clustered(),
             has_majority: view.has_quorum(),
