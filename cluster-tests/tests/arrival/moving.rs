@@ -114,6 +114,10 @@ fn import_follows_writes_of_every_type_over_a_broken_link_and_the_export_is_the_
         assert!(!is_ok && output.contains("choose --format") && !file.exists(), "{output}");
         let (is_ok, output) = tool(&format!("{export} --format {format}"));
         assert!(is_ok, "{output}");
+        let (is_ok, output) = tool(&format!("{export} --format {format}"));
+        assert!(!is_ok && output.contains("exists already"), "{output}");
+        let (is_ok, output) = tool(&format!("import redis://{node} --node {}", old.addr));
+        assert!(!is_ok && output.contains("is no Rondache node"), "{output}");
         assert_same(node, Server::start(&peer, Some(&fs::read(file).unwrap()), &[]).addr);
         cluster.nodes[0].wire().call("FLUSHALL|FUNCTION FLUSH", "+OK|+OK|");
     }

@@ -230,3 +230,13 @@ fn crashed_cluster_takes_only_whole_databases_and_named_prefixes_from_its_snapsh
     assert_keys(&cluster.nodes[0], 3);
     cluster.nodes[1].wire().call("SELECT 9|LLEN jobs", "+OK|:2|");
 }
+
+#[test]
+fn members_that_share_a_dir_refuse_to_save() {
+    let mut cluster = filled(2, &[]);
+    cluster.nodes[1].wait_until("has saved its cluster", |node| node.saved_cluster().exists());
+    let [own, other] = [0, 1].map(|at| cluster.nodes[at].saved_cluster());
+    std::fs::copy(&other, own.with_file_name(other.file_name().unwrap())).unwrap();
+    let refusal = cluster.nodes[0].wire().text("SAVE");
+    assert!(refusal.contains("give each node its own 'dir'") && !own.with_file_name("dump.rdb").exists(), "{refusal}");
+}

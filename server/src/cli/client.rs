@@ -37,6 +37,9 @@ const READ_LEN: usize = 64 * 1024;
 /// The longest line outside of replies.
 const LINE_LEN_MAX: usize = 1024;
 
+const PASSWORD_REMEDY: &str =
+    " Give a node's password by --password-file or --password, and another server's in its URL";
+
 /// Whether the same request may succeed later, after this error.
 pub(crate) fn is_passing(error: &[u8]) -> bool {
     let codes = ["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOMASTERLINK"];
@@ -81,7 +84,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// The node returned an error.
-    #[error("{node} answers: {refusal}")]
+    #[error("{node} answers: {refusal}{}", if refusal.starts_with("NOAUTH") { PASSWORD_REMEDY } else { "" })]
     Refused {
         /// The node.
         node: String,
@@ -134,7 +137,11 @@ impl Client {
     /// The node cannot be reached, or refuses the password.
     pub fn connect(target: &Target) -> Result<Self, ClientError> {
         let unreachable = |source| ClientError::Unreachable { node: target.node.clone(), source };
-        let mut stream = dial(&target.node).map_err(unreachable)?;
+        let with_remedy = |error: io::Error| match target.is_default {
+            true => io::Error::new(error.kind(), format!("{error}; --node HOST:PORT names another node")),
+            false => error,
+        };
+        let mut stream = dial(&target.node).map_err(with_remedy).map_err(unreachable)?;
         if let Some(tls) = &target.tls {
             stream = Box::new(StreamOwned::new(begin_tls(&target.node, tls).map_err(unreachable)?, stream));
         }

@@ -26,7 +26,7 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum DoctorError {
     /// The first node cannot be asked.
-    #[error("{0}; the node's log says why if it is still looking for its cluster")]
+    #[error("{0}{hint}", hint = if .0.is_passing() { "; a node that is looking for its cluster logs why" } else { "" })]
     Unreachable(#[from] ClientError),
     /// So many problems were printed.
     #[error("problems found: {0}")]

@@ -231,7 +231,7 @@ fn grammar() -> Command {
     let manual = Command::new("manual").about("Print the man page").hide(true);
     let all = Arg::new("cluster").long("cluster").action(ArgAction::SetTrue).required(true);
     let stop = Command::new("stop")
-        .about("Stop all nodes, which save their keys for the next start")
+        .about("Stop all nodes; those with --dir save their keys")
         .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
         .args(target_args());
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
@@ -247,6 +247,10 @@ fn target_args() -> [Arg; 9] {
             .long("node")
             .value_name("HOST:PORT")
             .default_value("127.0.0.1:6379")
+            .value_parser(|text: &str| match text.contains([':', '/']) && !text.contains("://") {
+                true => Ok(text.to_owned()),
+                false => Err("expected HOST:PORT, such as 127.0.0.1:7001, or the path of a Unix socket"),
+            })
             .help("The node to ask, by its main port, or by the path of its Unix socket"),
         Arg::new("password")
             .long("password")

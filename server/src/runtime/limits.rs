@@ -59,6 +59,9 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
             "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
         );
     }
+    if (1..1 << 20).contains(&settings.maxmemory_bytes) {
+        raise(format!("maxmemory is only {} bytes", settings.maxmemory_bytes), "give it a unit, such as 512mb");
+    }
     if node.memory.is_capped() {
         node.cluster.problems.raise(
             problems::RECENT,

@@ -29,7 +29,8 @@ const NO_MAJORITY: CommandError = CommandError::coded(
 fn too_few(in_sync: usize, wanted: usize) -> CommandError {
     CommandError::Other(
         format!(
-            "NOREPLICAS Not enough good replicas to write: {in_sync} in sync, and write-acks is {wanted}; nothing was executed"
+            "NOREPLICAS Not enough good replicas to write: {in_sync} in sync, and write-acks is {wanted}; nothing was executed. \
+             Start more nodes, or lower write-acks"
         )
         .into(),
     )

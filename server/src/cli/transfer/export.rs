@@ -27,6 +27,9 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
     if path.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(about(path, "it is no regular file"));
     }
+    if path.exists() && !job.transfer.replaces {
+        return Err(about(path, "it exists already; --replace writes over it"));
+    }
     let mut source = Peer::connect(&job.transfer.node)?;
     let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
     let file = File::options()

@@ -34,7 +34,7 @@ pub(in crate::cli) fn commands() -> [Command; 2] {
                 "Go on copying the source's writes until Ctrl-C or SIGTERM. The destination must be empty",
             ),
             switch("verify", "Compare all keys at the end. The source must not change meanwhile"),
-            switch("replace", "Replace keys that the destination has already"),
+            switch("replace", "Replace keys that the destination has already, or an existing file"),
             of_server("server-password", "PASSWORD", "Its password").env("REDISCLI_AUTH").hide_env_values(true),
             of_server("server-cacert", "FILE", "The authority of its certificate [default: the system's]"),
             of_server("server-cert", "FILE", "A certificate, if it asks for one").requires("server-key"),

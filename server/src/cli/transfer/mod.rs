@@ -103,7 +103,7 @@ fn about(path: &Path, error: impl std::fmt::Display) -> TransferError {
 /// The copy has failed, has left out keys, or differs from its source.
 pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<(), TransferError> {
     let job = Job { transfer, report: Report::new(), is_stopped, has_failed: AtomicBool::new(false) };
-    let copied = match (&transfer.other, transfer.is_export) {
+    let copied = check_node(&transfer.node).and_then(|()| match (&transfer.other, transfer.is_export) {
         (End::File(_), _) if transfer.follows => {
             Err(TransferError::Other("--follow needs a server, not a file".into()))
         }
@@ -111,8 +111,15 @@ pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<
         (End::File(path), true) => export::to_file(&job, path),
         (End::Server(server), false) => copy_between(&job, server, &transfer.node),
         (End::Server(server), true) => copy_between(&job, &transfer.node, server),
-    };
+    });
     job.report.finish(copied)
+}
+
+/// The default of `--node` is Redis's address, too. So a forgotten flag, or two swapped addresses, would write there.
+fn check_node(node: &Target) -> Result<()> {
+    let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
+    let version = Peer::connect(node)?.info("server", "rondache_version")?;
+    version.map(drop).ok_or_else(|| TransferError::Other(format!("{} {problem}", node.node)))
 }
 
 fn open(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Read> {

@@ -117,7 +117,8 @@ impl Coordination {
             restart.remains.offer = Offer::default();
             if let Some(Found { path, .. }) = restart.remains.snapshot.take() {
                 tracing::warn!(
-                    "{} is not loaded: it belongs to another cluster than this node has joined",
+                    "{} is not loaded: it belongs to another cluster than this node has joined; \
+                     'rondache import' takes its keys",
                     path.display()
                 );
                 files::set_stop_aside(&self.node.settings.load());

@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File},
     io,
+    net::SocketAddr,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -27,6 +28,7 @@ use crate::{
     cluster::{
         problems,
         restart::{Header, SlotBits},
+        saved,
     },
     config::settings::Settings,
     node::{
@@ -72,7 +74,7 @@ fn begins_now(node: &Node) -> bool {
     let rest = if state.failure.is_some() { RETRY_AFTER } else { state.took.unwrap_or_default() * REST_FACTOR };
     let is_due = settings.snapshots.points.iter().any(is_reached) && state.began.is_none_or(|at| at.elapsed() >= rest);
     if let Some(failure) = &state.failure {
-        let remedy = "the last good snapshot is unchanged; make room in 'dir', and try BGSAVE";
+        let remedy = "the last good snapshot is unchanged; correct that, or make room in 'dir', and try BGSAVE";
         node.cluster.problems.raise(problems::PRESENT, failure.clone(), remedy);
     }
     (state.wanted > state.begun || is_due) && node.check_may_save().is_ok()
@@ -99,13 +101,31 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
             owned,
         }
     });
-    let saved = save(node, &files::dump_path(&node.settings.load()), header.as_ref(), is_last);
+    let path = files::dump_path(&node.settings.load());
+    let saved = match member_with_same_dump(node) {
+        Some(name) => {
+            Err(format!("cannot save {}: {name} has files there, too; give each node its own 'dir'", path.display()))
+        }
+        None => save(node, &path, header.as_ref(), is_last),
+    };
     let state = &mut *snapshots.state.lock();
     (state.ended, state.took, state.failure) = (state.begun, Some(began.elapsed()), saved.clone().err());
     if saved.is_ok() {
         (state.saved_ms, state.saved_changes) = (Some(clock::unix_ms()), changes);
     }
     saved
+}
+
+/// Another member whose files are in this node's `dir`, unless the operator has chosen a name for the snapshot.
+fn member_with_same_dump(node: &Node) -> Option<String> {
+    let settings = node.settings.load();
+    let status = node.cluster.status(&settings);
+    let own = status.me().filter(|_| settings.snapshots.file_name == "dump.rdb")?.addrs.bus;
+    let is_here = |bus: SocketAddr| {
+        bus != own && bus.ip() == own.ip() && Path::new(&settings.dir).join(saved::file_name(bus.port())).exists()
+    };
+    let mut live = status.members.iter().filter(|member| !member.state.is_gone());
+    live.find(|member| is_here(member.addrs.bus)).map(|member| member.name.clone())
 }
 
 /// Writes what a node that has stopped leaves for its next start.
@@ -135,6 +155,12 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
         Some(Parting::Stopped(stopped)) => {
             let _alone = snapshots.saving.lock();
             let path = files::stop_path(&settings).filter(|_| me.is_some() && saves != Some(false));
+            if let (None, keys @ 1..) = (&path, node.count_keys().owned) {
+                tracing::info!(
+                    keys,
+                    "the keys are not saved: that needs --dir, and neither NOSAVE nor an empty 'save'"
+                );
+            }
             let saved =
                 path.map_or(Ok(()), |path| save(node, &path, Some(&stop_header(node, cluster, &stopped)), true));
             (stopped.members, saved)
