@@ -49,8 +49,8 @@ pub(super) struct Meters {
     shared: CachePadded<MeterCell>,
     /// The queues of the replication streams …
     pub(super) backlog: Arc<Backlog>,
-    /// … and those of remote requests.
-    link_bytes: AtomicUsize,
+    /// … and other buffers that pass: the queues of remote requests, and the compactor's sample.
+    passing_bytes: AtomicUsize,
 }
 
 /// The allocator's counters of one thread.
@@ -104,7 +104,7 @@ impl Default for Meters {
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
             backlog: Arc::default(),
-            link_bytes: AtomicUsize::new(0),
+            passing_bytes: AtomicUsize::new(0),
         }
     }
 }
@@ -116,7 +116,7 @@ pub(super) struct Held {
     pub(super) total: u64,
     /// The buffers of clients.
     pub(super) clients: u64,
-    /// Data that waits to be sent to other nodes.
+    /// Data that waits to be sent to other nodes, or for the training of a dictionary.
     queued: u64,
 }
 
@@ -135,7 +135,7 @@ impl Meters {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
         }
-        let queued = (self.backlog.bytes() + self.link_bytes.load(Relaxed)) as u64;
+        let queued = (self.backlog.bytes() + self.passing_bytes.load(Relaxed)) as u64;
         Held { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
     }
 
@@ -273,9 +273,12 @@ impl Memory {
         &self.meters.backlog
     }
 
-    /// Records that the size of a worker's queues of remote requests has changed. No keys are evicted for them.
-    pub(crate) fn count_link_queues(&self, before: usize, now: usize) {
-        self.meters.link_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+    /// Records that the size of a passing buffer of this thread has changed. No keys are evicted for it.
+    pub(crate) fn count_passing(&self, before: usize, now: usize) {
+        // In this order no other thread takes the difference for keys, not even for a moment.
+        self.meters.passing_bytes.fetch_add(now.saturating_sub(before), Relaxed);
+        self.publish();
+        self.meters.passing_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
     }
 
     /// Records the size of the buffer for replies that this worker's clients share.

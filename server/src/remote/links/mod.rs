@@ -194,7 +194,7 @@ impl Links {
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
         let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
-            memory.count_link_queues(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
+            memory.count_passing(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
         }
     }
 

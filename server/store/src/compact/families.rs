@@ -153,6 +153,10 @@ impl Families {
         }
     }
 
+    pub(super) fn sample_bytes(&self) -> usize {
+        self.sample.bytes.capacity() + self.sample.pieces.capacity() * size_of::<(Name, Range<usize>)>()
+    }
+
     pub(super) fn is_sample_full(&self) -> bool {
         self.sample.bytes.len() >= SAMPLE_LEN_MAX
     }

@@ -244,6 +244,12 @@ impl<'s> Compactor<'s> {
         work
     }
 
+    /// The memory of the strings that were collected for the next training. At most about 1 MiB.
+    #[must_use]
+    pub fn sample_bytes(&self) -> usize {
+        self.families.sample_bytes()
+    }
+
     /// Compresses strings that were copied from one table, and stores them. Returns the bytes that this saves.
     fn compress(&mut self, mut batch: Batch, shard: usize, db: usize) -> u64 {
         for copied in &mut batch.strings {
