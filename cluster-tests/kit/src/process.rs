@@ -356,10 +356,11 @@ fn logged_port(log: &str) -> Option<u16> {
 fn spawn(mut command: Command, addr: SocketAddr, arguments: &[String], dir: &Path) -> Child {
     let file =
         File::options().create(true).append(true).open(dir.join(LOG)).expect("the temporary directory is writable");
+    if !arguments.iter().any(|argument| argument == "--dir") {
+        command.arg("--dir").arg(dir);
+    }
     command
         .args(["--listen", &addr.to_string()])
-        .arg("--dir")
-        .arg(dir)
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

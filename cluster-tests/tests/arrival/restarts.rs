@@ -2,6 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     thread,
 };
@@ -121,6 +122,44 @@ fn nodes_that_were_stopped_one_by_one_come_back_at_other_addresses_with_the_last
     }
     cluster.wait_settled(2);
     assert_keys(&cluster.nodes[0], KEYS);
+}
+
+/// Starts a node in a `dir` that exists already, which joins `seed`.
+fn start_in(dir: &Path, seed: SocketAddr) -> NodeProcess {
+    NodeProcess::start(&["--dir", &dir.to_string_lossy(), "--join", &seed.to_string()].map(str::to_owned))
+}
+
+#[test]
+fn node_leaves_the_files_of_one_that_waits_in_the_same_dir() {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0, 1]);
+    cluster.restart(0);
+    cluster.nodes[0].wait_ready();
+    let snapshot = cluster.nodes[0].saved_cluster().with_extension("rdb");
+    let mut third = start_in(snapshot.parent().unwrap(), cluster.nodes[0].addr());
+    third.wait_ready();
+    assert!(snapshot.exists(), "{}", third.log_tail());
+    cluster.restart(1);
+    cluster.wait_settled(3);
+    assert_keys(&third, KEYS);
+}
+
+#[test]
+fn single_node_and_a_copy_of_its_dir_start_together() {
+    // The copy has to join before the original loads, which is a matter of chance.
+    for _ in 0..8 {
+        let mut cluster = filled(1, &[]);
+        stop(&mut cluster, &[0]);
+        let copy = tempfile::tempdir().unwrap();
+        for extension in ["cluster", "rdb", "run"] {
+            let file = cluster.nodes[0].saved_cluster().with_extension(extension);
+            std::fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
+        }
+        cluster.restart(0);
+        cluster.nodes.push(start_in(copy.path(), cluster.nodes[0].addr()));
+        cluster.wait_settled(2);
+        assert_keys(&cluster.nodes[1], KEYS);
+    }
 }
 
 /// Stops two nodes, lets node 0 alone delete a key, and kills it.

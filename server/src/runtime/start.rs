@@ -158,6 +158,8 @@ pub struct RunningNode {
     threads: Vec<thread::JoinHandle<()>>,
     /// See [`Sockets::last_ports`].
     last_ports: Vec<OwnedFd>,
+    /// See [`files::move_in`].
+    _dir_lock: Option<std::fs::File>,
 }
 
 impl Node {
@@ -172,6 +174,7 @@ impl Node {
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
         }
+        let dir_lock = files::move_in(&settings);
         let mut saved = find_saved(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
@@ -214,7 +217,7 @@ impl Node {
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
-        Ok(RunningNode { node, plain, tls, workers, threads, last_ports })
+        Ok(RunningNode { node, plain, tls, workers, threads, last_ports, _dir_lock: dir_lock })
     }
 }
 
@@ -377,9 +380,6 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     if !settings.cluster.is_saved || port == 0 {
         return Ok(None);
-    }
-    if let Err(error) = files::adopt(settings) {
-        tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
     let path = saved::file_name(port);
     let before = match SavedCluster::read(&path) {

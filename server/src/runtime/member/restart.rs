@@ -167,9 +167,9 @@ impl Coordination {
         if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
-        // An offer cannot stand for the dump.rdb of a node that is alone, so a node that joins it has to wait.
-        let may_offer =
-            restart.phase == Phase::Vacant && !(restart.remains.is_alone && self.node.snapshots.is_loading());
+        // A node that is alone loads all slots, and no offer can stand for its dump.rdb. So one that joins it has to wait.
+        let has_all = restart.remains.has_dump() || restart.remains.is_alone && restart.loading.is_some();
+        let may_offer = restart.phase == Phase::Vacant && !has_all;
         if may_offer && restart.offered.is_none_or(|at| at.elapsed() >= OFFER_EVERY) {
             restart.offered = Some(Instant::now());
             self.broadcast(RestartMessage::Offer(Box::new(self.restart.remains.offer.clone())));
@@ -237,7 +237,7 @@ impl Coordination {
         let (me, table, sources) =
             (self.node.cluster.identity, self.coordinator.table(), Sources::of(&self.restart.offers));
         let remains = &mut self.restart.remains;
-        let has_all = remains.snapshot.as_ref().is_some_and(|found| found.usage == Usage::Alone);
+        let has_all = remains.has_dump();
         if let Some(Found { path, .. }) = remains.snapshot.take_if(|_| !has_all && !sources.uses(me)) {
             tracing::warn!("{} is not loaded: a node has served clients since it was saved", path.display());
         }

@@ -7,7 +7,7 @@
 //! | `rondache-PORT.run` | before the node serves, and when it has left | to detect outdated snapshots |
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -80,8 +80,21 @@ pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
 }
 
+/// Takes over the files that another node has left in `dir`, unless a node is running there: its files look the same
+/// until it serves. Each node holds the returned shared lock while it runs. It never waits for a lock.
+pub(crate) fn move_in(settings: &Settings) -> Option<File> {
+    settings.bus_addrs().first().filter(|addr| addr.port() != 0).and(own_path(settings, "cluster"))?;
+    let dir = File::open(&settings.dir).ok()?;
+    if !matches!(dir.try_lock(), Err(TryLockError::WouldBlock))
+        && let Err(error) = adopt(settings)
+    {
+        tracing::warn!("cannot take over the files of the node that had this dir: {error}");
+    }
+    dir.try_lock_shared().ok().map(|()| dir)
+}
+
 /// Takes over the files of a node that has ended in this `dir` with another port, if it was the only one there.
-pub(crate) fn adopt(settings: &Settings) -> io::Result<()> {
+fn adopt(settings: &Settings) -> io::Result<()> {
     let Some(own) = own_path(settings, "cluster").filter(|own| !own.exists()) else { return Ok(()) };
     let paths = fs::read_dir(&settings.dir)?.filter_map(|entry| Some(entry.ok()?.path()));
     let found: Vec<PathBuf> = paths.filter(|path| path.extension().is_some_and(|end| end == "cluster")).collect();
@@ -173,6 +186,11 @@ impl Remains {
             Err(reason) => remains.refusals.push(format!("{} is not loaded: {reason}", stop.unwrap_or(dump).display())),
         }
         Ok(remains)
+    }
+
+    /// Whether the snapshot is the `dump.rdb` of a node that is alone, and still has to be loaded.
+    pub(crate) fn has_dump(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|found| found.usage == Usage::Alone)
     }
 
     fn own_header(&self, path: &Path) -> Result<Header, String> {
