@@ -1,7 +1,8 @@
 //! A planned stop, as a balancer and an operator see it.
 
 use std::{
-    process::Command,
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
@@ -43,6 +44,27 @@ fn others_stay_ready_while_a_node_leaves_and_say_when_the_next_may() {
     assert!(leaving.wait().success());
     let status = Command::new(binary()).args(["status", "--wait", "--node", &second.addr().to_string()]).output();
     assert!(status.expect("the binary starts").status.success());
+}
+
+#[test]
+fn status_waits_for_a_node_that_restarts_and_shows_only_its_last_run() {
+    let mut cluster = ClusterProcess::start(3, &[]);
+    cluster.nodes[2].kill();
+    let mut status = Command::new(binary());
+    status.args(["status", "--wait", "--node", &cluster.nodes[2].addr().to_string()]);
+    let mut status = status.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary starts");
+    let mut told = BufReader::new(status.stderr.take().expect("it is piped")).lines();
+    let first = told.next().expect("a line").expect("text");
+    cluster.restart(2);
+    let done = status.wait_with_output().expect("it ends");
+    assert!(first.starts_with("waiting: ") && done.status.success(), "{first}");
+    assert!(String::from_utf8_lossy(&done.stdout).contains(": 3 members"));
+
+    cluster.nodes[2].kill();
+    cluster.nodes[0].wait_settled(2);
+    let members = cluster.nodes[0].status()["members"].take();
+    let dead = members.as_array().expect("a list").iter().filter(|member| member["state"] == "dead");
+    assert_eq!(dead.count(), 1, "{members}");
 }
 
 #[test]

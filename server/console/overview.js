@@ -8,7 +8,7 @@ import {
 import { ring } from "./ring.js";
 
 const COLORS = ["blue", "teal", "violet", "amber", "pink", "green", "cyan", "brown"];
-const LEVEL_OF_STATE = { active: "ok", joining: "busy", leaving: "busy", suspect: "warn", dead: "bad", left: "off" };
+const LEVEL_OF_STATE = { active: "ok", joining: "busy", leaving: "busy", suspect: "warn", dead: "bad" };
 
 const charts = [
   {
@@ -38,10 +38,11 @@ const colors = new Map();
 export function showOverview(overview) {
   const members = overview.members.map((member) => ({ ...member }));
   const compare = new Intl.Collator("en", { numeric: true }).compare;
-  const sorted = members.toSorted((a, b) => compare(a.zone, b.zone) || compare(a.name, b.name));
+  const present = members.filter(({ state }) => state !== "left");
+  const sorted = present.toSorted((a, b) => compare(a.zone, b.zone) || compare(a.name, b.name));
   sorted.forEach((member, at) => {
     if (!colors.has(member.name)) colors.set(member.name, COLORS[colors.size % COLORS.length]);
-    member.color = ["dead", "left"].includes(member.state) ? "grey" : colors.get(member.name);
+    member.color = member.state === "dead" ? "grey" : colors.get(member.name);
     member.number = at + 1;
   });
   fill(byId("health"), health(overview));

@@ -13,7 +13,7 @@ const CAUSES = [
 ];
 const HEIGHT = 330;
 const MARGIN = { top: 30, right: 24, bottom: 44, left: 48 };
-const LETTER_WIDTH = 6.6;
+const LETTER_WIDTH = 7.3;
 
 export const causeBar = (causes) => bar(...CAUSES.map(({ field, color }) => [causes[field], color]));
 

@@ -33,10 +33,10 @@ pub struct StatusOptions {
 /// # Errors
 /// The node cannot be reached.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
-    let (mut client, _) = Client::find(&options.target)?;
     if options.waits {
-        wait_until_healthy(&mut client)?;
+        wait_until_healthy(&options.target)?;
     }
+    let (mut client, _) = Client::find(&options.target)?;
     loop {
         let status = client.status()?;
         let text = match options.is_json {
@@ -54,9 +54,14 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     }
 }
 
-fn wait_until_healthy(client: &mut Client) -> Result<(), ClientError> {
+/// Also waits for a node that has just been started, and does not listen yet or is loading.
+fn wait_until_healthy(target: &Target) -> Result<(), ClientError> {
+    let trouble = || match Client::find(target).and_then(|(mut client, _)| client.status()) {
+        Err(error) if error.is_passing() => Ok(Some(error.to_string())),
+        asked => asked.map(|status| status.trouble()),
+    };
     let mut told = String::new();
-    while let Some(trouble) = client.status()?.trouble() {
+    while let Some(trouble) = trouble()? {
         if trouble != told {
             let _ = writeln!(io::stderr(), "waiting: {trouble}");
             told = trouble;

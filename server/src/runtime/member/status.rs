@@ -163,7 +163,7 @@ impl Statuses {
                 release: member.info.release.map(|number| number.to_string()).join("."),
                 cluster_version_max: member.info.protocol.1,
                 addrs: member.info.addrs,
-                state: state(member, standing == Standing::Gone, *share),
+                state: state(member, standing == Standing::Gone || has_successor(view, member), *share),
                 weight: weights.get(&member.info.identity).copied().unwrap_or(member.info.weight),
                 zone: member.info.zone.clone(),
                 slots_owned: share.owned,
@@ -223,7 +223,8 @@ impl Statuses {
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
         // Slots are assumed to have about the same size.
-        let slot_bytes = node.memory.used_bytes() / (held.max(1) as u64);
+        let key_bytes = node.memory.used_bytes().saturating_sub(node.startup_bytes.get().copied().unwrap_or(0));
+        let slot_bytes = key_bytes.checked_div(held as u64).unwrap_or(0);
         let bytes_done = slot_bytes * u64::from(slots_done);
         Rebalancing {
             slots_left,
@@ -318,6 +319,15 @@ fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
 }
 
 /// `is_replaced`: a live member has taken the place of this dead one.
+/// Whether a later run had the address of this dead member. If that has died, too, only it is shown.
+fn has_successor(view: &View, member: &Member) -> bool {
+    let is_later = |other: &Member| {
+        other.info.addrs.bus == member.info.addrs.bus
+            && other.info.identity.generation > member.info.identity.generation
+    };
+    !member.may_serve() && view.members.values().any(is_later)
+}
+
 fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
     let is_leaving = member.info.is_leaving;
     match member.health {
