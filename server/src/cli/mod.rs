@@ -249,7 +249,9 @@ fn target_args() -> [Arg; 9] {
             .default_value("127.0.0.1:6379")
             .value_parser(|text: &str| match text.contains([':', '/']) && !text.contains("://") {
                 true => Ok(text.to_owned()),
-                false => Err("expected HOST:PORT, such as 127.0.0.1:7001, or the path of a Unix socket"),
+                false => {
+                    Err("expected HOST:PORT, such as 127.0.0.1:7001, or the path of a Unix socket, such as ./node.sock")
+                }
             })
             .help("The node to ask, by its main port, or by the path of its Unix socket"),
         Arg::new("password")

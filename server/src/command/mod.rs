@@ -77,7 +77,10 @@ pub(crate) fn unknown_command(args: &args::Args<'_>) -> CommandError {
     }
     // A command that `rename-command` has removed must not suggest itself.
     let is_other = |known: &&str| !known.eq_ignore_ascii_case(&name);
-    let hint = source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name).filter(is_other));
+    let hint = match name.to_ascii_lowercase().as_str() {
+        "sync" | "psync" => "(no server can replicate this one; 'rondache export' copies its keys)".to_owned(),
+        _ => source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name).filter(is_other)),
+    };
     CommandError::err(format_args!("unknown command '{name}', with args beginning with: {shown}{}", hint.trim_start()))
 }
 

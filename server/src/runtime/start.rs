@@ -124,9 +124,11 @@ pub enum StartError {
         /// The cause.
         source: io::Error,
     },
-    /// The audit log cannot be written.
-    #[error("cannot write the audit log {}: {source}; --audit-log names another file", path.display())]
-    AuditLog {
+    /// The log or the audit log cannot be written.
+    #[error("cannot write {}: {source}; --{setting} names another file", path.display())]
+    Log {
+        /// The setting that names it.
+        setting: &'static str,
         /// Its path.
         path: PathBuf,
         /// The cause.
@@ -323,11 +325,12 @@ pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
         return Err(StartError::NoSeeds);
     }
     check_as_redis(settings).map_err(StartError::Refused)?;
-    if !["", "stdout"].contains(&settings.audit_log.as_str()) {
-        let path = Path::new(&settings.audit_log);
+    let logs = [("audit-log", &settings.audit_log), ("logfile", &settings.process.log_file)];
+    for (setting, name) in logs.into_iter().filter(|(_, name)| !["", "stdout"].contains(&name.as_str())) {
+        let path = Path::new(name);
         let folder = path.parent().filter(|folder| *folder != "").unwrap_or(Path::new("."));
         rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
-            .map_err(|errno| StartError::AuditLog { path: path.to_owned(), source: errno.into() })?;
+            .map_err(|errno| StartError::Log { setting, path: path.to_owned(), source: errno.into() })?;
     }
     Loaded::load(settings)?;
     Ok(seeds)

@@ -210,8 +210,8 @@ pub(crate) async fn check_advertised(info: &MemberInfo, credentials: &Credential
         Err(error) => error.to_string(),
     };
     Err(format!(
-        "{name} advertises {addr} for other nodes, but cannot be reached there ({reason}): open that port, or start \
-         {name} with --advertise HOST[:PORT]"
+        "{name} advertises {addr} for other nodes, but cannot be reached there ({reason}): let {name} listen \
+         on an address that they reach (--listen, or bind), and open that port; behind NAT use --advertise HOST[:PORT]"
     ))
 }
 
