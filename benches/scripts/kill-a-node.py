@@ -60,7 +60,7 @@ def wait_until(what, condition, patience_s=60):
 
 def is_settled(status):
     """Whether the survivors have taken over, and nothing moves any more."""
-    return "  dead  " in status and "moving" not in status and "takeovers" in status
+    return "  dead  " in status and "moving" not in status and "failovers" in status
 
 
 class Client(threading.Thread):

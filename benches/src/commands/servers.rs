@@ -102,9 +102,9 @@ pub fn memory_limit(spec: &ServerSpec, bytes: u64, policy: Option<&str>) -> Opti
     }
 }
 
-/// The documented limit of resident memory: 1.05 × maxmemory + 16 MiB.
+/// The documented limit of resident memory: 1.05 × maxmemory + 30 MiB.
 pub fn rss_limit_bytes(maxmemory_bytes: u64) -> u64 {
-    maxmemory_bytes + maxmemory_bytes / 20 + (16 << 20)
+    maxmemory_bytes + maxmemory_bytes / 20 + (30 << 20)
 }
 
 /// Parses a size such as `64mb`, `1gb` or `1048576`, for clap.

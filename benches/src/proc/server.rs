@@ -58,7 +58,7 @@ impl ServerSpec {
         let file = program.file_name().map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
         let dialect = if arguments.iter().any(|argument| argument.contains("{port}")) {
             Dialect::Verbatim
-        } else if file.starts_with("rondache") {
+        } else if name == "rondache" || file.starts_with("rondache") {
             Dialect::Rondache
         } else {
             Dialect::Redis
