@@ -3,13 +3,14 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::Path,
+    process::Command,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     thread,
 };
 
 use rondache_test_kit::{
     ports,
-    process::{ClusterProcess, NodeProcess},
+    process::{ClusterProcess, NodeProcess, binary},
     wire::Wire,
 };
 
@@ -115,7 +116,7 @@ fn nodes_that_were_stopped_one_by_one_come_back_at_other_addresses_with_the_last
     let mut cluster = filled(2, &[]);
     stop(&mut cluster, &[0]);
     stop(&mut cluster, &[1]);
-    let addrs = [(); 2].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free())));
+    let addrs = [(); 2].map(|()| free_addr());
     for (node, addr) in cluster.nodes.iter_mut().zip(addrs) {
         node.start_again_at(addr, &["--join".to_owned(), addrs[0].to_string()]);
         node.wait_ready();
@@ -124,9 +125,61 @@ fn nodes_that_were_stopped_one_by_one_come_back_at_other_addresses_with_the_last
     assert_keys(&cluster.nodes[0], KEYS);
 }
 
-/// Starts a node in a `dir` that exists already, which joins `seed`.
-fn start_in(dir: &Path, seed: SocketAddr) -> NodeProcess {
-    NodeProcess::start(&["--dir", &dir.to_string_lossy(), "--join", &seed.to_string()].map(str::to_owned))
+fn free_addr() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, ports::free()).into()
+}
+
+/// The same port on another machine.
+fn twin_of(node: &NodeProcess) -> SocketAddr {
+    ([127, 0, 0, 2], node.port()).into()
+}
+
+/// Starts a node in a `dir` that exists already.
+fn start_in(dir: &Path, addr: SocketAddr, seed: Option<SocketAddr>) -> NodeProcess {
+    let mut arguments = vec!["--dir".to_owned(), dir.display().to_string()];
+    arguments.extend(seed.into_iter().flat_map(|seed| ["--join".to_owned(), seed.to_string()]));
+    NodeProcess::start_with(Command::new(binary()), addr, &arguments)
+}
+
+#[test]
+fn joining_node_leaves_the_files_of_its_seed_that_has_not_started_yet() {
+    let mut cluster = filled(1, &[]);
+    stop(&mut cluster, &[0]);
+    let (seed, file) = (cluster.nodes[0].addr(), cluster.nodes[0].saved_cluster());
+    cluster.nodes.push(start_in(file.parent().unwrap(), free_addr(), Some(seed)));
+    cluster.nodes[1].wait_until("looks for its seed", |node| node.log().contains("not in a cluster yet"));
+    cluster.nodes[0].start_again(&[]);
+    cluster.wait_settled(2);
+    assert_keys(&cluster.nodes[1], KEYS);
+}
+
+#[test]
+fn run_in_the_same_folder_without_dir_leaves_no_outdated_snapshot() {
+    let mut cluster = filled(1, &[]);
+    stop(&mut cluster, &[0]);
+    // The arguments are `--dir DIR --listen ADDRESS`.
+    let mut without_dir = Command::new("sh");
+    without_dir.args(["-c", r#"cd "$2" && exec "$0" "$3" "$4""#]).arg(binary());
+    cluster.nodes[0].start_again_with(without_dir, &[]);
+    cluster.nodes[0].wait_ready();
+    cluster.nodes[0].wire().call("SET key:1 new", "+OK|");
+    cluster.nodes[0].kill();
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], 0);
+}
+
+#[test]
+fn node_leaves_no_snapshot_for_a_successor_that_serves_already() {
+    let mut cluster = filled(1, &[]);
+    cluster.nodes[0].wait_until("has saved its cluster", |node| node.saved_cluster().exists());
+    let (addr, file) = (twin_of(&cluster.nodes[0]), cluster.nodes[0].saved_cluster());
+    let mut successor = start_in(file.parent().unwrap(), addr, None);
+    successor.wait_ready();
+    stop(&mut cluster, &[0]);
+    successor.kill();
+    let mut again = start_in(file.parent().unwrap(), addr, None);
+    again.wait_ready();
+    assert_keys(&again, 0);
 }
 
 #[test]
@@ -136,7 +189,7 @@ fn node_leaves_the_files_of_one_that_waits_in_the_same_dir() {
     cluster.restart(0);
     cluster.nodes[0].wait_ready();
     let snapshot = cluster.nodes[0].saved_cluster().with_extension("rdb");
-    let mut third = start_in(snapshot.parent().unwrap(), cluster.nodes[0].addr());
+    let mut third = start_in(snapshot.parent().unwrap(), free_addr(), Some(cluster.nodes[0].addr()));
     third.wait_ready();
     assert!(snapshot.exists(), "{}", third.log_tail());
     cluster.restart(1);
@@ -151,12 +204,13 @@ fn single_node_and_a_copy_of_its_dir_start_together() {
         let mut cluster = filled(1, &[]);
         stop(&mut cluster, &[0]);
         let copy = tempfile::tempdir().unwrap();
+        let [original, twin] = [cluster.nodes[0].addr(), twin_of(&cluster.nodes[0])];
         for extension in ["cluster", "rdb", "run"] {
             let file = cluster.nodes[0].saved_cluster().with_extension(extension);
             std::fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
         }
         cluster.restart(0);
-        cluster.nodes.push(start_in(copy.path(), cluster.nodes[0].addr()));
+        cluster.nodes.push(start_in(copy.path(), twin, Some(original)));
         cluster.wait_settled(2);
         assert_keys(&cluster.nodes[1], KEYS);
     }
@@ -183,6 +237,17 @@ fn snapshot_is_not_used_if_another_node_has_served_since() {
     start(&mut cluster, &[1, 0]);
     assert_keys(&cluster.nodes[1], 0);
     assert!(cluster.nodes[1].log().contains("is not loaded"), "{}", cluster.nodes[1].log_tail());
+}
+
+#[test]
+fn node_that_has_crashed_voids_the_snapshots_also_from_another_port() {
+    let mut cluster = with_an_outdated_snapshot();
+    start_without_waiting(&mut cluster.nodes[1]);
+    let seed = cluster.nodes[1].addr();
+    cluster.nodes[0].start_again_at(free_addr(), &["--join".to_owned(), seed.to_string()]);
+    cluster.wait_settled(2);
+    let mut wire = cluster.nodes[0].wire();
+    until("the values are deleted", || wire.text("DBSIZE") == "0");
 }
 
 #[test]

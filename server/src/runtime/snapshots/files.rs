@@ -7,7 +7,7 @@
 //! | `rondache-PORT.run` | before the node serves, and when it has left | to detect outdated snapshots |
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -22,7 +22,7 @@ use crate::{
     acl::file::replace,
     cluster::{
         restart::{Header, Offer, Run},
-        saved::{self, SavedAt, SavedMember},
+        saved::{self, SavedAt, SavedCluster, SavedMember},
     },
     config::settings::Settings,
     system::clock,
@@ -30,6 +30,10 @@ use crate::{
 
 /// The extensions of the files that are named after the bus port. The one that names the cluster is last.
 const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
+
+/// How often a start asks for the shared lock on `dir`, and the pause between.
+const LOCK_ATTEMPTS: usize = 20;
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The content of the `.run` file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +51,12 @@ impl LastRun {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
+    /// Whether the file is that of another run: a second node uses the same `dir` and port.
+    pub(crate) fn is_of_another(settings: &Settings, own: Run) -> bool {
+        let last = own_path(settings, "run").and_then(|path| Self::read(&path));
+        last.is_some_and(|last| last.run.generation != own.generation)
+    }
+
     /// Writes the file, if the node has one. Logs an error.
     pub(crate) fn write(&self, settings: &Settings) {
         let Some(path) = own_path(settings, "run") else { return };
@@ -62,11 +72,13 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// A file that is named after the bus port. `None`: the node has no `dir` of its own.
+/// A file that is named after the bus port. `None`: the node has no `dir` of its own. A folder that was its `dir` stays
+/// so, because the files there would become outdated otherwise.
 fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
-    let has_dir = settings.cluster.is_saved && settings.cluster.configured.contains(&"dir");
-    has_dir.then(|| Path::new(&settings.dir).join(saved::file_name(port).with_extension(extension)))
+    let path = Path::new(&settings.dir).join(saved::file_name(port));
+    let has_dir = || settings.cluster.configured.contains(&"dir") || path.with_extension("run").exists();
+    (settings.cluster.is_saved && has_dir()).then(|| path.with_extension(extension))
 }
 
 /// The snapshot of a planned stop. `None`: the node writes none.
@@ -80,32 +92,48 @@ pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Takes over the files that another node has left in `dir`, unless a node is running there: its files look the same
-/// until it serves. Each node holds the returned shared lock while it runs. It never waits for a lock.
+/// Takes over the files that another node has left in `dir`, unless a node is running there. Each node holds the
+/// returned shared lock while it runs.
 pub(crate) fn move_in(settings: &Settings) -> Option<File> {
-    settings.bus_addrs().first().filter(|addr| addr.port() != 0).and(own_path(settings, "cluster"))?;
-    let dir = File::open(&settings.dir).ok()?;
-    if !matches!(dir.try_lock(), Err(TryLockError::WouldBlock))
-        && let Err(error) = adopt(settings)
+    settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
+    let (own, dir) = (own_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
+    if !own.exists()
+        && dir.try_lock().is_ok()
+        && let Err(error) = adopt(settings, &own)
     {
         tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
-    dir.try_lock_shared().ok().map(|()| dir)
-}
-
-/// Takes over the files of a node that has ended in this `dir` with another port, if it was the only one there.
-fn adopt(settings: &Settings) -> io::Result<()> {
-    let Some(own) = own_path(settings, "cluster").filter(|own| !own.exists()) else { return Ok(()) };
-    let paths = fs::read_dir(&settings.dir)?.filter_map(|entry| Some(entry.ok()?.path()));
-    let found: Vec<PathBuf> = paths.filter(|path| path.extension().is_some_and(|end| end == "cluster")).collect();
-    let [other] = &found[..] else { return Ok(()) };
-    if LastRun::read(&other.with_extension("run")).is_some_and(|last| last.ended.is_some()) {
-        tracing::info!("this node takes the place of the one that has written {}", other.display());
-        for extension in EXTENSIONS.into_iter().filter(|extension| other.with_extension(extension).exists()) {
-            fs::rename(other.with_extension(extension), own.with_extension(extension))?;
+    if !own.with_extension("run").exists() {
+        for path in files_of_nodes(settings, "rdb") {
+            tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
         }
     }
-    Ok(())
+    // Another node has the lock only for a moment, but another program may keep it.
+    let is_locked = |_| dir.try_lock_shared().inspect_err(|_| std::thread::sleep(LOCK_PAUSE)).is_ok();
+    (0..LOCK_ATTEMPTS).any(is_locked).then_some(dir)
+}
+
+/// The files `rondache-PORT.extension` in `dir`.
+fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
+    let port = |path: &Path| path.file_stem()?.to_str()?.rsplit('-').next()?.parse().ok();
+    let is_meant = |path: &PathBuf| {
+        port(path).is_some_and(|port| path.ends_with(saved::file_name(port).with_extension(extension)))
+    };
+    fs::read_dir(&settings.dir).into_iter().flatten().flatten().map(|entry| entry.path()).filter(is_meant).collect()
+}
+
+/// Renames the files of the only node that `dir` has had. A node with seeds leaves those of one that was alone, which
+/// is probably its seed, and about to start.
+fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
+    let [other] = &files_of_nodes(settings, "cluster")[..] else { return Ok(()) };
+    let was_alone = SavedCluster::read(other).ok().flatten().is_none_or(|saved| saved.members.is_empty());
+    // A node without a `dir` has no such file, and holds no lock.
+    if !other.with_extension("run").exists() || was_alone && !settings.cluster.join.is_empty() {
+        return Ok(());
+    }
+    tracing::info!("this node takes the place of the one that has written {}", other.display());
+    let mut extensions = EXTENSIONS.into_iter().filter(|extension| other.with_extension(extension).exists());
+    extensions.try_for_each(|extension| fs::rename(other.with_extension(extension), own.with_extension(extension)))
 }
 
 /// The keys of a snapshot that are loaded.
@@ -196,6 +224,7 @@ impl Remains {
     fn own_header(&self, path: &Path) -> Result<Header, String> {
         match loading::read_header(path).map_err(|error| error.to_string())? {
             Some(header) if Some(header.cluster) == self.cluster => Ok(header),
+            Some(_) if self.cluster.is_none() => Err("the .cluster file beside it is missing, or not used".to_owned()),
             Some(header) => Err(format!("it belongs to another cluster ({})", header.cluster)),
             None => Err("this node is a member of a cluster, and has not written it as one".to_owned()),
         }

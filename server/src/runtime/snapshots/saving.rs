@@ -166,6 +166,14 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
             (stopped.members, saved)
         }
     };
+    // Only now, because the other node may have begun to serve while this one was saving.
+    if me.is_some_and(|run| LastRun::is_of_another(&settings, run)) {
+        tracing::warn!(
+            "no snapshot of this stop is kept: another node has the same dir and port; give each its own dir"
+        );
+        return saved
+            .and(files::remove_stop(&settings).map_err(|error| format!("cannot delete the snapshot: {error}")));
+    }
     if let Some(run) = me {
         LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) }.write(&settings);
     }
