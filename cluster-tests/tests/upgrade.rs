@@ -1,11 +1,16 @@
 //! A rolling upgrade and the way back, with two real programs. `TEST_NEXT_BINARY` is a build with the feature
 //! `next-version`, which has a message, an effect and a setting that this one does not know.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use rondache_cluster_tests::load::{self, Load, Seen};
 use rondache_test_kit::{
     lines::{call, refusal},
+    ports,
     process::{ClusterProcess, NodeProcess, binary},
 };
 use tokio::task::block_in_place;
@@ -73,8 +78,16 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1");
 
     let go_back_too_late = |cluster: &mut ClusterProcess| {
-        let mut fresh = NodeProcess::start(&["--join".to_owned(), cluster.nodes[1].addr().to_string()]);
+        // The seed of the old program starts after it, and has no catalog yet in its first moments.
+        let joining = |seed: SocketAddr| ["--join".to_owned(), seed.to_string()];
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
+        let mut fresh = NodeProcess::start(&joining(addr));
+        let mut seed = NodeProcess::start_with(Command::new(&new), addr, &joining(cluster.nodes[1].addr()));
         fresh.wait_until("is refused", |node| node.log().contains("is too old"));
+        assert_eq!(fresh.cluster_id(), None);
+        seed.terminate();
+        seed.wait();
+        cluster.wait_settled(NODES);
         replace(cluster, 0, &old);
         assert!(!cluster.nodes[0].wait().success() && cluster.nodes[0].log().contains("this program is too old"));
         cluster.nodes[0].program.clone_from(&new);

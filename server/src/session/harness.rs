@@ -126,6 +126,13 @@ impl Harness {
         run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
+    /// The reply to a write that another node has forwarded.
+    pub(crate) fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
+        let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
+        let circumstances = Circumstances { write_id, ..Circumstances::at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
+    }
+
     /// The effects since the last call, in order of execution. Each is a line of words.
     pub(crate) fn effects(&self) -> Vec<String> {
         self.tap.drain().iter().map(show).collect()

@@ -208,6 +208,12 @@ mod tests {
     }
 
     #[test]
+    fn digest_hashes_the_bytes_of_version_1() {
+        let bytes = [&1_u128.to_le_bytes()[..], &[5, 0, 0, 0, 0, 0, 0, 0], &[2, 0, 0, 0], &[7, 0, 0, 0], &[1]].concat();
+        assert_eq!(digest([summary(5, 2, 7, true)].iter()), xxhash_rust::xxh3::xxh3_64(&bytes));
+    }
+
+    #[test]
     fn later_generation_renewal_death_or_version_is_newer() {
         let known = summary(5, 1, 7, false);
         for item in [summary(6, 0, 1, true), summary(5, 2, 7, false), summary(5, 1, 7, true), summary(5, 1, 8, false)] {

@@ -3,15 +3,18 @@
 //! The file of a cluster version has what that version has added. Its lines never change, and a new message, effect or
 //! shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does not exist.
 //!
-//! The handshake and gossip's messages have tests with `version_1` in their names, in their crates.
+//! The handshake, gossip's messages and the membership's digest have tests with `version_1` in their names, in their crates.
 
 mod examples;
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
-use rondache_cluster::membership::{
-    GossipItem,
-    seal::{DatagramKey, Sealer},
+use rondache_cluster::{
+    membership::{
+        GossipItem,
+        seal::{DatagramKey, Sealer},
+    },
+    table::{Claim, Row, SlotTable},
 };
 use rondache_protocol::{
     bus::{
@@ -25,8 +28,18 @@ use rondache_protocol::{
         secret::ClusterKey,
     },
     command::{self, Flags},
+    slot::SLOTS,
 };
-use rondache_store::{key::Key, replicate::testing::digest_of};
+use rondache_store::{
+    entry::Value,
+    key::Key,
+    rdb::{
+        Format,
+        file::{Records, Writer},
+    },
+    replicate::testing::digest_of,
+    string::StringRef,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -115,6 +128,11 @@ fn add_digests(lines: &mut Lines, node: &mut Harness) {
     lines.insert("digest of a slot".to_owned(), digest_of(&node.node().store, key.slot).to_string());
     lines.insert("digest of a key".to_owned(), format!("{} {}", key.hash, key.slot));
     lines.insert("digest of a user".to_owned(), User::new("u", false).id().to_string());
+    let [owner, replica, learner] = [1, 2, 3].map(|id| Identity { generation: 4, id: NodeId(id) });
+    let (mut table, claim) = (SlotTable::new(SLOTS), Claim { firm: 5, provisional: 6, is_empty: true });
+    table.merge(&Row { replicas: vec![replica], learners: vec![learner], ..Row::first(7000, owner, claim) });
+    let range = table.digests().iter().enumerate().find(|(_, digest)| **digest != 0);
+    lines.insert("digest of a slot table".to_owned(), format!("{} {range:?}", table.digests().len()));
     add_bytes(lines, "digest of secrets", |out| out.extend(ClusterKey::new("n", "s").combine(&[1; 32])));
     let (mut settings, mut catalog) = (Settings::default(), Catalog::new(NodeId(1), &Settings::default(), 0));
     for (name, value) in CONFIGURATION {
@@ -136,6 +154,7 @@ fn add_bytes(lines: &mut Lines, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
 fn add_replication(lines: &mut Lines) {
     let (at, write) =
         (SlotPosition { epoch: 1, seq: 2 }, Write { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") });
+    assert_eq!(stream::split_frame(b"\x01\0\0\0\0\0\0\0r"), Ok((1, &b"r"[..])));
     let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
     add_bytes(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
     let key = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms: Some(4), access: 5, key: b"k", payload: b"v" };
@@ -222,6 +241,20 @@ fn add_remote_requests(lines: &mut Lines) {
     });
 }
 
+/// The frame of a snapshot. Its values are those of DUMP.
+fn add_snapshots(lines: &mut Lines) {
+    for format in [None, Some(Format::Redis), Some(Format::Valkey)] {
+        let mut records = Records::default();
+        records.aux("a", b"b");
+        records.library(b"l");
+        records.size(1, 2);
+        records.key(1, b"k", Some(3), Value::String(StringRef::Whole(b"v")), (format.unwrap_or(Format::Valkey), 0));
+        let mut writer = Writer::begin(Vec::new(), format).unwrap();
+        writer.write(&mut records).unwrap();
+        lines.insert(format!("snapshot {format:?}"), hex(&writer.finish().unwrap()));
+    }
+}
+
 fn present(stored: &Lines) -> Lines {
     let lines = &mut Lines::new();
     add_type::<Control>(lines, stored, "control");
@@ -253,6 +286,12 @@ fn present(stored: &Lines) -> Lines {
         );
     }
     add_digests(lines, &mut node);
+    add_snapshots(lines);
+    node.run("SET r:2 v");
+    let steps = std::iter::repeat_with(|| node.run_forwarded(&[b"INVALIDATE", b"r:"]));
+    let reply = steps.take(SLOTS.into()).find(|reply| !reply.is_empty()).unwrap();
+    let runs = Vec::from_iter(reply.chunk_by(u8::eq).map(|run| (run.len(), run[0])));
+    lines.insert("reply to INVALIDATE".to_owned(), format!("{runs:?}"));
     for spec in command::all().filter(|spec| spec.flags.contains(Flags::WRITE)) {
         lines.insert(format!("write {}", spec.name), spec.arity.to_string());
     }
