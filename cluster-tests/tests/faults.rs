@@ -210,8 +210,8 @@ async fn nodes_without_a_writable_log_serve_requests() {
     for script in MUTED {
         let seed = nodes.first().map(|first: &NodeProcess| first.addr().to_string());
         let join = seed.iter().flat_map(|seed| ["--join", seed.as_str()]);
-        // Logs a line for almost every event.
-        let arguments: Vec<&str> = ["--loglevel", "debug"].into_iter().chain(join).collect();
+        // Logs a line for almost every event. The last node could not write a snapshot either, and would exit with 1.
+        let arguments: Vec<&str> = ["--loglevel", "debug", "--save", ""].into_iter().chain(join).collect();
         nodes.push(start_by(script, &arguments));
     }
     tokio::task::block_in_place(|| wait_agreed(&mut nodes));

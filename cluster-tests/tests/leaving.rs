@@ -21,10 +21,13 @@ fn whole_database(node: &NodeProcess) -> Wire {
     wire
 }
 
-/// Writes so many keys of 100 KB.
+/// Writes so many keys of 100 KB, which cannot be compressed.
 fn fill(wire: &mut Wire, keys: usize) {
-    let value = "v".repeat(100_000);
-    (0..keys).for_each(|key| assert_eq!(wire.query(&["SET", &format!("key:{key}"), &value]).unwrap().as_error(), None));
+    let mut rng = fastrand::Rng::with_seed(1);
+    for key in 0..keys {
+        let value = String::from_iter((0..100_000).map(|_| rng.char('!'..='~')));
+        assert_eq!(wire.query(&["SET", &format!("key:{key}"), &value]).unwrap().as_error(), None);
+    }
 }
 
 #[test]
