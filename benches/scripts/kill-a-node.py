@@ -8,6 +8,7 @@ Everything shown is real: the commands run against nodes that this script starts
 It needs redis-cli. RONDACHE names another binary than target/release/rondache.
 """
 
+import json
 import os
 import pathlib
 import re
@@ -63,6 +64,10 @@ def is_settled(status):
     return "  dead  " in status and "moving" not in status and "failovers" in status
 
 
+def key_count(status):
+    return sum(member["keys"] or 0 for member in json.loads(status)["members"])
+
+
 class Client(threading.Thread):
     """Counts visits through one node, one command after the other, and remembers the slowest reply."""
 
@@ -106,7 +111,7 @@ def main():
             wait_until("three nodes share the keys", lambda: output(*status).count(" 33.3 %") == 3)
             client = Client(ports[0])
             client.start()
-            wait_until("the client is busy", lambda: client.replies > 2000)
+            wait_until("all members have reported their keys", lambda: key_count(output(*status, "--json")) == 1000)
             show(f"rondache status --node 127.0.0.1:{ports[0]}", output(*status))
 
             show(f"kill -9 {nodes[2].pid}   # node-3, while a client counts visits through node-1")
