@@ -318,7 +318,6 @@ fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
     coordinator.survey().slots_left() as u32
 }
 
-/// `is_replaced`: a live member has taken the place of this dead one.
 /// Whether a later run had the address of this dead member. If that has died, too, only it is shown.
 fn has_successor(view: &View, member: &Member) -> bool {
     let is_later = |other: &Member| {
@@ -328,6 +327,7 @@ fn has_successor(view: &View, member: &Member) -> bool {
     !member.may_serve() && view.members.values().any(is_later)
 }
 
+/// `is_replaced`: another member has taken the place of this dead one.
 fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
     let is_leaving = member.info.is_leaving;
     match member.health {
