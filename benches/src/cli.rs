@@ -22,21 +22,15 @@ enum Subcommands {
     Compare(commands::compare::CompareArgs),
     /// Compare two nodes that forward or replicate with twemproxy and Valkey, or with Valkey and its replica
     Pairs(commands::pairs::PairsArgs),
-    /// Replay an access trace as look-aside traffic and print the hit ratio
-    Replay(commands::replay::ReplayArgs),
     /// Compare eviction policies on traces at equal memory
     Hitratio(commands::hitratio::HitRatioArgs),
     /// Processor time of a request in clusters of several sizes, beside Valkey Cluster
     Scale(commands::scale::ScaleArgs),
-    /// Let a million keys expire at once under steady reads
-    Expire(commands::expire::ExpireArgs),
-    /// Write values of mixed sizes under a memory limit and watch the resident size
-    Pressure(commands::pressure::PressureArgs),
     /// Simulate a fleet whose keys expire together, and plot the load on its origin
     Avalanche(commands::avalanche::AvalancheArgs),
     /// Show what PostgreSQL sees behind the shield and behind other servers, with unmodified clients
     Shield(commands::shield::ShieldArgs),
-    /// Measure the Rust client on a cluster of three nodes, also against redis-rs and fred
+    /// Measure the Rust client on a cluster of three nodes, also against redis-rs
     Client(commands::client::ClientArgs),
     /// The load of one client for `client`, in a process of its own
     #[command(hide = true)]
@@ -54,11 +48,8 @@ impl Cli {
             Subcommands::Run(args) => commands::run::run(args),
             Subcommands::Compare(args) => commands::compare::run(args),
             Subcommands::Pairs(args) => commands::pairs::run(args),
-            Subcommands::Replay(args) => commands::replay::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),
             Subcommands::Scale(args) => commands::scale::run(args),
-            Subcommands::Expire(args) => commands::expire::run(args),
-            Subcommands::Pressure(args) => commands::pressure::run(args),
             Subcommands::Avalanche(args) => commands::avalanche::run(args),
             Subcommands::Shield(args) => commands::shield::run(args),
             Subcommands::Client(args) => commands::client::run(args),

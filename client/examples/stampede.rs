@@ -1,4 +1,4 @@
-//! A web service with a slow database table. Measures how many queries the table gets when cached values expire, for
+//! A web service before a simulated slow table. Measures how many queries the table gets when cached values expire, for
 //! three ways of caching: a simple cache, a cache with random TTLs, and all protections of
 //! [`Cache`](rondache_client::cache::Cache).
 //!
@@ -33,7 +33,6 @@ use rondache_client::{
     Client,
     cache::{Cache, LoadOptions},
 };
-use rusqlite::{Connection, OptionalExtension};
 use support::{Error, Nodes, quantiles};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -55,9 +54,8 @@ const PART: Duration = Duration::from_millis(100);
 /// The ways of caching. Each has its own HTTP path.
 const WAYS: [&str; 3] = ["naive", "jitter", "shield"];
 
-/// A slow table that counts its queries.
+/// Stands for a slow table, and counts its queries.
 struct Origin {
-    table: Mutex<Connection>,
     began: Mutex<Instant>,
     parts: Vec<AtomicUsize>,
     hot: AtomicUsize,
@@ -77,7 +75,7 @@ async fn main() -> ExitCode {
 async fn compare() -> Result<(), Error> {
     let nodes = Nodes::find()?;
     let client = nodes.client().build().await?;
-    let service = Arc::new(Service { origin: Origin::new()?, cache: Cache::new(client.clone()), client });
+    let service = Arc::new(Service { origin: Origin::new(), cache: Cache::new(client.clone()), client });
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let addr = listener.local_addr()?;
     let app = Router::new()
@@ -108,27 +106,21 @@ async fn compare() -> Result<(), Error> {
 }
 
 impl Origin {
-    fn new() -> Result<Self, Error> {
-        let table = Connection::open_in_memory()?;
-        table.execute("CREATE TABLE product (id INTEGER PRIMARY KEY, name TEXT NOT NULL)", ())?;
-        for id in 0..PRODUCTS {
-            table.execute("INSERT INTO product VALUES (?1, ?2)", (id, format!("product number {id}")))?;
-        }
+    fn new() -> Self {
         let parts = (0..600).map(|_| AtomicUsize::new(0)).collect();
         let began = Mutex::new(Instant::now());
-        Ok(Self { table: Mutex::new(table), began, parts, hot: AtomicUsize::new(0) })
+        Self { began, parts, hot: AtomicUsize::new(0) }
     }
 
     /// Queries the table. This is as slow as a join over large tables.
-    async fn query(&self, id: u32) -> Result<Option<String>, rusqlite::Error> {
+    async fn query(&self, id: u32) -> Result<Option<String>, std::io::Error> {
         let part = self.began.lock().elapsed().as_millis() / PART.as_millis();
         if let Some(part) = self.parts.get(part as usize) {
             part.fetch_add(1, Ordering::Relaxed);
         }
         self.hot.fetch_add(usize::from(id == HOT), Ordering::Relaxed);
         sleep(QUERY_TIME).await;
-        let table = self.table.lock();
-        table.query_row("SELECT name FROM product WHERE id = ?1", [id], |row| row.get(0)).optional()
+        Ok((id < PRODUCTS).then(|| format!("product number {id}")))
     }
 
     fn reset(&self) {

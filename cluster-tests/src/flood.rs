@@ -11,7 +11,7 @@ use std::{
 use rondache_protocol::resp::value::Value;
 use tokio::task::JoinHandle;
 
-use crate::wire::{Conn, WireError, encode};
+use crate::wire::{Conn, WireError, push_request};
 
 /// Requests in flight per connection.
 const DEPTH: u64 = 64;
@@ -86,9 +86,9 @@ async fn ask(addr: SocketAddr, seed: u64, stop: &AtomicBool, seen: &mut Flooded)
             for _ in 0..DEPTH {
                 let key = format!("flood:{}", rng.u64(..KEYS));
                 if rng.bool() {
-                    encode(out, &[b"SET", key.as_bytes(), &VALUE]);
+                    push_request(out, &[b"SET", key.as_bytes(), &VALUE]);
                 } else {
-                    encode(out, &[b"GET", key.as_bytes()]);
+                    push_request(out, &[b"GET", key.as_bytes()]);
                 }
             }
         })

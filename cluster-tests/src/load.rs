@@ -124,17 +124,6 @@ impl Load {
         Self { stop, progress, clients }
     }
 
-    /// Starts clients that increment one counter through every address, `total` times together.
-    #[must_use]
-    pub fn hammer(addrs: &[SocketAddr], counter: &str, total: u64) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let share = total / addrs.len() as u64;
-        let rest = total % addrs.len() as u64;
-        let shares = addrs.iter().enumerate().map(|(at, &addr)| (addr, share + u64::from(at as u64 == 0) * rest));
-        let clients = shares.map(|(addr, count)| tokio::spawn(hammering_client(addr, counter.to_owned(), count)));
-        Self { stop, progress: Arc::new(Progress::new(addrs.len())), clients: clients.collect() }
-    }
-
     /// Waits for `answers` more replies, or until all clients have ended.
     pub async fn work(&self, answers: u64) {
         self.progress.more(answers).await;
@@ -237,43 +226,6 @@ async fn one_command(
     Ok(())
 }
 
-async fn hammering_client(addr: SocketAddr, counter: String, count: u64) -> Seen {
-    /// Requests in flight.
-    const DEPTH: u64 = 10;
-    let mut seen = Seen::default();
-    let result: Result<(), WireError> = async {
-        let mut conn = Conn::open(addr).await?;
-        let mut left = count;
-        while left > 0 {
-            let depth = left.min(DEPTH);
-            let began = Instant::now();
-            conn.send(|out| {
-                (0..depth).for_each(|_| crate::wire::encode(out, &[b"INCR", counter.as_bytes()]));
-            })
-            .await?;
-            for _ in 0..depth {
-                match conn.read().await? {
-                    Value::Integer(_) => {
-                        seen.answered += 1;
-                        *seen.increments.entry(counter.clone()).or_default() += 1;
-                    }
-                    other => *seen.errors.entry(format!("INCR: {other:?}")).or_default() += 1,
-                }
-            }
-            if began.elapsed() > seen.slowest {
-                (seen.slowest, seen.slowest_command) = (began.elapsed(), "INCR");
-            }
-            left -= depth;
-        }
-        Ok(())
-    }
-    .await;
-    if let Err(error) = result {
-        seen.fail("INCR", &error);
-    }
-    seen
-}
-
 /// Writes `count` keys `prefix:0 …`, whose values follow from their names, with deep pipelines.
 ///
 /// # Errors
@@ -287,7 +239,7 @@ pub async fn fill(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) 
         conn.send(|out| {
             for index in next..end {
                 let (key, value) = (format!("{prefix}:{index}"), value_of(index, value_len));
-                crate::wire::encode(out, &[b"SET", key.as_bytes(), value.as_bytes()]);
+                crate::wire::push_request(out, &[b"SET", key.as_bytes(), value.as_bytes()]);
             }
         })
         .await?;
@@ -313,7 +265,7 @@ pub async fn count_wrong(addr: SocketAddr, prefix: &str, count: u64, value_len: 
         let end = (next + DEPTH).min(count);
         conn.send(|out| {
             for index in next..end {
-                crate::wire::encode(out, &[b"GET", format!("{prefix}:{index}").as_bytes()]);
+                crate::wire::push_request(out, &[b"GET", format!("{prefix}:{index}").as_bytes()]);
             }
         })
         .await?;

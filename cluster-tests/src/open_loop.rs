@@ -2,7 +2,6 @@
 //! and each of them counts.
 
 use std::{
-    collections::VecDeque,
     net::SocketAddr,
     sync::{
         Arc,
@@ -12,9 +11,9 @@ use std::{
 };
 
 use hdrhistogram::Histogram;
-use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+use rondache_protocol::resp::value::Value;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncWriteExt, BufReader},
     net::{
         TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
@@ -23,7 +22,10 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::{progress::Progress, wire::encode};
+use crate::{
+    progress::Progress,
+    wire::{push_request, read_reply},
+};
 
 /// Due requests are sent together, at this interval.
 const TICK: Duration = Duration::from_millis(1);
@@ -184,9 +186,9 @@ impl Asker {
                 let key = format!("{}:{}", self.schedule.prefix, rng.u64(..self.schedule.keys));
                 let is_read = rng.u64(..100) >= self.schedule.writes_percent;
                 if is_read {
-                    encode(&mut out, &[b"GET", key.as_bytes()]);
+                    push_request(&mut out, &[b"GET", key.as_bytes()]);
                 } else {
-                    encode(&mut out, &[b"SET", key.as_bytes(), &value]);
+                    push_request(&mut out, &[b"SET", key.as_bytes(), &value]);
                 }
                 if self.due.send((due, is_read)).await.is_err() {
                     return;
@@ -202,40 +204,27 @@ impl Asker {
 }
 
 async fn listen(
-    mut read: OwnedReadHalf,
+    read: OwnedReadHalf,
     mut dues: mpsc::Receiver<Due>,
     window: &parking_lot::Mutex<Window>,
     progress: &Progress,
 ) {
-    let mut decoder = ReplyDecoder::default();
-    let mut unread: Vec<u8> = Vec::with_capacity(64 * 1024);
-    let mut replies: VecDeque<Value> = VecDeque::new();
+    let mut read = BufReader::new(read);
     while let Some((due, is_read)) = dues.recv().await {
-        while replies.is_empty() {
-            if !matches!(read.read_buf(&mut unread).await, Ok(len) if len > 0) {
-                let mut window = window.lock();
-                window.errors += 1;
-                window.first_error.get_or_insert_with(|| "the connection broke".to_owned());
-                return;
-            }
-            let mut at = 0;
-            while let Ok(decoded) = decoder.decode(&unread[at..]) {
-                at += decoded.consumed;
-                match decoded.value {
-                    Some(value) => replies.push_back(value),
-                    None => break,
-                }
-            }
-            unread.drain(..at);
-        }
+        let Ok(reply) = read_reply(&mut read).await else {
+            let mut window = window.lock();
+            window.errors += 1;
+            window.first_error.get_or_insert_with(|| "the connection broke".to_owned());
+            return;
+        };
         progress.count();
         let mut window = window.lock();
-        match replies.pop_front() {
-            Some(Value::Error(text)) => {
+        match reply {
+            Value::Error(text) => {
                 window.errors += 1;
                 window.first_error.get_or_insert_with(|| String::from_utf8_lossy(&text).into_owned());
             }
-            Some(Value::Null) if is_read => window.misses += 1,
+            Value::Null if is_read => window.misses += 1,
             _ => {}
         }
         window.latency_us.saturating_record(due.elapsed().as_micros().max(1) as u64);

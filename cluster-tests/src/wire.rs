@@ -2,9 +2,10 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+pub use rondache_protocol::resp::client::push_request;
+use rondache_protocol::resp::{client::ReplyReader, value::Value};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::timeout,
 };
@@ -32,20 +33,8 @@ pub enum WireError {
 /// One connection to one node.
 #[derive(Debug)]
 pub struct Conn {
-    stream: TcpStream,
-    decoder: ReplyDecoder,
-    unread: Vec<u8>,
+    stream: BufReader<TcpStream>,
     out: Vec<u8>,
-}
-
-/// Appends a request.
-pub fn encode(out: &mut Vec<u8>, words: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
 }
 
 impl Conn {
@@ -56,7 +45,7 @@ impl Conn {
     pub async fn open(addr: SocketAddr) -> Result<Self, WireError> {
         let stream = timeout(PATIENCE, TcpStream::connect(addr)).await.map_err(|_| WireError::Silence)??;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, decoder: ReplyDecoder::default(), unread: Vec::new(), out: Vec::new() })
+        Ok(Self { stream: BufReader::new(stream), out: Vec::new() })
     }
 
     /// Sends a request and waits for the reply.
@@ -64,7 +53,7 @@ impl Conn {
     /// # Errors
     /// There is no reply, or it is an error.
     pub async fn call(&mut self, words: &[&[u8]]) -> Result<Value, WireError> {
-        self.send(|out| encode(out, words)).await?;
+        self.send(|out| push_request(out, words)).await?;
         match self.read().await? {
             Value::Error(text) => Err(WireError::Refused(String::from_utf8_lossy(&text).into_owned())),
             value => Ok(value),
@@ -87,16 +76,21 @@ impl Conn {
     /// # Errors
     /// The connection failed, or there is no reply.
     pub async fn read(&mut self) -> Result<Value, WireError> {
-        loop {
-            let decoded = self.decoder.decode(&self.unread)?;
-            self.unread.drain(..decoded.consumed);
-            if let Some(value) = decoded.value {
-                return Ok(value);
-            }
-            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.unread));
-            if read.await.map_err(|_| WireError::Silence)?? == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-            }
+        timeout(PATIENCE, read_reply(&mut self.stream)).await.map_err(|_| WireError::Silence)?
+    }
+}
+
+/// Reads the next reply. If the call is cancelled, the stream is of no further use.
+pub(crate) async fn read_reply(stream: &mut BufReader<impl AsyncRead + Unpin>) -> Result<Value, WireError> {
+    let mut reader = ReplyReader::default();
+    loop {
+        let decoded = match stream.fill_buf().await? {
+            [] => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            bytes => reader.feed(bytes)?,
+        };
+        stream.consume(decoded.consumed);
+        if let Some(value) = decoded.value {
+            return Ok(value);
         }
     }
 }

@@ -1,13 +1,11 @@
 //! The Rust client against a cluster of real processes.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use rondache_client::{Client, HedgeConfig, ReadPolicy};
 use rondache_test_kit::process::ClusterProcess;
 
-use self::support::{Load, until};
+use crate::support::{Load, until};
 
 /// The longest duration of a call while its node dies. `rondache-bench client kill` measures it on an idle machine.
 const SLOWEST_AT_A_DEATH: Duration = Duration::from_millis(1200);

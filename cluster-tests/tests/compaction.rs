@@ -47,6 +47,7 @@ fn assert_has_all(node: &NodeProcess, count: u32) {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flushall() {
     let arguments = ["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"];
     let mut nodes = [NodeProcess::alone(&arguments)];
@@ -68,6 +69,7 @@ fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flusha
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
     let page = |key: u32| String::from_iter((0..180).map(|part| record(key + part % 20)));
     let source = NodeProcess::alone(&[]);
@@ -86,6 +88,7 @@ fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn compressed_keys_survive_a_join_and_a_death() {
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "40mb", "--write-acks", "1"]);
     fill(&mut cluster.nodes, 60_000);

@@ -1,14 +1,12 @@
 //! A node that is embedded in a service, and a member of a cluster whose other nodes are separate processes.
 
-mod support;
-
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rondache_client::Client;
 use rondache_server::{Node, RunningNode, Settings};
 use rondache_test_kit::{ports, process::ClusterProcess};
 
-use self::support::{Load, until};
+use crate::support::{Load, until};
 
 const KEYS: u32 = 1000;
 

@@ -8,23 +8,17 @@ use std::{
 
 use rondache_cluster_tests::{
     netns::Network,
-    scenario::{
-        death,
-        faults_in_a_row::{self, Faults},
-        flapping, isolation, minority, parted, renumbering, seed_name, stall, survivor, waiters,
-    },
+    scenario::{death, parted, renumbering, seed_name, stall, survivor, waiters},
     wire::Conn,
 };
 use rondache_test_kit::{
     ports,
     process::{NodeProcess, binary, wait_agreed},
 };
-use tokio::sync::{Mutex, MutexGuard};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn frozen_node_causes_no_error_and_loses_no_old_key() {
-    let _alone = alone().await;
     let plan =
         death::Plan { end: death::End::Frozen, keys: 5_000, clients: 4, answers: 2_000, ..death::Plan::default() };
     let report = death::run(&plan).await.expect("the survivors serve");
@@ -34,9 +28,8 @@ async fn frozen_node_causes_no_error_and_loses_no_old_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn acknowledged_writes_survive_the_death_of_their_owner() {
-    let _alone = alone().await;
     let plan = death::Plan { write_acks: 1, keys: 5_000, clients: 4, answers: 2_000, ..death::Plan::default() };
     let report = death::run(&plan).await.expect("the survivors serve");
     // Writes to slots whose replicas must be made again wait for them.
@@ -45,9 +38,8 @@ async fn acknowledged_writes_survive_the_death_of_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn survivor_without_a_quorum_refuses_at_once_until_a_node_returns() {
-    let _alone = alone().await;
     let report = survivor::run().await.expect("the survivor answers");
     for (command, reply) in &report.refused {
         // The texts of Redis Cluster.
@@ -62,9 +54,8 @@ async fn survivor_without_a_quorum_refuses_at_once_until_a_node_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn blocked_clients_are_served_once_if_their_keys_owner_freezes_or_dies() {
-    let _alone = alone().await;
     let reports = waiters::run(&[waiters::Change::Freeze, waiters::Change::Kill]).await.expect("the others serve");
     for report in reports {
         assert!(report.moved > 0, "no key has moved: {report:?}");
@@ -73,18 +64,11 @@ async fn blocked_clients_are_served_once_if_their_keys_owner_freezes_or_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn node_with_an_endless_command_is_failed_over_and_returns() {
-    let _alone = alone().await;
     let report = stall::run().await.expect("the others serve");
     assert!(report.reachable_after < Duration::from_secs(20), "{report}");
     assert_eq!((report.keys_lost, report.livez.0), (0, 503), "{report}");
-}
-
-/// One test at a time: each uses every processor, and those with a cut share their addresses.
-async fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::const_new(());
-    ALONE.lock().await
 }
 
 /// Whether network namespaces can be created.
@@ -99,36 +83,8 @@ fn has_networks() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
-async fn node_without_a_quorum_refuses_writes_and_serves_reads() {
-    let _alone = alone().await;
-    if !has_networks() {
-        return;
-    }
-    let report = minority::run().await.expect("every node answers");
-    assert!(report.write_there.contains("CLUSTERDOWN") && report.write_there.contains("majority"), "{report:?}");
-    assert_eq!(report.read_there, "before", "{report:?}");
-    assert_eq!((&report.refused_remotely[..], &report.differences[..]), (&[][..], &[][..]), "{report:?}");
-    assert_eq!(report.write_afterwards, "OK", "{report:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
-async fn reconnected_node_overwrites_nothing_of_the_majority() {
-    let _alone = alone().await;
-    if !has_networks() {
-        return;
-    }
-    let report = isolation::run(Duration::from_secs(10), 4).await.expect("the majority serves");
-    // As above, for writes that were acknowledged at the moment of the cut.
-    assert_eq!(report.seen.error_count(), 0, "{report}");
-    assert_eq!((report.keys_lost, report.overwritten), (0, 0), "{report}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
-    let _alone = alone().await;
     if !has_networks() {
         return;
     }
@@ -139,30 +95,8 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
-async fn flapping_network_loses_only_writes_at_the_moment_of_a_cut() {
-    let _alone = alone().await;
-    if !has_networks() {
-        return;
-    }
-    let report = flapping::run(4).await.expect("the other nodes serve");
-    assert_eq!(report.keys_lost, 0, "{report}");
-    assert!(report.written > 1_000 && report.lost.iter().all(|apart| apart.as_millis() < 500), "{report}");
-    assert!(report.suspect_for <= Duration::from_secs(5), "{report}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
-async fn node_that_falters_and_then_dies_costs_no_key() {
-    let _alone = alone().await;
-    let report = faults_in_a_row::run(Faults::Falter, 2).await.expect("the survivors serve");
-    assert_eq!(report.keys_lost, [0, 0], "{report}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn host_name_of_a_seed_is_resolved_again() {
-    let _alone = alone().await;
     if !has_networks() {
         return;
     }
@@ -172,9 +106,8 @@ async fn host_name_of_a_seed_is_resolved_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn node_that_returns_at_another_address_gets_its_share() {
-    let _alone = alone().await;
     if !has_networks() {
         return;
     }
@@ -203,9 +136,8 @@ const MUTED: [&str; 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes twice as long with unoptimised nodes: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored incidents"]
 async fn nodes_without_a_writable_log_serve_requests() {
-    let _alone = alone().await;
     let mut nodes = Vec::new();
     for script in MUTED {
         let seed = nodes.first().map(|first: &NodeProcess| first.addr().to_string());

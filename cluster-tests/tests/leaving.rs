@@ -86,7 +86,7 @@ fn node_that_leaves_serves_while_new_clients_arrive() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = ".ci/ignored incidents"]
 fn leave_waits_for_a_whole_database_that_moves_slowly() {
     let mut cluster = ClusterProcess::start(1, &["--rebalance-bandwidth", "1mb", "--replicas", "0"]);
     fill(&mut whole_database(&cluster.nodes[0]), 450);
@@ -98,7 +98,7 @@ fn leave_waits_for_a_whole_database_that_moves_slowly() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = ".ci/ignored incidents"]
 fn leave_that_gives_up_says_what_is_lost_and_fails() {
     let mut cluster = ClusterProcess::start(1, &["--maxmemory-policy", "noeviction", "--replicas", "0"]);
     fill(&mut whole_database(&cluster.nodes[0]), 600);

@@ -2,7 +2,7 @@
 
 use rondache_cluster_tests::scenario::{
     change::{self, Change, Plan, Report},
-    hammer, registers, waiters,
+    registers, waiters,
 };
 
 const KEYS: u64 = 20_000;
@@ -39,13 +39,7 @@ async fn death_among_nodes_with_partners_causes_no_error_and_loses_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn increments_through_every_node_add_up_while_a_node_joins_and_leaves() {
-    let report = hammer::run(20_000, true).await.expect("every node serves");
-    assert_eq!(report.seen.error_count(), 0, "{report}");
-    assert_eq!(report.counter, report.total as i64, "{report}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/ignored long"]
 async fn every_key_is_linearizable_through_any_node_while_a_node_joins_and_leaves() {
     let report = registers::run(fastrand::u64(..1 << 32)).await.expect("every node serves");
     assert!(report.errors.is_empty() && report.violations.is_empty(), "{report}");
@@ -53,6 +47,7 @@ async fn every_key_is_linearizable_through_any_node_while_a_node_joins_and_leave
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/ignored long"]
 async fn blocked_clients_are_served_once_while_a_node_joins_and_leaves() {
     let reports = waiters::run(&[waiters::Change::Join, waiters::Change::Leave]).await.expect("every node serves");
     for report in reports {

@@ -1,4 +1,4 @@
-//! Load that saturates all processors must not cause false suspicions. This test has its own binary, because it would
+//! Load that saturates all processors must not cause false suspicions. This test runs alone, because it would
 //! delay any other test.
 
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use rondache_cluster_tests::scenario::saturation;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "unoptimised nodes may not answer in time: see CONTRIBUTING for how to run it"]
+#[ignore = ".ci/ignored alone"]
 async fn saturated_processors_cause_no_false_suspicion() {
     let report = saturation::run(Duration::from_secs(10)).await.expect("every node serves");
     assert!(report.busy_percent > 90.0, "the load is too small to show anything: {report}");

@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The prefixes of paths that may use `unsafe`: the store's core, and the allocator's options in `main.rs`.
-const UNSAFE_ALLOWED: [&str; 3] = ["server/store/src/", "server/src/main.rs", "server/src/allocator.rs"];
+const UNSAFE_ALLOWED: [&str; 3] = ["server/store/src/", "server/program/main.rs", "server/program/allocator.rs"];
 
 /// Markers of unfinished work. They are assembled here, so that this file does not contain them.
 fn unfinished() -> [String; 4] {
@@ -60,6 +60,17 @@ fn sources() -> Vec<Source> {
     }
     assert!(sources.len() > 100, "the sources are not where they are looked for");
     sources
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).expect(path)
+}
+
+/// The folders of the workspace's crates, each with a slash at its end.
+fn crates() -> Vec<String> {
+    let manifest = read("Cargo.toml");
+    let members = manifest.lines().skip_while(|line| *line != "members = [").skip(1);
+    members.map_while(|line| Some(format!("{}/", line.split('"').nth(1)?))).collect()
 }
 
 fn assert_none(what: &str, places: &[String]) {
@@ -138,15 +149,10 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
     // thread.
-    let exempt = [
-        "server/src/memory/",
-        "server/src/main.rs",
-        "server/src/allocator.rs",
-        "server/src/cli/",
-        "server/src/simulation/",
-    ];
+    let exempt = ["server/node/src/memory/", "server/cli/", "server/fuzz/", "server/src/simulation/"];
     let is_node = |source: &&Source| {
-        source.path.starts_with("server/src/")
+        source.path.starts_with("server/")
+            && source.path.contains("/src/")
             && !source.path.ends_with("tests.rs")
             && !exempt.iter().any(|prefix| source.path.starts_with(prefix))
     };
@@ -163,7 +169,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
 fn command_names_are_compared_only_in_their_families() {
     let forms = ["spec.name ==", "spec.name !=", "match spec.name", "matches!(spec.name", "args.is(0,"];
     // `foreign.rs` looks for words of HTTP, which are no commands. A spec of the benches describes a server.
-    let exempt = ["server/src/command/", "server/src/session/foreign.rs", "benches/"];
+    let exempt = ["server/commands/src/handlers/", "server/commands/src/executor/foreign.rs", "benches/"];
     let is_checked = |source: &&Source| !source.is_test() && !exempt.iter().any(|path| source.path.starts_with(path));
     let compares = |line: &str| forms.iter().any(|form| line.contains(form));
     let places: Vec<String> = sources().iter().filter(is_checked).flat_map(|source| source.places(compares)).collect();
@@ -180,7 +186,6 @@ fn module_with_a_folder_is_its_mod_rs() {
 #[test]
 fn files_that_the_guides_for_engineers_name_exist() {
     let sources = sources();
-    let read = |name| fs::read_to_string(root().join(name)).expect("a readable document");
     let text = ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/simulation.md"].map(read).concat();
     let is_path = |code: &&str| !code.contains(char::is_whitespace) && (code.ends_with(".rs") || code.ends_with('/'));
     let is_missing = |path: &&str| !sources.iter().any(|source| source.path.contains(path));
@@ -189,13 +194,70 @@ fn files_that_the_guides_for_engineers_name_exist() {
 }
 
 #[test]
-fn tests_that_the_guarantees_name_exist() {
-    let (sources, text) =
-        (sources(), fs::read_to_string(root().join("docs/guarantees.md")).expect("a readable document"));
-    let (_, table) = text.split_once("## The tests of").expect("a table of tests");
-    let is_missing = |name: &&str| !sources.iter().any(|source| source.text.contains(&format!("fn {name}()")));
-    let names: Vec<String> = table.split('`').skip(1).step_by(2).filter(is_missing).map(str::to_owned).collect();
-    assert_none("tests that do not exist", &names);
+fn gate_runs_the_tests_that_the_guarantees_name() {
+    let (sources, guarantees, gate) = (sources(), read("docs/guarantees.md"), read(".ci/run"));
+    let (_, table) = guarantees.split_once("## The tests of").expect("a table of tests");
+    let is_run = |name: &&str| {
+        let before = sources.iter().find_map(|source| source.text.split_once(&format!("fn {name}()")));
+        let attribute = before.and_then(|(before, _)| before.rsplit('\n').nth(1)).unwrap_or_default().trim();
+        attribute == "#[test]" || attribute.starts_with("#[tokio::test") || runs(&gate, attribute)
+    };
+    let names = table.split('`').skip(1).step_by(2).filter(|name| !is_run(name));
+    assert_none("tests that do not exist, or that .ci/run leaves out", &Vec::from_iter(names.map(str::to_owned)));
+}
+
+/// Whether a script has the command that an attribute gives as its reason to ignore a test.
+fn runs(script: &str, attribute: &str) -> bool {
+    let group = attribute.strip_prefix("#[ignore = \".ci/ignored ").and_then(|rest| rest.strip_suffix("\"]"));
+    let mut calls = script.lines().filter_map(|line| line.split('#').next()?.split_once(".ci/ignored "));
+    calls.any(|(_, arguments)| arguments.split(' ').next() == group)
+}
+
+#[test]
+fn script_runs_every_ignored_test() {
+    let (gate, nightly) = (read(".ci/run"), read(".ci/nightly"));
+    let mut places = Vec::new();
+    for source in sources() {
+        // Of the tests with real processes, only the one that needs a second build may wait for the night.
+        let may_wait = !source.path.starts_with("cluster-tests/") || source.path.ends_with("/upgrade.rs");
+        for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
+            let line = line.trim();
+            let is_ignored = line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && line.contains(" ignore");
+            // The script finds a test's name in the next line.
+            if is_ignored && !((runs(&gate, line) || may_wait && runs(&nightly, line)) && next.contains("fn ")) {
+                places.push(format!("{}:{number}: {line}", source.path));
+            }
+        }
+    }
+    assert_none("ignored tests that no script runs: see CONTRIBUTING.md", &places);
+}
+
+#[test]
+fn every_file_with_tests_is_a_module_of_its_parent() {
+    for source in sources().iter().filter(|source| source.is_test()) {
+        let Some(module) = source.path.strip_suffix("/mod.rs").or(source.path.strip_suffix(".rs")) else { continue };
+        let (folder, name) = module.rsplit_once('/').expect("a folder");
+        let parent = ["mod.rs", "main.rs", "lib.rs"]
+            .iter()
+            .find_map(|file| fs::read_to_string(root().join(folder).join(file)).ok());
+        let declares = |line: &str| line.ends_with(&format!("mod {name};")) && !line.contains("//");
+        // Cargo finds the files of a folder without a parent by itself.
+        assert!(
+            name == "main" || parent.is_none_or(|text| text.lines().any(declares)),
+            "{} is never built",
+            source.path
+        );
+    }
+}
+
+#[test]
+fn no_crate_has_more_than_40_000_lines() {
+    let (crates, mut lines) = (crates(), BTreeMap::<_, usize>::new());
+    for source in sources().iter().filter(|source| source.path.ends_with(".rs")) {
+        let innermost = crates.iter().filter(|folder| source.path.starts_with(*folder)).max();
+        *lines.entry(innermost).or_default() += source.text.lines().count();
+    }
+    assert!(lines.values().all(|lines| *lines <= 40_000), "{lines:#?}");
 }
 
 /// The path of a module or an item, without `crate`.
@@ -257,16 +319,20 @@ fn imports(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
 
 #[test]
 fn rooms_of_the_server_import_only_those_below_them() {
-    let guide = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("a readable document");
-    let list = guide.lines().skip_while(|line| !line.starts_with("server/src/")).skip(1);
+    ["server/src/", "server/commands/src/", "server/node/src/"].into_iter().for_each(assert_layers);
+}
+
+fn assert_layers(folder: &str) {
+    let guide = read("ARCHITECTURE.md");
+    let list = guide.lines().skip_while(|line| !line.starts_with(folder)).skip(1);
     let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("  ")?.split('/').next()).collect();
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
-    let mut imports = imports("server/src/");
+    let mut imports = imports(folder);
     // The crate's root stands above all rooms.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
-    assert!(pairs.len() > 1000, "only {} imports were found", pairs.len());
+    assert!(pairs.len() > 100, "only {} imports were found", pairs.len());
     let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));
     let places: Vec<String> = upwards.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect();
     assert_none("imports from a higher room", &places);
@@ -275,7 +341,9 @@ fn rooms_of_the_server_import_only_those_below_them() {
 #[test]
 fn circles_of_imports_have_few_files() {
     const FILES_MAX: usize = 5;
-    for imports in ["server/src/", "server/store/src/", "server/cluster/src/"].map(imports) {
+    for imports in
+        crates().iter().filter(|folder| folder.starts_with("server/")).map(|folder| imports(&format!("{folder}src/")))
+    {
         let reached_from = |start| {
             let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
             while let Some(module) = next.pop() {

@@ -52,7 +52,7 @@ async fn roll(cluster: &mut ClusterProcess, seen: &mut Seen, program: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a second build: .ci/nightly upgrade"]
+#[ignore = ".ci/ignored upgrade"]
 async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
     let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), Seen::default());

@@ -1,4 +1,4 @@
-//! Look-aside replay of a trace against one server: the part that `replay` and `hitratio` share.
+//! Look-aside replay of a trace against one server.
 
 use crate::error::{BenchError, Result};
 use crate::load::outcome::Outcome;

@@ -229,13 +229,13 @@ impl Cluster {
 
     fn new(servers: Vec<Server>, addr: SocketAddr) -> Result<Self> {
         let mut owners = vec![addr; SLOTS.into()];
-        let Value::List(ranges) = Client::connect(addr)?.call_ok(&["CLUSTER", "SLOTS"])? else {
+        let Value::Array(ranges) = Client::connect(addr)?.call_ok(&["CLUSTER", "SLOTS"])? else {
             return Ok(Self { servers, owners });
         };
         for range in ranges {
-            if let Value::List(range) = range
-                && let [Value::Int(first), Value::Int(last), Value::List(owner), ..] = &range[..]
-                && let [_, Value::Int(port), ..] = owner[..]
+            if let Value::Array(range) = range
+                && let [Value::Integer(first), Value::Integer(last), Value::Array(owner), ..] = &range[..]
+                && let [_, Value::Integer(port), ..] = owner[..]
             {
                 owners[*first as usize..=*last as usize].fill(SocketAddr::new(addr.ip(), port as u16));
             }
@@ -282,7 +282,7 @@ fn folder(name: &str) -> Result<PathBuf> {
 }
 
 fn redirect_addr(server: &Server) -> Result<SocketAddr> {
-    let Value::List(reply) = server.client()?.call_ok(&["CONFIG", "GET", "redirect-listen"])? else {
+    let Value::Array(reply) = server.client()?.call_ok(&["CONFIG", "GET", "redirect-listen"])? else {
         return Ok(server.addr);
     };
     Ok(reply.last().and_then(|addr| addr.to_text().parse().ok()).unwrap_or(server.addr))

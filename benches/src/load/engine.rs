@@ -367,8 +367,10 @@ impl Connection {
             push_request(&mut hello, &[b"HELLO", b"3"]);
             stream.write_all(&hello).context(|| format!("saying HELLO to {addr}"))?;
             let mut reader = io::BufReader::with_capacity(4096, &stream);
-            if let Value::Error(reply) = Value::read(&mut reader).context(|| format!("saying HELLO to {addr}"))? {
-                return Err(BenchError::Refused { command: "HELLO 3".to_owned(), reply });
+            if let reply @ Value::Error(_) =
+                crate::net::read_value(&mut reader).context(|| format!("saying HELLO to {addr}"))?
+            {
+                return Err(BenchError::Refused { command: "HELLO 3".to_owned(), reply: reply.to_text() });
             }
         }
         stream.set_nonblocking(true).context(|| "making a socket non-blocking".into())?;

@@ -330,9 +330,9 @@ mod tests {
         ] {
             let bytes = one(&config(name));
             let mut rest = &bytes[..];
-            let value = Value::read(&mut rest).expect("a RESP array");
+            let value = crate::net::read_value(&mut rest).expect("a RESP array");
             assert!(rest.is_empty(), "{name}");
-            let Value::List(arguments) = value else { panic!("{name} is no array") };
+            let Value::Array(arguments) = value else { panic!("{name} is no array") };
             let Value::Bulk(command) = &arguments[0] else { panic!("{name} has no command") };
             assert!(name.to_uppercase().starts_with(&*String::from_utf8_lossy(command)), "{name}");
         }
@@ -355,7 +355,7 @@ mod tests {
         generator.encode(&mut out);
         out.extend_from_slice(&generator.take_body().expect("a body"));
         assert!(generator.take_body().is_none());
-        let Ok(Value::List(arguments)) = Value::read(&mut &out[..]) else { panic!("no array") };
+        let Ok(Value::Array(arguments)) = crate::net::read_value(&mut &out[..]) else { panic!("no array") };
         assert!(matches!(&arguments[2], Value::Bulk(value) if value.len() == 20_000));
     }
 
@@ -366,7 +366,7 @@ mod tests {
         for _ in 0..100 {
             let mut out = Vec::new();
             fill.encode(&mut out);
-            let Ok(Value::List(arguments)) = Value::read(&mut &out[..]) else { panic!("no array") };
+            let Ok(Value::Array(arguments)) = crate::net::read_value(&mut &out[..]) else { panic!("no array") };
             let Value::Bulk(key) = &arguments[1] else { panic!("no key") };
             seen.insert(key.clone());
         }

@@ -14,6 +14,8 @@ pub mod operation;
 pub mod outcome;
 pub mod prepare;
 pub mod schedule;
+#[cfg(test)]
+mod tests;
 pub mod values;
 
 use std::sync::Arc;

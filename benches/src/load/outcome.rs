@@ -34,12 +34,6 @@ impl Latencies {
         self.0.saturating_record_n(latency_ns, count);
     }
 
-    /// Adds the values of `other`.
-    pub fn merge(&mut self, other: &Latencies) {
-        // Both have the same bounds, so nothing can fall outside.
-        let _ = self.0.add(&other.0);
-    }
-
     /// The latency that `quantile` (0 to 1) of the requests did not exceed, in microseconds.
     pub fn quantile_us(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1000.0

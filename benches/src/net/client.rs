@@ -6,9 +6,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use crate::error::{BenchError, Context, Result};
+use crate::net::Value;
 use crate::net::encode::push_request;
 use crate::net::skipper::{Reply, ReplySkipper};
-use crate::net::value::Value;
 
 /// Longest wait for a reply to a housekeeping command.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl Client {
         let addr = self.addr;
         let what = || format!("{} to {addr}", args.first().unwrap_or(&""));
         self.reader.get_mut().write_all(&self.out).context(what)?;
-        Value::read(&mut self.reader).context(what)
+        crate::net::read_value(&mut self.reader).context(what)
     }
 
     /// As [`Client::call`], but an error reply is an error.
@@ -60,7 +60,7 @@ impl Client {
     /// [`BenchError::Refused`] for an error reply, [`BenchError::Io`] when the connection fails.
     pub fn call_ok(&mut self, args: &[&str]) -> Result<Value> {
         match self.call(args)? {
-            Value::Error(reply) => Err(BenchError::Refused { command: args.join(" "), reply }),
+            reply @ Value::Error(_) => Err(BenchError::Refused { command: args.join(" "), reply: reply.to_text() }),
             value => Ok(value),
         }
     }
@@ -138,7 +138,7 @@ impl Client {
     /// As [`Client::call_ok`].
     pub fn dbsize(&mut self) -> Result<u64> {
         match self.call_ok(&["DBSIZE"])? {
-            Value::Int(n) => Ok(n.max(0) as u64),
+            Value::Integer(n) => Ok(n.max(0) as u64),
             other => Err(BenchError::Protocol(format!("DBSIZE answered {}", other.to_text()))),
         }
     }

@@ -1,5 +1,7 @@
 //! Encodes requests into reused buffers.
 
+pub use rondache_protocol::resp::client::push_request;
+
 /// Appends `n` in decimal without going through the formatting machinery.
 pub fn push_decimal(out: &mut Vec<u8>, mut n: u64) {
     let mut digits = [0u8; 20];
@@ -36,24 +38,9 @@ pub fn push_bulk_header(out: &mut Vec<u8>, len: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a whole request.
-pub fn push_request(out: &mut Vec<u8>, args: &[&[u8]]) {
-    push_header(out, args.len());
-    for arg in args {
-        push_bulk(out, arg);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_request_is_an_array_of_bulk_strings() {
-        let mut out = Vec::new();
-        push_request(&mut out, &[b"SET", b"k", b""]);
-        assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$0\r\n\r\n");
-    }
 
     #[test]
     fn decimals_cover_zero_and_the_largest_number() {

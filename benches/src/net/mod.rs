@@ -3,8 +3,12 @@
 pub mod client;
 pub mod encode;
 pub mod skipper;
-pub mod value;
 
 pub use client::Client;
+pub use rondache_protocol::resp::value::Value;
 pub use skipper::{Reply, ReplySkipper};
-pub use value::Value;
+
+/// Waits for one whole reply.
+pub(crate) fn read_value(stream: &mut impl std::io::BufRead) -> std::io::Result<Value> {
+    rondache_protocol::resp::client::ReplyReader::default().read(stream)
+}

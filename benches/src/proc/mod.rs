@@ -2,7 +2,6 @@
 
 pub mod affinity;
 pub mod guard;
-pub mod sampler;
 pub mod server;
 pub mod usage;
 

@@ -185,10 +185,10 @@ impl Server {
             }
             if let Ok(mut client) = Client::connect(self.addr) {
                 match client.call(&["PING"]) {
-                    Ok(Value::Error(reply)) if !reply.starts_with("LOADING") => {
-                        return Err(failed(reply));
+                    Ok(reply @ Value::Error(_)) if !reply.to_text().starts_with("LOADING") => {
+                        return Err(failed(reply.to_text()));
                     }
-                    Ok(Value::Text(_)) => return Ok(()),
+                    Ok(Value::Simple(_)) => return Ok(()),
                     _ => {}
                 }
             }

@@ -3,15 +3,13 @@
 mod decode;
 
 use std::fs;
-use std::io::Read;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use clap::ValueEnum;
 
 use crate::error::{BenchError, Result};
-
-/// Largest trace after decompression.
-const TRACE_BYTES_MAX: u64 = 4 << 30;
 
 /// How a trace is written, once decompressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,7 +45,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Reads and decodes a file; `.xz` and `.gz` are unpacked, and without a `format` the name decides.
+    /// Reads and decodes a file; `.xz` and `.gz` are unpacked by the programs xz and gzip, and without a `format` the name decides.
     ///
     /// # Errors
     /// [`BenchError::Trace`] for an unreadable, damaged, empty or unknown file.
@@ -104,23 +102,23 @@ pub fn detect(name: &str) -> Option<TraceFormat> {
     }
 }
 
-fn unpack(path: &Path, name: &str) -> std::io::Result<Vec<u8>> {
-    let file = fs::File::open(path)?;
-    let reader: Box<dyn Read> = if name.ends_with(".xz") {
-        Box::new(liblzma::read::XzDecoder::new_multi_decoder(file))
-    } else if name.ends_with(".gz") {
-        Box::new(flate2::read::MultiGzDecoder::new(file))
-    } else {
-        Box::new(file)
+fn unpack(path: &Path, name: &str) -> io::Result<Vec<u8>> {
+    let program = match name.rsplit('.').next() {
+        Some("xz") => "xz",
+        Some("gz") => "gzip",
+        _ => return fs::read(path),
     };
-    let mut bytes = Vec::new();
-    reader.take(TRACE_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    let output = Command::new(program).arg("-dc").stdin(fs::File::open(path)?).output();
+    let output = output.map_err(|error| io::Error::other(format!("cannot run {program}: {error}")))?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr)));
+    }
+    Ok(output.stdout)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use rondache_test_kit::programs;
 
     use super::*;
 
@@ -136,25 +134,16 @@ mod tests {
     }
 
     #[test]
-    fn packed_traces_are_unpacked_in_process() {
-        let directory = std::env::temp_dir().join(format!("rondache-bench-trace-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a temporary directory");
-        let plain = [0, 0, 0, 7, 0, 0, 0, 9, 0, 0, 0, 7];
-        let gz = directory.join("a.be32.gz");
-        let mut encoder =
-            flate2::write::GzEncoder::new(fs::File::create(&gz).expect("creatable"), flate2::Compression::fast());
-        encoder.write_all(&plain).and_then(|()| encoder.finish()).expect("writable");
-        let xz = directory.join("a.be32.xz");
-        let mut encoder = liblzma::write::XzEncoder::new(fs::File::create(&xz).expect("creatable"), 1);
-        encoder.write_all(&plain).and_then(|()| encoder.finish()).expect("writable");
-        for file in [gz, xz] {
-            let trace = Trace::load(&file, None).expect("a good trace");
-            let keys: Vec<u64> = trace.accesses.iter().map(|access| access.key).collect();
-            assert_eq!(keys, [7, 9, 7]);
+    fn packed_traces_are_unpacked() {
+        for (program, name) in [("gzip", "a.be32.gz"), ("xz", "a.be32.xz")] {
+            let Some(program) = programs::find(program) else { continue };
+            let folder = tempfile::tempdir().expect("a temporary directory");
+            let packed = programs::run(&mut Command::new(program), &[0, 0, 0, 7, 0, 0, 0, 9, 0, 0, 0, 7]).stdout;
+            fs::write(folder.path().join(name), packed).expect("writable");
+            let trace = Trace::load(&files_in(folder.path()).expect("readable")[0], None).expect("a good trace");
+            assert_eq!(Vec::from_iter(trace.accesses.iter().map(|access| access.key)), [7, 9, 7]);
             assert_eq!(trace.distinct_keys, 2);
         }
-        assert_eq!(files_in(&directory).expect("readable").len(), 2);
-        fs::remove_dir_all(&directory).expect("removable");
     }
 
     #[test]

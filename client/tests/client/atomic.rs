@@ -3,7 +3,7 @@
 use rondache_client::{ClientError, Cmd, Expiry, RequestError, cmd};
 use tokio::task::JoinSet;
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 #[tokio::test]
 async fn a_transaction_returns_each_commands_own_result() {

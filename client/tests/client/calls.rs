@@ -5,7 +5,7 @@ use std::time::Duration;
 use rondache_client::{Bytes, Client, ClientError, Cmd, ConfigError, RequestError, Value, cmd};
 use tokio::task::JoinSet;
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 #[tokio::test]
 async fn what_was_set_is_read() {

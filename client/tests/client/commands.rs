@@ -10,7 +10,7 @@ use rondache_client::{
     ScoreUpdate, SetOptions, Side, SortOptions, Value, ZAdd, ZRange,
 };
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 async fn start() -> (TestNode, Client) {
     let node = TestNode::start();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondache_client::{Client, ClientError};
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 async fn client_of(node: &TestNode) -> Client {
     let local = node.local();

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_stream::StreamExt;
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 /// A time limit that only a test that hangs exceeds.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rondache_client::{ClientError, Cmd, RequestError, SubscriptionEvent};
 use tokio_stream::StreamExt;
 
-use crate::support::TestNode;
+use crate::client::support::TestNode;
 
 #[tokio::test]
 async fn a_walk_meets_every_key_and_member() {

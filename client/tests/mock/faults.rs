@@ -10,7 +10,7 @@ use std::{
 
 use rondache_client::{BusyLimit, ClientError, Cmd, LinkError, WhenBusy};
 
-use crate::node::{Act, MockNode};
+use crate::mock::node::{Act, MockNode};
 
 /// Reacts with `bad` to the first `count` commands, and with `good` to the others.
 fn first(count: usize, bad: impl Fn() -> Act, good: impl Fn() -> Act) -> impl Fn(&[String]) -> Act {

@@ -11,7 +11,7 @@ use std::{
 
 use rondache_client::{ClientBuilder, ClientError, HedgeConfig, ReadPolicy};
 
-use crate::node::{Act, MockNode, is, listen};
+use crate::mock::node::{Act, MockNode, is, listen};
 
 /// Returns a reply to CLUSTER SLOTS in which one node owns all slots and the other is their replica. They are in
 /// different zones.

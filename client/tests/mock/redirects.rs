@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondache_client::{ClientError, Cmd, RequestError, cmd};
 
-use crate::node::{Act, MockNode, all_slots_at, is, listen};
+use crate::mock::node::{Act, MockNode, all_slots_at, is, listen};
 
 #[tokio::test]
 async fn a_redirection_is_followed_and_remembered() {

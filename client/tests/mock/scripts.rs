@@ -7,7 +7,7 @@ use std::sync::{
 
 use rondache_client::Script;
 
-use crate::node::{Act, MockNode};
+use crate::mock::node::{Act, MockNode};
 
 const TEXT: &str = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
 

@@ -17,7 +17,7 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-use crate::node::{Act, MockNode, all_slots_at, is, listen};
+use crate::mock::node::{Act, MockNode, all_slots_at, is, listen};
 
 /// The name and the fields of a span that has ended.
 #[derive(Clone, Debug, Default)]

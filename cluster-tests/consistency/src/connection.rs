@@ -1,11 +1,11 @@
 //! A client's connection. It sends no request twice, and survives the end of its node.
 
 use std::{
-    io::{self, ErrorKind, Read, Write},
+    io::{self, ErrorKind, Write},
     net::{SocketAddr, TcpStream},
 };
 
-use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+use rondache_protocol::resp::value::Value;
 use rondache_test_kit::{PATIENCE, wire};
 
 use crate::history::{Command, Outcome};
@@ -13,9 +13,7 @@ use crate::history::{Command, Outcome};
 const UNLOCK: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 
 pub(crate) struct Connection {
-    stream: TcpStream,
-    decoder: ReplyDecoder,
-    received: Vec<u8>,
+    wire: wire::Wire,
     /// The client-side cache, which holds the reply to one `GET`. An invalidation empties it.
     pub(crate) cached: Option<Outcome>,
 }
@@ -24,7 +22,7 @@ impl Connection {
     pub(crate) fn open(addr: SocketAddr, database: usize, is_tracking: bool) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        let mut connection = Self { stream, decoder: ReplyDecoder::default(), received: Vec::new(), cached: None };
+        let mut connection = Self { wire: wire::Wire::new(stream), cached: None };
         let tracking = if is_tracking { "ON" } else { "OFF" };
         for words in [&["HELLO", "3"][..], &["SELECT", &database.to_string()], &["CLIENT", "TRACKING", tracking]] {
             if let Value::Error(text) = connection.query(words)? {
@@ -36,9 +34,9 @@ impl Connection {
 
     /// Applies the invalidations that have arrived. Returns whether the connection is still open.
     pub(crate) fn poll(&mut self) -> bool {
-        self.stream.set_nonblocking(true).is_ok()
+        self.wire.transport().set_nonblocking(true).is_ok()
             && self.reply().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-            && self.stream.set_nonblocking(false).is_ok()
+            && self.wire.transport().set_nonblocking(false).is_ok()
     }
 
     /// Sends a command. `ttl_s` applies to `Set` and `Lock`. After an error the connection is of no use.
@@ -65,24 +63,15 @@ impl Connection {
     }
 
     fn query(&mut self, words: &[&str]) -> io::Result<Value> {
-        self.stream.write_all(&wire::request(words))?;
+        self.wire.transport().write_all(&wire::request(words))?;
         self.reply()
     }
 
     fn reply(&mut self) -> io::Result<Value> {
         loop {
-            let decoded = self.decoder.decode(&self.received).expect("the node sends well-formed replies");
-            self.received.drain(..decoded.consumed);
-            match decoded.value {
-                Some(Value::Push(_)) => self.cached = None,
-                Some(reply) => return Ok(reply),
-                None => {
-                    let mut bytes = [0; 512];
-                    match self.stream.read(&mut bytes)? {
-                        0 => return Err(ErrorKind::UnexpectedEof.into()),
-                        len => self.received.extend_from_slice(&bytes[..len]),
-                    }
-                }
+            match self.wire.receive()? {
+                Value::Push(_) => self.cached = None,
+                reply => return Ok(reply),
             }
         }
     }

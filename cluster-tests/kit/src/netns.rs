@@ -12,21 +12,14 @@ use std::{
 pub struct Network {
     /// Distinguishes the names of this network from those of other tests. A name has at most 15 bytes.
     tag: String,
+    /// The third byte of its addresses.
+    subnet: u8,
     /// The machines' addresses.
     addrs: Vec<IpAddr>,
 }
 
 /// Files in this folder replace those in `/etc` for a namespace.
 const ETC: &str = "/etc/netns";
-
-/// The third byte of this process's addresses, so that simultaneous test processes have different ones.
-fn subnet() -> u8 {
-    (std::process::id() % 250) as u8 + 2
-}
-
-fn host(number: u8) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 199, subnet(), number))
-}
 
 fn ip(arguments: &str) -> io::Result<()> {
     let output = Command::new("ip").args(arguments.split_whitespace()).stdin(Stdio::null()).output()?;
@@ -43,10 +36,14 @@ impl Network {
     /// # Errors
     /// `ip` does not exist, or is not permitted.
     pub fn new(machines: usize) -> io::Result<Self> {
-        let addrs = (0..machines).map(|at| host(10 + at as u8)).collect();
-        let network = Self { tag: format!("rd{}", std::process::id() % 100_000), addrs };
-        let (bridge, own) = (network.bridge(), host(1));
-        ip(&format!("link add {bridge} type bridge"))?;
+        // The kernel gives a bridge's name only once. So simultaneous tests get different subnets, also in other processes.
+        let mut subnet = 2;
+        while let Err(error) = ip(&format!("link add rd{subnet}br type bridge")) {
+            subnet = u8::checked_add(subnet, 1).filter(|_| error.to_string().contains("exists")).ok_or(error)?;
+        }
+        let mut network = Self { subnet, tag: format!("rd{subnet}"), addrs: Vec::new() };
+        network.addrs = (0..machines).map(|at| network.host(10 + at as u8)).collect();
+        let (bridge, own) = (network.bridge(), network.own_addr());
         ip(&format!("addr add {own}/24 dev {bridge}"))?;
         ip(&format!("link set {bridge} up"))?;
         for at in 0..machines {
@@ -72,13 +69,13 @@ impl Network {
     /// The address at which the machines reach this process.
     #[must_use]
     pub fn own_addr(&self) -> IpAddr {
-        host(1)
+        self.host(1)
     }
 
     /// An address of this network that no machine has.
     #[must_use]
     pub fn nobodys_addr(&self) -> IpAddr {
-        host(250)
+        self.host(250)
     }
 
     /// Replaces a machine's address. The machine must not have a node.
@@ -86,7 +83,7 @@ impl Network {
     /// # Errors
     /// `ip` fails.
     pub fn renumber(&mut self, machine: usize) -> io::Result<()> {
-        let (name, plug, addr) = (self.machine(machine), self.plug(machine), host(100 + machine as u8));
+        let (name, plug, addr) = (self.machine(machine), self.plug(machine), self.host(100 + machine as u8));
         ip(&format!("-n {name} addr del {}/24 dev {plug}", self.addrs[machine]))?;
         ip(&format!("-n {name} addr add {addr}/24 dev {plug}"))?;
         self.addrs[machine] = addr;
@@ -179,6 +176,10 @@ impl Network {
             ip(&line(&self.machine(from), &self.plug(from), self.addr(to)))?;
         }
         Ok(())
+    }
+
+    fn host(&self, number: u8) -> IpAddr {
+        IpAddr::V4(Ipv4Addr::new(10, 199, self.subnet, number))
     }
 
     fn bridge(&self) -> String {

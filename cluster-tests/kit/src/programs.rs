@@ -39,8 +39,8 @@ pub fn skip(what: &str) -> Option<PathBuf> {
 /// Prints why the running test is skipped. It bypasses the test harness, which hides the output of tests that pass.
 pub fn say_skipped(reason: impl Display) {
     let test = std::thread::current();
-    // A closed output must not fail the test.
-    let _ = writeln!(io::stderr(), "SKIPPED {}: {reason}", test.name().unwrap_or_default());
+    // A closed output must not fail the test. One write keeps the line whole, for .ci/run to find.
+    let _ = io::stderr().write_all(format!("SKIPPED {}: {reason}\n", test.name().unwrap_or_default()).as_bytes());
 }
 
 /// Runs a command to its end, with `input` as its standard input.

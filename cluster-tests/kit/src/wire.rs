@@ -8,12 +8,16 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
+pub use rondache_protocol::resp::client::request;
+use rondache_protocol::resp::{client::ReplyReader, decoder::DecodeError, value::Value};
 
 use crate::PATIENCE;
 
 /// One connection: over TCP, TLS or a Unix socket.
-pub struct Wire<S = TcpStream>(BufReader<S>);
+pub struct Wire<S = TcpStream> {
+    stream: BufReader<S>,
+    replies: ReplyReader,
+}
 
 /// Opens a socket with timeouts, so that a node that hangs fails the test.
 pub fn socket(addr: SocketAddr) -> TcpStream {
@@ -40,24 +44,24 @@ impl Wire {
 
     /// A second handle of the socket, for another thread.
     pub fn stream(&self) -> TcpStream {
-        self.0.get_ref().try_clone().expect("a second handle of the socket")
+        self.stream.get_ref().try_clone().expect("a second handle of the socket")
     }
 }
 
 impl<S: Read + Write> Wire<S> {
     /// Uses an open stream.
     pub fn new(stream: S) -> Self {
-        Self(BufReader::with_capacity(64 * 1024, stream))
+        Self { stream: BufReader::with_capacity(64 * 1024, stream), replies: ReplyReader::default() }
     }
 
     /// The stream.
     pub fn transport(&mut self) -> &mut S {
-        self.0.get_mut()
+        self.stream.get_mut()
     }
 
     /// The bytes that the node sends.
     pub fn reader(&mut self) -> &mut impl BufRead {
-        &mut self.0
+        &mut self.stream
     }
 
     /// Sends bytes. If the node has closed the connection, the next read shows that.
@@ -100,7 +104,7 @@ impl<S: Read + Write> Wire<S> {
     pub fn read_until(&mut self, end: &str) -> String {
         let (end, mut read) = (end.replace('|', "\r\n").into_bytes(), Vec::new());
         while !read.ends_with(&end) {
-            let len = self.0.read_until(end[end.len() - 1], &mut read);
+            let len = self.stream.read_until(end[end.len() - 1], &mut read);
             assert!(matches!(len, Ok(1..)), "{len:?} after {}", read.escape_ascii());
         }
         String::from_utf8_lossy(&read).replace("\r\n", "|")
@@ -109,7 +113,7 @@ impl<S: Read + Write> Wire<S> {
     fn try_line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            if self.0.read_until(b'\n', &mut line)? == 0 {
+            if self.stream.read_until(b'\n', &mut line)? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
@@ -139,16 +143,26 @@ impl<S: Read + Write> Wire<S> {
 
     /// The next reply, without push messages. `None`: the node has closed the connection.
     pub fn reply(&mut self) -> Option<Value> {
-        let (mut decoder, mut received) = (ReplyDecoder::default(), Vec::new());
-        // A reply ends with a line, so no byte of the next one is taken.
-        while len_or_end(self.0.read_until(b'\n', &mut received)) > 0 {
-            let decoded = decoder.decode(&received).expect("the node sends well-formed replies");
-            received.drain(..decoded.consumed);
-            if let Some(value) = decoded.value.filter(|value| !matches!(value, Value::Push(_))) {
-                return Some(value);
+        loop {
+            match self.receive() {
+                Ok(Value::Push(_)) => {}
+                Ok(reply) => return Some(reply),
+                Err(error) => {
+                    len_or_end(Err(error));
+                    return None;
+                }
             }
         }
-        None
+    }
+
+    /// The next reply or push message.
+    ///
+    /// # Errors
+    /// The connection is closed, or the socket's timeout has passed.
+    pub fn receive(&mut self) -> io::Result<Value> {
+        let received = self.replies.read(&mut self.stream);
+        received
+            .inspect_err(|error| assert!(!error.get_ref().is_some_and(|cause| cause.is::<DecodeError>()), "{error}"))
     }
 
     /// Sends a request, and returns its reply. `None`: the node has closed the connection.
@@ -172,13 +186,13 @@ impl<S: Read + Write> Wire<S> {
     /// Reads until the node closes the connection.
     #[track_caller]
     pub fn skip_to_end(&mut self) {
-        len_or_end(self.0.read_to_end(&mut Vec::new()));
+        len_or_end(self.stream.read_to_end(&mut Vec::new()));
     }
 
     /// The node must close the connection without a further byte.
     #[track_caller]
     pub fn expect_end(&mut self) {
-        assert_eq!(len_or_end(self.0.read(&mut [0])), 0, "the connection goes on");
+        assert_eq!(len_or_end(self.stream.read(&mut [0])), 0, "the connection goes on");
     }
 }
 
@@ -190,23 +204,7 @@ fn len_or_end(read: io::Result<usize>) -> usize {
     read.unwrap_or(0)
 }
 
-/// Encodes a request.
-pub fn request(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        let arg = arg.as_ref();
-        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        bytes.extend_from_slice(arg);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
-
 /// A short form of a reply: texts and errors unchanged, all others in Rust's debug format.
 pub fn text_of(reply: &Value) -> String {
-    match reply {
-        Value::Simple(text) | Value::Error(text) | Value::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        Value::Integer(number) => number.to_string(),
-        other => format!("{other:?}"),
-    }
+    reply.to_text()
 }

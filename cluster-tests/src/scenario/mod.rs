@@ -3,26 +3,42 @@
 pub mod blackout;
 pub mod change;
 pub mod death;
-pub mod faults_in_a_row;
-pub mod flapping;
-pub mod hammer;
-pub mod isolation;
-pub mod minority;
+pub mod machines;
 pub mod parted;
 pub mod registers;
 pub mod renumbering;
 pub mod restart;
 pub mod saturation;
 pub mod seed_name;
-pub mod settling;
 pub mod stall;
 pub mod survivor;
 pub mod waiters;
 
-use std::time::Duration;
+use std::{io, time::Duration};
+
+use rondache_test_kit::process::NodeProcess;
+
+use crate::wire::{Conn, WireError};
 
 /// Waits for a duration, where the duration itself matters: the age of a write, or the length of a cut. To wait for an
 /// event, use that event.
 async fn let_pass(time: Duration) {
     tokio::time::sleep(time).await;
+}
+
+fn key(index: u64) -> String {
+    format!("key:{index}")
+}
+
+/// A key that the node owns, because its redirect port accepts it.
+async fn a_key_of(node: &NodeProcess) -> Result<String, WireError> {
+    let mut conn = Conn::open(node.redirect_addr()).await?;
+    for key in (0..200).map(key) {
+        match conn.call(&[b"GET", key.as_bytes()]).await {
+            Ok(_) => return Ok(key),
+            Err(WireError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::Error::other("the node owns none of the keys").into())
 }

@@ -7,7 +7,7 @@ use std::{
 
 use rondache_test_kit::process::{NodeProcess, wait_agreed};
 
-use super::{isolation, let_pass, minority::a_key_of};
+use super::{a_key_of, let_pass, machines};
 use crate::{
     load::{self, Load, Seen},
     netns::Network,
@@ -50,7 +50,7 @@ impl fmt::Display for Report {
 /// The namespaces cannot be created, or a node that should serve requests does not.
 pub async fn run(parted_for: Duration, clients: usize) -> Result<Report, WireError> {
     let network = Network::new(MACHINES)?;
-    let mut nodes = tokio::task::block_in_place(|| isolation::start(&network, MACHINES, &["--write-acks", "1"]));
+    let mut nodes = tokio::task::block_in_place(|| machines::start(&network, MACHINES, &["--write-acks", "1"]));
     let addrs: Vec<_> = nodes.iter().map(NodeProcess::addr).collect();
     load::fill(addrs[0], "old", KEYS, 64).await?;
     let key = a_key_of(&nodes[1]).await?;

@@ -5,8 +5,8 @@ use std::{io, net::SocketAddr, time::Duration};
 use rondache_test_kit::process::{NodeProcess, wait_agreed};
 
 use super::{
-    isolation::{PORT, start, start_one},
     let_pass,
+    machines::{PORT, start, start_one},
 };
 use crate::{
     load::{self, Load, Seen},

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::isolation::{PORT, start_one};
+use super::machines::{PORT, start_one};
 use crate::{netns::Network, wire::WireError};
 
 const NAME: &str = "cache.test";

@@ -10,7 +10,7 @@ use rondache_test_kit::process::ClusterProcess;
 
 use crate::{
     load,
-    wire::{Conn, WireError, encode},
+    wire::{Conn, WireError, push_request},
 };
 
 const NODES: usize = 3;
@@ -51,7 +51,7 @@ pub async fn run() -> Result<Report, WireError> {
     let mut stalled = Conn::open(cluster.nodes[0].addr()).await?;
     let began = Instant::now();
     let transaction: [&[&[u8]]; 3] = [&[b"MULTI"], &[b"DEBUG", b"SLEEP", SLEEP_S.as_bytes()], &[b"EXEC"]];
-    stalled.send(|out| transaction.iter().for_each(|words| encode(out, words))).await?;
+    stalled.send(|out| transaction.iter().for_each(|words| push_request(out, words))).await?;
     let mut report = Report::default();
     for node in 1..NODES {
         report.keys_lost += reached(cluster.nodes[node].addr()).await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rondache_test_kit::process::ClusterProcess;
 
-use super::minority::{a_key_of, key};
+use super::{a_key_of, key};
 use crate::wire::{Conn, WireError};
 
 const KEYS: u64 = 200;

@@ -12,7 +12,7 @@ use tokio::{
     time::{interval, timeout},
 };
 
-use crate::wire::{Conn, WireError, encode};
+use crate::wire::{Conn, WireError, push_request};
 
 const KEYS: usize = 24;
 /// The nodes that the clients are connected to.
@@ -123,7 +123,7 @@ async fn wait_through(cluster: &mut ClusterProcess, change: Change) -> Result<Re
             let mut conn = Conn::open(cluster.nodes[entry].addr()).await?;
             // Both values have the effect of no timeout.
             let timeout = if entry == 0 { "0" } else { "3600" };
-            conn.send(|out| encode(out, &[b"BLPOP", key.as_bytes(), timeout.as_bytes()])).await?;
+            conn.send(|out| push_request(out, &[b"BLPOP", key.as_bytes(), timeout.as_bytes()])).await?;
             waiters.spawn(async move {
                 let element = element(&mut conn).await;
                 (entry, conn, element)

@@ -11,12 +11,11 @@ use rondache_test_kit::{
     programs,
 };
 
-use super::{OPEN, PORT, alone, count, fill, network, start_on, wait_for_live, wait_for_log, words};
+use super::{OPEN, PORT, count, fill, network, start_on, wait_for_live, wait_for_log, words};
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
-    let _alone = alone();
     for strangers in [OPEN, "--cluster-secret a-secret-of-other-test-nodes"] {
         let mut cluster = ClusterProcess::start(2, &Vec::from_iter(OPEN.split(' ')));
         let (own, taken) = (cluster.nodes[0].cluster_id(), cluster.nodes[1].port());
@@ -35,9 +34,8 @@ fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
     let [first, _, moving] = &mut cluster.nodes[..] else { unreachable!() };
     for host in 2..6 {
@@ -54,9 +52,9 @@ fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_advertises_an_unreachable_address_is_refused_with_the_reason() {
-    let (_alone, Some(network)) = (alone(), network(2)) else { return };
+    let Some(network) = network(2) else { return };
     let join = format!("--join {}", network.addr(0));
     for (of_seed, of_joiner) in [("", "--advertise 127.0.0.1"), ("--advertise 127.0.0.1", "")] {
         let mut seed = start_on(&network, 0, of_seed);
@@ -68,17 +66,17 @@ fn node_that_advertises_an_unreachable_address_is_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn nodes_on_all_addresses_need_no_default_route() {
-    let (_alone, Some(network)) = (alone(), network(2)) else { return };
+    let Some(network) = network(2) else { return };
     let start = |machine, more: &str| start_on(&network, machine, &format!("--bind 0.0.0.0 {more}"));
     wait_agreed(&mut [start(0, ""), start(1, &format!("--join {}", network.addr(0)))]);
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn advertised_ports_may_differ_from_the_inner_ones() {
-    let (_alone, Some(network)) = (alone(), network(2)) else { return };
+    let Some(network) = network(2) else { return };
     let chain = "add table ip test; add chain ip test in { type nat hook prerouting priority 0; };";
     for (outer, inner) in [(7001, PORT), (8001, PORT + 1000), (30_000, PORT + 10_000)] {
         let rule = format!("add rule ip test in meta l4proto {{ tcp, udp }} th dport {outer} redirect to :{inner}");
@@ -100,9 +98,9 @@ fn advertised_ports_may_differ_from_the_inner_ones() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn redis_cli_follows_moved_to_an_ipv6_address() {
-    let (_alone, Some(cli)) = (alone(), programs::find("redis-cli")) else { return };
+    let Some(cli) = programs::find("redis-cli") else { return };
     let start = |arguments: &str| {
         let addr = SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), ports::free());
         NodeProcess::start_with(Command::new(binary()), addr, &words(arguments))

@@ -14,7 +14,7 @@ use rondache_test_kit::{
     wire::socket,
 };
 
-use super::{alone, count, fill, wait_for_log, words};
+use super::{count, fill, wait_for_log, words};
 
 /// Starts a node after a line of the shell.
 fn start_after(line: &str) -> NodeProcess {
@@ -31,9 +31,8 @@ fn evicted(node: &NodeProcess) -> u64 {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn clients_leave_files_for_other_nodes_and_the_admin_port() {
-    let _alone = alone();
     let first = start_after("ulimit -S -n 64 && ulimit -H -n 256");
     assert_eq!(first.wire().text("CONFIG SET maxclients 10000"), "OK");
     let mut clients: Vec<_> = (0..300).map(|_| first.wire()).collect();
@@ -56,7 +55,7 @@ impl Cgroup {
             Some((_, path)) => (format!("/memory{path}"), "memory.limit_in_bytes"),
             None => (own.trim().trim_start_matches("0::").to_owned(), "memory.max"),
         };
-        let cgroup = Self(format!("/sys/fs/cgroup{parent}/rondache-test-{}", std::process::id()).into());
+        let cgroup = Self(format!("/sys/fs/cgroup{parent}/rondache-test-{}", fastrand::u32(..)).into());
         fs::create_dir(&cgroup.0)?;
         fs::write(cgroup.0.join(file), bytes.to_string())?;
         Ok(cgroup)
@@ -71,9 +70,8 @@ impl Drop for Cgroup {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_evicts_below_the_memory_limit_of_its_container() {
-    let _alone = alone();
     let cgroup = match Cgroup::with_memory(200 << 20) {
         Ok(cgroup) => cgroup,
         Err(error) => return say_skipped(format_args!("needs a cgroup with a memory limit: {error}")),
@@ -85,9 +83,8 @@ fn node_evicts_below_the_memory_limit_of_its_container() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container() {
-    let _alone = alone();
     let cgroup = match Cgroup::with_memory(200 << 20) {
         Ok(cgroup) => cgroup,
         Err(error) => return say_skipped(format_args!("needs a cgroup with a memory limit: {error}")),
@@ -113,9 +110,8 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn small_node_that_joins_large_ones_costs_no_key() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "300mb"]);
     fill(&mut cluster.nodes[0].wire(), 0..100_000, 1000);
     let small = NodeProcess::start(&words(&format!("--maxmemory 25mb --join {}", cluster.nodes[0].addr())));
@@ -125,9 +121,8 @@ fn small_node_that_joins_large_ones_costs_no_key() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn owner_with_room_says_that_it_evicts_for_a_full_replica_and_no_write_fails() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(1, &[]);
     cluster.add_with(&["--maxmemory", "30mb"]);
     wait_agreed(&mut cluster.nodes);
@@ -136,9 +131,8 @@ fn owner_with_room_says_that_it_evicts_for_a_full_replica_and_no_write_fails() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn slots_move_away_from_a_whole_database_that_fills_its_owner() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "100mb", "--replicas", "0"]);
     wait_agreed(&mut cluster.nodes);
     let mut whole = cluster.nodes[0].wire();

@@ -3,11 +3,11 @@
 use rondache_cluster_tests::netns::Network;
 use rondache_test_kit::process::{NodeProcess, wait_agreed};
 
-use super::{alone, cluster_on, count, doctor, fill, network, wait_for_live, wait_for_log};
+use super::{cluster_on, count, doctor, fill, network, wait_for_live, wait_for_log};
 
 /// Drops some packets to the third of three nodes, and checks that the others serve all keys until the repair.
 fn fails_over_while(condition: &str) {
-    let (_alone, Some(network)) = (alone(), network(3)) else { return };
+    let Some(network) = network(3) else { return };
     let mut nodes = cluster_on(&network, 3, "--write-acks 1");
     fill(&mut nodes[0].wire(), 0..300, 3000);
     network.drop_arriving(2, condition).expect("a rule");
@@ -25,13 +25,13 @@ fn fails_over_while(condition: &str) {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_tcp_is_failed_over() {
     fails_over_while("tcp dport 16379");
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_large_packets_is_failed_over() {
     fails_over_while("meta length > 1400");
 }
@@ -41,9 +41,9 @@ fn close_udp(network: &Network, machines: usize) {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn cluster_works_without_udp_and_says_so() {
-    let (_alone, Some(network)) = (alone(), network(3)) else { return };
+    let Some(network) = network(3) else { return };
     close_udp(&network, 3);
     let mut nodes = cluster_on(&network, 3, "--write-acks 1");
     fill(&mut nodes[0].wire(), 0..300, 10);
@@ -58,9 +58,9 @@ fn cluster_works_without_udp_and_says_so() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn slow_link_costs_the_replicas_and_no_key() {
-    let (_alone, Some(network)) = (alone(), network(2)) else { return };
+    let Some(network) = network(2) else { return };
     let mut nodes = cluster_on(&network, 2, "--maxmemory 100mb");
     let mut wire = nodes[0].wire();
     // All keys of a whole database have one owner, so nothing but their effects uses the link.

@@ -11,12 +11,12 @@ use rondache_test_kit::{
     programs,
 };
 
-use super::{PORT, Program, alone, count, fill, network, start_on, wait_for_log};
+use super::{PORT, Program, count, fill, network, start_on, wait_for_log};
 
 /// Three nodes start a cluster each, and clients write to all of them. `meet` gets a function that lets a node find the
 /// others.
 fn merge_three(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usize))) {
-    let (_alone, Some(network)) = (alone(), network(3)) else { return };
+    let Some(network) = network(3) else { return };
     let all: Vec<IpAddr> = (0..3).map(|machine| network.addr(machine)).collect();
     let mut nodes = Vec::new();
     for machine in 0..3 {
@@ -37,13 +37,13 @@ fn merge_three(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usize))) {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn clusters_of_one_merge_and_revive_no_key() {
     merge_three(|_, introduce| (0..3).for_each(introduce));
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_merges_slowly_reaches_the_members_that_have_joined_meanwhile() {
     merge_three(|nodes, introduce| {
         [0, 2].into_iter().for_each(introduce);
@@ -56,9 +56,9 @@ fn node_that_merges_slowly_reaches_the_members_that_have_joined_meanwhile() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn cluster_that_is_only_a_seed_of_another_stays_apart_and_both_say_so() {
-    let (_alone, Some(network)) = (alone(), network(2)) else { return };
+    let Some(network) = network(2) else { return };
     network.set_name(1, "cache", &[network.addr(1)]).expect("a hosts file");
     let mut nodes = [start_on(&network, 0, ""), start_on(&network, 1, "--join cache")];
     nodes[1].wait_ready();
@@ -68,9 +68,9 @@ fn cluster_that_is_only_a_seed_of_another_stays_apart_and_both_say_so() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn nodes_of_srv_records_wait_for_the_expected_number() {
-    let (_alone, Some(network), Some(dnsmasq)) = (alone(), network(3), programs::find("dnsmasq")) else { return };
+    let (Some(network), Some(dnsmasq)) = (network(3), programs::find("dnsmasq")) else { return };
     let mut server = network.command(0, Path::new(&dnsmasq));
     server.args(["--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/test/"]);
     for machine in 0..3 {
@@ -89,9 +89,9 @@ fn nodes_of_srv_records_wait_for_the_expected_number() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn merge_revives_no_key_that_a_former_member_has_deleted() {
-    let (_alone, Some(network)) = (alone(), network(3)) else { return };
+    let Some(network) = network(3) else { return };
     let all: Vec<IpAddr> = (0..3).map(|machine| network.addr(machine)).collect();
     let mut nodes = Vec::new();
     for (machine, seed) in [(0, 0), (1, 1), (2, 1)] {

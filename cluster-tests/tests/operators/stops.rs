@@ -16,7 +16,7 @@ use rondache_test_kit::{
     wire::Wire,
 };
 
-use super::{Program, alone, count, doctor, fill};
+use super::{Program, count, doctor, fill};
 
 fn wait_healthy(node: &mut NodeProcess) {
     node.wait_until("is healthy", |node| matches!(node.admin("/healthz"), Ok((200, _))));
@@ -55,9 +55,9 @@ fn while_asking(
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn rolling_restart_behind_haproxy_fails_no_request() {
-    let (_alone, Some(haproxy)) = (alone(), programs::find("haproxy")) else { return };
+    let Some(haproxy) = programs::find("haproxy") else { return };
     let mut cluster = ClusterProcess::start(3, &[]);
     fill(&mut cluster.nodes[0].wire(), 0..1000, 10);
     let front = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
@@ -87,9 +87,8 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn planned_stops_refuse_no_write_to_a_large_whole_database() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
     let entry = cluster.add_with(&["--weight", "0"]).addr();
     wait_agreed(&mut cluster.nodes);
@@ -115,9 +114,8 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(5, &[]);
     fill(&mut cluster.nodes[0].wire(), 0..10_000, 10);
     wait_agreed(&mut cluster.nodes);
@@ -138,9 +136,8 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
 }
 
 #[test]
-#[ignore = "needs optimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_can_leave_its_keys_to_one_without_a_weight() {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(1, &[]);
     cluster.add_with(&["--weight", "0"]);
     wait_agreed(&mut cluster.nodes);

@@ -1,11 +1,8 @@
 //! Partitions and freezes of real processes. These tests are slow, and most need root: see CONTRIBUTING.md.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use rondache_cluster_tests::{netns::Network, scenario::isolation};
+use rondache_cluster_tests::{netns::Network, scenario::machines};
 use rondache_test_kit::{
     process::{ClusterProcess, NodeProcess, wait_agreed},
     programs::say_skipped,
@@ -14,29 +11,21 @@ use rondache_test_kit::{
 
 use super::{count, on_keys, wait_for_live};
 
-/// One test at a time: they share their addresses, and measure times.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Nodes on machines of their own, with 3,000 old keys. The test reaches all of them, also during a cut.
 struct Machines {
     nodes: Vec<NodeProcess>,
     network: Network,
-    _alone: MutexGuard<'static, ()>,
 }
 
 impl Machines {
     fn start(count: usize, arguments: &[&str]) -> Option<Self> {
-        let _alone = alone();
         let network =
             Network::new(count).inspect_err(|error| say_skipped(format_args!("needs root and `ip`: {error}")));
         let network = network.ok()?;
-        let mut nodes = isolation::start(&network, count, arguments);
+        let mut nodes = machines::start(&network, count, arguments);
         wait_agreed(&mut nodes);
         on_keys(&nodes[0], "MSET", 0..3_000, Some("old"));
-        Some(Self { nodes, network, _alone })
+        Some(Self { nodes, network })
     }
 
     /// Each of the first `side` machines with each of the others.
@@ -60,7 +49,7 @@ impl Machines {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn deletions_of_one_pair_outlast_a_partition() {
     let Some(mut machines) = Machines::start(4, &[]) else { return };
     machines.cut(2);
@@ -72,7 +61,7 @@ fn deletions_of_one_pair_outlast_a_partition() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     for round in 0..4 {
@@ -87,7 +76,7 @@ fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     machines.cut(1);
@@ -101,7 +90,7 @@ fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn partition_costs_no_key_under_majority() {
     let Some(mut machines) = Machines::start(5, &["--partition-policy", "majority", "--write-acks", "1"]) else {
         return;
@@ -117,7 +106,7 @@ fn partition_costs_no_key_under_majority() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
     let Some(mut machines) = Machines::start(3, &["--forget-after", "2s"]) else { return };
     machines.cut(1);
@@ -130,7 +119,7 @@ fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
     let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].wire()).collect();
@@ -152,7 +141,7 @@ fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn cache_that_was_filled_during_a_partition_is_invalidated() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let (mut caching, _) = Wire::connect_resp3(machines.nodes[0].addr());
@@ -174,7 +163,6 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
 /// Fills database 8 of three nodes, and freezes one after the other until it is taken for dead. Returns the longest time
 /// until the database took writes again after a node continued, and how many keys are left.
 fn freeze_each_under_a_whole_database(arguments: &[&str], keys: usize, value: &str) -> (Duration, usize) {
-    let _alone = alone();
     let mut cluster = ClusterProcess::start(3, &[arguments, &["--write-acks", "1"]].concat());
     wait_agreed(&mut cluster.nodes);
     let selected = |node: &NodeProcess| {
@@ -204,14 +192,14 @@ fn freeze_each_under_a_whole_database(arguments: &[&str], keys: usize, value: &s
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn freezes_evict_nothing_of_a_whole_database_that_fills_most_of_its_owner() {
     let (_, left) = freeze_each_under_a_whole_database(&["--maxmemory", "100mb"], 64_000, &"v".repeat(1_000));
     assert_eq!(left, 64_000);
 }
 
 #[test]
-#[ignore = "slow with unoptimised nodes"]
+#[ignore = ".ci/ignored incidents"]
 fn whole_database_of_a_million_keys_takes_writes_soon_after_a_freeze() {
     let (longest, left) = freeze_each_under_a_whole_database(&[], 1_000_000, "value");
     eprintln!("writes were taken again after {longest:?} at most");

@@ -6,8 +6,10 @@
 //! | [`writer`] | servers | the writer of replies |
 //! | [`value`] | clients | replies as values |
 //! | [`decoder`] | clients | the decoder of replies |
+//! | [`client`] | tools and tests | requests as bytes, and replies from a stream |
 //! | [`double`] | both | how numbers are written |
 
+pub mod client;
 pub mod decoder;
 pub mod double;
 pub mod inline;

@@ -77,6 +77,16 @@ impl Value {
         }
     }
 
+    /// A short form for people: texts, errors and integers as they are, all others in Rust's debug format.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        match self {
+            Self::Simple(text) | Self::Error(text) | Self::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+            Self::Integer(number) => number.to_string(),
+            other => format!("{other:?}"),
+        }
+    }
+
     /// Writes the reply in the writer's protocol version. RESP2 gets the closest type that it has.
     pub fn write_to(&self, writer: &mut ReplyWriter<'_>) {
         match self {

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_server::{testing::User, testing::rules};
+use rondache_acl::{rules, user::User};
 
 /// A byte from 128 on stands for one of these words, which random changes would rarely find.
 const WORDS: &str = "on off nopass resetpass reset clearselectors allkeys resetkeys allchannels resetchannels alldbs \

@@ -7,11 +7,11 @@ use libfuzzer_sys::fuzz_target;
 use rondache_cluster::{
     coordinator::{Coordinator, Io, placement::BalancedPlacer, settings::Settings},
     member::{Health, Member, View},
-    storage::{Storage, Held, Order},
+    storage::{Held, Order, Storage},
 };
 use rondache_fuzz::{member, pieces};
+use rondache_node::peers::bus::control::{Answer, Control, Question};
 use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
-use rondache_server::{testing::Answer, testing::Control, testing::Question};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Few slots, because a coordinator checks all of them in each step.
@@ -54,7 +54,11 @@ fuzz_target!(|input: &[u8]| {
         read::<Question>(piece);
         read::<Answer>(piece);
         if let Some(Control::Coordinator(message)) = read(piece) {
-            coordinator.message(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, peer.identity, message);
+            coordinator.message(
+                &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() },
+                peer.identity,
+                message,
+            );
             now_ms += 50;
             coordinator.tick(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() });
         }

@@ -7,7 +7,7 @@ use rondache_protocol::{
     bus::replicate::{EffectHead, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end},
     slot::slot_of,
 };
-use rondache_server::{testing::Applier};
+use rondache_server::testing::Applier;
 use rondache_store::util::crc64;
 
 /// The version in a value's footer that allows every type.

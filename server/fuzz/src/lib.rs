@@ -4,8 +4,9 @@ use std::{cell::RefCell, sync::Arc};
 
 use rondache_cluster::{
     member::{Addrs, MemberInfo, WEIGHT_ONE},
-    storage::{Storage, Order},
+    storage::{Order, Storage},
 };
+use rondache_node::{Node, peers::routing::Peer};
 use rondache_protocol::{
     bus::{
         forward::{ForwardEncoder, Manner, kind},
@@ -13,7 +14,10 @@ use rondache_protocol::{
     },
     slot::SLOTS,
 };
-use rondache_server::{Node, Settings, testing::NodeStorage, testing::Outlets, testing::Peer, testing::Replication, testing::Wire};
+use rondache_server::{
+    Settings,
+    testing::{NodeStorage, Outlets, Replication, Wire},
+};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps
@@ -89,10 +93,7 @@ impl World {
 pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
     let script = format!("return assert((function() {script} end)()) and 'it holds'");
     let words = [&[b"EVAL_RO".as_slice(), script.as_bytes(), b"1", OWN_KEY], arguments].concat();
-    let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        request.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    }
+    let request = rondache_protocol::resp::client::request(&words);
     World::with(|world| {
         let mut payload = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);

@@ -10,15 +10,12 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    clients::{
-        client::{self, Client},
-        mailbox::CloseReason,
-    },
-    config::settings::Settings,
-    node::Node,
-    system::clock,
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    clients::{client, client::Client, mailbox::CloseReason},
 };
+use rondache_system::clock;
 
 /// How often tracking data is cleaned up, and the memory of clients is checked.
 const TICK: Duration = Duration::from_millis(100);

@@ -4,21 +4,24 @@ use std::{
     fs,
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
-    os::fd::AsRawFd,
-    os::unix::{
-        fs::{FileTypeExt, PermissionsExt},
-        net::UnixStream,
+    os::{
+        fd::AsRawFd,
+        unix::{
+            fs::{FileTypeExt, PermissionsExt},
+            net::UnixStream,
+        },
     },
     path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+use rondache_node::{Node, peers::catalog::Catalog, session::caller::PortKind};
+use rondache_system::limits;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::{tls::TlsStream, transport::Transport, worker::Workers};
-use crate::{clients::caller::PortKind, cluster::catalog::Catalog, node::Node, system::limits};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
 const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \

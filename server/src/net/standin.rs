@@ -14,6 +14,15 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use rondache_commands::{
+    executor::batch::{BatchMode, Input},
+    handlers::registry,
+};
+use rondache_node::{
+    Node,
+    clients::client::Client,
+    session::{Session, transaction, transaction::Transaction},
+};
 use rondache_protocol::{
     command::{ConnectionEffect, Flags, Group},
     resp::{
@@ -21,23 +30,13 @@ use rondache_protocol::{
         writer::{ReplyWriter, RespVersion},
     },
 };
+use rondache_request::{
+    args::{Args, OwnedArgs},
+    keys::named_subcommand,
+};
 
 use super::transport::Transport;
-use crate::{
-    clients::{
-        client::Client,
-        session::Session,
-        transaction::{self, Transaction},
-    },
-    command::registry,
-    node::Node,
-    remote::worker::Worker,
-    request::{
-        args::{Args, OwnedArgs},
-        keys::named_subcommand,
-    },
-    session::batch::{BatchMode, Input},
-};
+use crate::remote::worker::Worker;
 
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::BufMut;
 use rondache_store::incoming::IncomingString;
+use rondache_system::os;
 use rustix::{
     io::Errno,
     net::{RecvFlags, recv, send},
@@ -21,7 +22,6 @@ use tokio::{
 };
 
 use super::tls::TlsStream;
-use crate::system::os;
 
 /// A client's connection.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use std::{
     io::{self, IoSlice},
 };
 
+use rondache_commands::handlers::long_replies::LongReplies;
 use rondache_store::string::SharedString;
 use smallvec::SmallVec;
 
 use super::transport::Transport;
-use crate::command::long_replies::LongReplies;
 
 /// Buffers up to this size are kept for the next replies.
 const KEPT_BYTES_MAX: usize = 1024;

@@ -15,20 +15,21 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_commands::handlers::scripting::sharing;
+use rondache_node::{
+    Node,
+    clients::mailbox::CloseReason,
+    peers::{bus::stream::DetachedStream, routing::guard::BEAT_INTERVAL_MS},
+    state::progress,
+};
+use rondache_system::clock;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{connection::Connection, listener::Accepted, standin};
-use crate::{
-    clients::mailbox::CloseReason,
-    cluster::{bus::stream::DetachedStream, routing::guard::BEAT_INTERVAL_MS},
-    command::scripting::sharing,
-    node::{Node, progress},
-    remote::{
-        broadcast,
-        owner::PeerConnection,
-        worker::{WORKER, Worker},
-    },
-    system::clock,
+use crate::remote::{
+    broadcast,
+    owner::PeerConnection,
+    worker::{WORKER, Worker},
 };
 
 /// The largest number of accepted sockets that wait for one worker. The listener pauses when all workers have this

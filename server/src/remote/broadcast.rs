@@ -6,8 +6,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use rondache_node::{Node, peers::routing::PeerIndex};
+
 use super::{socket::start_tasks, worker::with_worker};
-use crate::{cluster::routing::PeerIndex, node::Node};
 
 /// How often the task checks whether there are other nodes. A new cluster sends messages after this time at the latest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

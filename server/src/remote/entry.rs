@@ -8,6 +8,30 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_commands::{
+    executor::{
+        batch::{BatchEnd, BatchMode, Collector, Delay, Input, keep_last_reply},
+        execute::{Detour, Executor, Planned, Served},
+        place::Place,
+    },
+    handlers::{generic, registry},
+};
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    peers::{
+        Cluster, problems,
+        routing::{PeerIndex, Route, Routing},
+    },
+    session::{
+        Session, Watch,
+        caller::Caller,
+        take_silence,
+        transaction::{end, end_queue},
+        written::describe,
+    },
+    state::{blocked::Blocked, unacked::UnackedWrite},
+};
 use rondache_protocol::{
     bus::{
         forward::{Manner, Patience, Status},
@@ -20,7 +44,15 @@ use rondache_protocol::{
         writer::{ReplyLimit, RespVersion},
     },
 };
+use rondache_request::{
+    args::Args,
+    encode::{write_request, write_split},
+    failure::ForwardFailure,
+    keys::{Slots, Split, hold_back, keys_by_slot},
+    timeout,
+};
 use rondache_store::keyspace::shielded::ReadingClient;
+use rondache_system::clock;
 
 use super::{
     batch::{
@@ -34,35 +66,6 @@ use super::{
     links::RemoteBatchKey,
     merge::Gather,
     worker::Worker,
-};
-use crate::{
-    clients::{
-        caller::Caller,
-        session::{Session, Watch, take_silence},
-        transaction::{end, end_queue},
-        written::describe,
-    },
-    cluster::problems,
-    cluster::{
-        Cluster,
-        routing::{PeerIndex, Route, Routing},
-    },
-    command::{generic, registry},
-    config::settings::Settings,
-    node::{Node, blocked::Blocked, unacked::UnackedWrite},
-    request::{
-        args::Args,
-        encode::{write_request, write_split},
-        failure::ForwardFailure,
-        keys::{Slots, Split, hold_back, keys_by_slot},
-        timeout,
-    },
-    session::{
-        batch::{BatchEnd, BatchMode, Collector, Delay, Input, keep_last_reply},
-        execute::{Detour, Executor, Planned, Served},
-        place::Place,
-    },
-    system::clock,
 };
 
 /// The state of a batch's remote requests.
@@ -482,8 +485,6 @@ fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &
         && manner.client == 0
         && manner.user == 0
         && (manner.reader == 0 || settings.shield.protecting(args.get(1)).is_none())
-        // The owner counts the reads for HOTKEYS.
-        && settings.hot_keys.top_k == 0
 }
 
 /// Names the client that reads, and says whether it can wait for another client's load.

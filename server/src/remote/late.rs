@@ -3,23 +3,23 @@
 
 use std::sync::Arc;
 
+use rondache_node::{
+    Node,
+    clients::hub::late::Late,
+    state::{
+        blocked::{Blocked, Unblocked},
+        unacked,
+        unacked::UnackedWrite,
+    },
+};
 use rondache_protocol::bus::{
     forward::{self, Invalidation, Status, kind},
     frame,
 };
+use rondache_request::encode::FRAME_LEN_MAX;
 use rondache_store::{keyspace::Written, observer::Observer};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::{
-    clients::hub::late::Late,
-    node::{
-        Node,
-        blocked::{Blocked, Unblocked},
-        unacked::{self, UnackedWrite},
-    },
-    request::encode::FRAME_LEN_MAX,
-};
 
 /// Appends a frame with the slots' positions after the writes of a request frame. Appends nothing if there were no
 /// writes.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rondache_commands::handlers::server::{hotkeys, info};
 use rondache_protocol::{
     command::Merge,
     resp::{
@@ -10,12 +11,9 @@ use rondache_protocol::{
     },
     slot::SLOTS,
 };
+use rondache_request::{encode::header, failure::ForwardFailure};
 
 use super::batch::{Kind, RemoteBatch};
-use crate::{
-    command::server::{hotkeys, info},
-    request::{encode::header, failure::ForwardFailure},
-};
 
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]

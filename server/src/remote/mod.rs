@@ -18,7 +18,7 @@
 //! | `late` | replies and invalidations that are sent later |
 //! | [`broadcast`] | messages for the subscribers of other nodes |
 //!
-//! 1. The entry node's worker executes a batch. `session::place` finds the requests for slots of other nodes, which are
+//! 1. The entry node's worker executes a batch. `executor::place` finds the requests for slots of other nodes, which are
 //!    collected in a `RemoteBatch` instead. Each write gets a write id.
 //! 2. One frame per peer and batch goes over the worker's own link to that peer. Many connections share the link, and
 //!    one write sends all frames that wait. Nothing is locked, and no other thread is woken.

@@ -8,6 +8,16 @@ use std::{
 };
 
 use rondache_cluster::member::Addrs;
+use rondache_commands::executor::{
+    execute::Tools,
+    harness::{run_on, show_reply},
+};
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    peers::routing::{Peer, PeerIndex, Route},
+    session::Session,
+};
 use rondache_protocol::{
     bus::{
         forward::{Forward, ForwardEncoder, Manner, Reply, ReplyEncoder, Status, encode_rewritten, kind},
@@ -18,24 +28,14 @@ use rondache_protocol::{
     resp::request::{RequestLimits, RequestParser},
     slot::slot_of,
 };
+use rondache_request::encode::FRAME_LEN_MAX;
+use rondache_system::clock;
 
 use super::{
     entry::{EntryNode, Progress},
     links::RemoteBatchKey,
     owner::Serving,
     worker::Worker,
-};
-use crate::{
-    clients::session::Session,
-    cluster::routing::{Peer, PeerIndex, Route},
-    config::settings::Settings,
-    node::Node,
-    request::encode::FRAME_LEN_MAX,
-    session::{
-        execute::Tools,
-        harness::{run_on, show_reply},
-    },
-    system::clock,
 };
 
 const PEER: PeerIndex = PeerIndex(0);
@@ -69,7 +69,7 @@ fn requests(lines: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        crate::request::encode::write_request(words.into_iter(), &mut requests);
+        rondache_request::encode::write_request(words.into_iter(), &mut requests);
     }
     requests
 }
@@ -251,7 +251,7 @@ impl Entering {
             &mut session,
             &mut Tools::new(1),
             &words,
-            rondache_store::keyspace::Circumstances::at(crate::session::harness::NOW_MS),
+            rondache_store::keyspace::Circumstances::at(rondache_commands::executor::harness::NOW_MS),
         ))
     }
 }

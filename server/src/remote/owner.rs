@@ -10,6 +10,23 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use rondache_commands::executor::{
+    batch::{BatchEnd, BatchMode, Input, REPLY_BYTES_MAX, keep_last_reply},
+    execute::{Served, reader_id},
+};
+use rondache_node::{
+    Node,
+    clients::{
+        client::Client,
+        hub::late::{Late, write_invalidation},
+    },
+    peers::{
+        bus::stream::{BusStream, DetachedStream},
+        routing::PeerIndex,
+    },
+    session::{Session, Watch, caller::Caller, transaction::forget_watch},
+    state::blocked::Blocked,
+};
 use rondache_protocol::{
     bus::{
         forward::{self, ChannelKind, Forward, Group, Invalidation, Manner, Publish, ReplyEncoder, Status, kind},
@@ -17,6 +34,8 @@ use rondache_protocol::{
     },
     resp::request::{RequestLimits, RequestParser},
 };
+use rondache_request::encode::FRAME_LEN_MAX;
+use rondache_system::clock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWrite;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -25,26 +44,6 @@ use super::{
     late,
     socket::{Inbox, take_frame},
     worker::{Worker, with_worker},
-};
-use crate::{
-    clients::{
-        caller::Caller,
-        client::Client,
-        hub::late::{Late, write_invalidation},
-        session::{Session, Watch},
-        transaction::forget_watch,
-    },
-    cluster::{
-        bus::stream::{BusStream, DetachedStream},
-        routing::PeerIndex,
-    },
-    node::{Node, blocked::Blocked},
-    request::encode::FRAME_LEN_MAX,
-    session::{
-        batch::{BatchEnd, BatchMode, Input, REPLY_BYTES_MAX, keep_last_reply},
-        execute::{Served, reader_id},
-    },
-    system::clock,
 };
 
 /// After this silence TCP checks whether the peer is still there: the peer may have closed the link while the network
@@ -396,7 +395,7 @@ fn hold_off(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
 
 /// Removes a client's session from everything that it is registered for.
 fn end_session(node: &Node, mut session: Box<Session>) {
-    node.hub.forget(&mut session);
+    session.unregister(&node.hub);
     forget_watch(&mut session, &mut node.keyspace());
 }
 
@@ -450,10 +449,10 @@ impl Wire {
 
 #[cfg(test)]
 mod tests {
+    use rondache_config::settings::Settings;
     use rondache_protocol::bus::forward::{ForwardEncoder, Reply};
 
     use super::*;
-    use crate::config::settings::Settings;
 
     /// Sends one request to a node as another node would. Returns the status and the length of the reply.
     fn ask(node: &Arc<Node>, manner: Manner, request: &[u8]) -> (Status, usize) {

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use rondache_commands::executor::harness::show_reply;
+use rondache_config::settings::Settings;
+use rondache_node::Node;
 use rondache_protocol::{
     bus::{
         forward::{ForwardEncoder, Manner, Reply, Status, kind},
@@ -9,15 +12,10 @@ use rondache_protocol::{
     },
     slot::slot_of,
 };
+use rondache_request::encode::{FRAME_LEN_MAX, write_request};
+use rondache_system::{clock, clock::simulated::Times};
 
 use super::{owner::Serving, worker::Worker};
-use crate::{
-    config::settings::Settings,
-    node::Node,
-    request::encode::{FRAME_LEN_MAX, write_request},
-    session::harness::show_reply,
-    system::clock::{self, simulated::Times},
-};
 
 const HOUR_MS: u64 = 3_600_000;
 const ORIGIN: u64 = 2;

@@ -10,20 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_protocol::bus::{
-    forward::{Invalidation, kind},
-    frame::{self, Frame},
-    hello::Purpose,
-};
-use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use super::{
-    links::Links,
-    worker::{Worker, with_worker},
-};
-use crate::{
-    cluster::{
+use rondache_node::{
+    Node,
+    peers::{
         bus::{
             credentials::Credentials,
             forwarding::{Dial, Dialled},
@@ -32,8 +21,19 @@ use crate::{
         },
         routing::{Peer, PeerIndex},
     },
-    node::Node,
-    request::encode::FRAME_LEN_MAX,
+};
+use rondache_protocol::bus::{
+    forward::{Invalidation, kind},
+    frame::{self, Frame},
+    hello::Purpose,
+};
+use rondache_request::encode::FRAME_LEN_MAX;
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{
+    links::Links,
+    worker::{Worker, with_worker},
 };
 
 /// Limit for connecting, the handshake included.
@@ -253,7 +253,7 @@ async fn run_timer(node: Arc<Node>) {
         let next_tick = with_worker(|worker| {
             worker.links.tick(routing, Instant::now());
             worker.links.count_memory(&node.memory);
-            worker.links.count_merged(&worker.runner.tools.stats);
+            worker.links.count_merged(&node.store, &worker.runner.tools.stats);
             start_tasks(&node, worker);
             worker.links.next_tick()
         });

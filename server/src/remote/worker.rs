@@ -2,10 +2,11 @@
 
 use std::cell::RefCell;
 
+use rondache_commands::{executor::batch::Runner, handlers::long_replies::LongReplies};
+use rondache_node::Node;
 use rondache_protocol::bus::forward::Status;
 
 use super::links::Links;
-use crate::{command::long_replies::LongReplies, node::Node, session::batch::Runner};
 
 /// The size of one read. Requests are parsed directly from this buffer, which stays in the processor's cache.
 pub(crate) const READ_BUF_LEN: usize = 64 * 1024;

@@ -1,20 +1,17 @@
 //! Prefetching for a replica: before effects run, the keys of the next ones are hashed and their memory is loaded. A
 //! client's batch does the same.
 
+use rondache_commands::handlers::{ctx::Command, registry};
 use rondache_protocol::{
     bus::replicate::{Effect, Record, Records, ReplicateError},
     command,
     resp::request::ArgRange,
 };
-use rondache_store::{SHARDS, Store};
-
-use crate::{
-    command::{ctx::Command, registry},
-    request::{
-        args::Args,
-        keys::{HashedKey, HashedKeys},
-    },
+use rondache_request::{
+    args::Args,
+    keys::{HashedKey, HashedKeys},
 };
+use rondache_store::{SHARDS, Store};
 
 /// How many records are prepared before the first of them is applied.
 const AHEAD_MAX: usize = 64;

@@ -13,6 +13,15 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_cluster::{storage::Event, table::Row};
+use rondache_commands::{
+    executor::execute::{Executor, Tools},
+    handlers::ctx::Waiting,
+};
+use rondache_node::{
+    Node,
+    peers::{problems, routing::Route},
+    session::{Session, caller::Caller},
+};
 use rondache_protocol::{
     bus::{
         codec,
@@ -22,6 +31,10 @@ use rondache_protocol::{
     command::{self, Flags},
     slot::Database,
 };
+use rondache_request::{
+    args::Args,
+    keys::{HashedKey, Slots, slots_of},
+};
 use rondache_store::{
     DATABASES, SHARDS,
     evict::EVICTION_EFFECT,
@@ -30,24 +43,12 @@ use rondache_store::{
     rdb,
     replicate::{EMPTY_EFFECT, control::SlotControl},
 };
+use rondache_system::clock;
 
 use super::{
     Replication,
     ahead::{Ahead, Planned, Window},
     inbound::{Inbound, Refused},
-};
-use crate::{
-    clients::{caller::Caller, session::Session},
-    cluster::problems,
-    cluster::routing::Route,
-    command::ctx::Waiting,
-    node::Node,
-    request::{
-        args::Args,
-        keys::{HashedKey, Slots, slots_of},
-    },
-    session::execute::{Executor, Tools},
-    system::clock,
 };
 
 /// The longest record that may be sent in parts.
@@ -351,9 +352,9 @@ impl Frame<'_, '_, '_> {
     fn run_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) -> Result<(), Refusal> {
         let head = &planned.effect.head;
         let command = planned.command;
-        #[cfg(any(test, feature = "next-version"))]
+        #[cfg(feature = "testing")]
         let command = command.or_else(|| {
-            use crate::command::{next_version, registry};
+            use rondache_commands::handlers::{next_version, registry};
             next_version::command_of(args.get(0), &self.replication.node.settings.load()).and_then(registry::by_index)
         });
         let command = command.ok_or(Refusal::Diverged)?;

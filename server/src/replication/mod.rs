@@ -30,6 +30,10 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rondache_cluster::storage::Event;
+use rondache_node::{
+    Node,
+    peers::{problems, status::ReplicationStats},
+};
 use rondache_protocol::bus::{
     identity::Identity,
     replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
@@ -38,14 +42,10 @@ use rondache_store::{
     SHARDS,
     replicate::outgoing::{Outgoing, StreamEvent, StreamLag},
 };
+use rondache_system::clock;
 use tokio::sync::mpsc;
 
 use self::inbound::Inbound;
-use crate::{
-    cluster::{problems, status::ReplicationStats},
-    node::Node,
-    system::clock,
-};
 
 /// The state of each incoming stream, by its owner and its number.
 type InboundStreams = BTreeMap<(Identity, u16), Arc<Mutex<Inbound>>>;

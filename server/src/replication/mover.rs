@@ -10,9 +10,9 @@ use std::{
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 use rondache_store::replicate::filling::FillStep;
+use rondache_system::clock;
 
 use super::Replication;
-use crate::system::clock;
 
 /// No chunk is sent while the replica's stream has more unacknowledged bytes than this, because live effects come
 /// first.

@@ -1,16 +1,16 @@
 //! Carries a replica's need for memory to the owners. `memory/pressure.rs` decides how much is evicted.
 
+use rondache_commands::executor::blocking;
+use rondache_node::{
+    Node,
+    memory::{pressure, pressure::Demand},
+    peers::problems,
+};
 use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::watch;
 
 use super::Replication;
-use crate::{
-    cluster::problems,
-    memory::pressure::{self, Demand},
-    node::Node,
-    session::blocking,
-};
 
 /// The replica's side, for one connection of a stream.
 pub(super) struct ShedRequests {

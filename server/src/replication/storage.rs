@@ -7,14 +7,15 @@ use std::{
 };
 
 use rondache_cluster::storage::{Data, Event, Held, Order, Start, Storage};
+use rondache_node::peers::routing::Route;
 use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
 use rondache_store::{
     observer::Observer,
     replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing},
 };
+use rondache_system::clock;
 
 use super::Replication;
-use crate::{cluster::routing::Route, system::clock};
 
 /// How long an order waits for its slot's shard. Nearly all commands hold a shard for microseconds.
 const LOCK_PATIENCE: Duration = Duration::from_micros(500);
@@ -43,7 +44,7 @@ pub struct NodeStorage {
     calm_since_ms: u64,
     kept_from_ms: u64,
     /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
-    /// whose shard stays locked soon counts as dead ([`crate::node::progress`]).
+    /// whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     late: BTreeMap<u16, VecDeque<Order>>,
 }
 

@@ -7,7 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{cluster::thread::seeds::Seed, config::settings::Settings};
+use rondache_config::settings::Settings;
+use rondache_node::peers::thread::seeds::Seed;
 
 /// How long a start waits for the machine's first address, and how often it checks.
 const NETWORK_PATIENCE: Duration = Duration::from_secs(30);

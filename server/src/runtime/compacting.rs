@@ -7,13 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_node::{Node, memory::compaction::Policy};
 use rondache_store::compact::{Compactor, STRIPES, Strings};
-
-use crate::{
-    memory::compaction::Policy,
-    node::Node,
-    system::{clock, os},
-};
+use rondache_system::{clock, os};
 
 /// The thread works for this long at a time, and then decides on its task again.
 const SLICE: Duration = Duration::from_micros(500);

@@ -9,9 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_commands::executor::blocking::with_keyspace;
+use rondache_node::Node;
+use rondache_system::clock;
 use tokio::time::MissedTickBehavior;
-
-use crate::{node::Node, session::blocking::with_keyspace, system::clock};
 
 /// How often the node measures its memory.
 const TICK: Duration = Duration::from_millis(100);

@@ -11,13 +11,14 @@ use std::{
 };
 
 use crossbeam_utils::CachePadded;
+use rondache_commands::executor::blocking;
+use rondache_node::{Node, report::stats::WorkerStats};
 use rondache_store::{
     expire::Sweeper,
     keyspace::{Circumstances, Keyspace, Options},
 };
+use rondache_system::clock;
 use tokio::time::MissedTickBehavior;
-
-use crate::{node::Node, report::stats::WorkerStats, session::blocking, system::clock};
 
 /// The interval between the starts of two rounds. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
@@ -132,10 +133,10 @@ impl ExpiryRounds {
 
 #[cfg(test)]
 mod tests {
+    use rondache_config::settings::Settings;
     use rondache_store::keyspace::Ttl;
 
     use super::*;
-    use crate::config::settings::Settings;
 
     fn keys(node: &Node) -> usize {
         let circumstances = Circumstances::at(0);

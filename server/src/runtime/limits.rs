@@ -1,12 +1,8 @@
 //! Fits the node to the limits of its machine or container: open files, and memory.
 
-use crate::{
-    cluster::problems,
-    config::{settings::Settings, sizes::human_size},
-    memory::BACKLOG_BYTES_MIN,
-    node::Node,
-    system::{limits, os},
-};
+use rondache_config::{settings::Settings, sizes::human_size};
+use rondache_node::{Node, memory::BACKLOG_BYTES_MIN, peers::problems};
+use rondache_system::{limits, os};
 
 /// The memory that a node needs beside its keys, clients and backlog.
 const PROCESS_BYTES: u64 = 16 * 1024 * 1024;

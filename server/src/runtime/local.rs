@@ -6,6 +6,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_commands::executor::batch::{BatchEnd, BatchMode, Input};
+use rondache_node::{
+    Node,
+    session::{Session, caller::Caller},
+};
 use rondache_protocol::{
     command::{self, Flags},
     resp::{
@@ -13,14 +18,9 @@ use rondache_protocol::{
         writer::RespVersion,
     },
 };
+use rondache_system::clock;
 
-use crate::{
-    clients::{caller::Caller, session::Session},
-    node::Node,
-    remote::worker::Worker,
-    session::batch::{BatchEnd, BatchMode, Input},
-    system::clock,
-};
+use crate::remote::worker::Worker;
 
 /// Executes commands in the calling thread, if this node owns their key. Cloning is cheap.
 ///
@@ -152,13 +152,10 @@ impl Seat {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::config::settings::Settings;
+    use rondache_config::settings::Settings;
+    use rondache_protocol::resp::client::request;
 
-    fn request(words: &[&str]) -> Vec<u8> {
-        let strings: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        format!("*{}\r\n{strings}", words.len()).into_bytes()
-    }
+    use super::*;
 
     fn run(local: &LocalNode, words: &[&str]) -> Option<String> {
         let mut reply = Vec::new();

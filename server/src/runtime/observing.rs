@@ -10,19 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_admin::History;
+use rondache_config::settings::EvictionPolicy;
+use rondache_node::{Node, advice::Size, peers::survey::Pulse, report::histogram::Distribution};
+use rondache_request::table;
 use rondache_store::sample::{self, Conditions, Policy};
+use rondache_system::clock;
 use tokio::task::JoinSet;
-
-use crate::{
-    advice::Size,
-    cluster::survey::Pulse,
-    config::settings::EvictionPolicy,
-    net::admin::{self, History},
-    node::Node,
-    report::histogram::Distribution,
-    request::table,
-    system::clock,
-};
 
 /// The time between two ticks of a node without traffic.
 const IDLE_TICK: Duration = Duration::from_millis(300);
@@ -42,7 +36,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
     let run = async move {
         let mut ports = JoinSet::new();
         for socket in sockets {
-            let served = admin::serve(socket, node.clone(), observer.history.clone());
+            let served = rondache_admin::serve(socket, node.clone(), observer.history.clone());
             // If the admin port fails, the node still serves clients.
             ports
                 .spawn(async { served.await.inspect_err(|error| tracing::error!(%error, "the admin port is closed")) });
@@ -65,7 +59,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
 
 struct Observer {
     /// What the counts behind the advice apply to: `maxmemory`, its policy, and the cluster's shape.
-    size: Option<(u64, EvictionPolicy, crate::advice::Shape)>,
+    size: Option<(u64, EvictionPolicy, rondache_node::advice::Shape)>,
     counters: Counters,
     looked: Instant,
     history: Arc<History>,

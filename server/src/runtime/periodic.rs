@@ -5,9 +5,8 @@ use std::{
     time::Duration,
 };
 
+use rondache_node::Node;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-
-use crate::node::Node;
 
 /// The time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,15 +3,13 @@
 //! Only what differs from the previous reading is applied, so an unchanged file undoes no `CONFIG SET`. Users and the
 //! settings of the whole cluster follow the rule for restarts: they change when all members have the same value.
 
-use super::start::prepare;
-use crate::{
-    config::{
-        parameters::{self, Parameter},
-        settings::Settings,
-    },
-    node::Node,
+use rondache_config::{parameters, parameters::Parameter, settings::Settings};
+use rondache_node::{
+    Node,
     report::audit::{Event, cut},
 };
+
+use super::start::prepare;
 
 /// Applies the differences between two readings of the configuration. Logs each, and those that need a restart.
 ///

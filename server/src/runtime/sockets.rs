@@ -7,14 +7,12 @@ use std::{
     path::Path,
 };
 
+use rondache_config::{ports::ClientPorts, settings::Settings};
+use rondache_node::{peers::thread as cluster_thread, session::caller::PortKind};
+use rondache_system::socket;
+
 use super::start::StartError;
-use crate::{
-    clients::caller::PortKind,
-    cluster::thread as cluster_thread,
-    config::{ports::ClientPorts, settings::Settings},
-    net::listener::{self, Port},
-    system::socket,
-};
+use crate::net::{listener, listener::Port};
 
 /// The sockets at which the control thread accepts connections.
 pub(super) struct Sockets {

@@ -15,7 +15,20 @@ use std::{
     time::Duration,
 };
 
+use rondache_acl::file as acl_file;
+use rondache_config::{parameters, ports::ClientPorts, settings::Settings};
+use rondache_node::{
+    Node,
+    peers::{
+        saved,
+        saved::{SavedAt, SavedCluster, SavedError},
+        thread::seeds::{Seed, SeedError},
+    },
+    report::{audit::Event, logging},
+    tls::{certificates::TlsError, current::Loaded},
+};
 use rondache_protocol::bus::hello::Refusal;
+use rondache_system::secret::secret_u64;
 use rustix::fs::Access;
 use tokio::task::JoinSet;
 
@@ -31,19 +44,7 @@ use super::{
     sockets::Sockets,
     topology_push,
 };
-use crate::{
-    acl::file as acl_file,
-    cluster::{
-        saved::{self, SavedAt, SavedCluster, SavedError},
-        thread::seeds::{Seed, SeedError},
-    },
-    config::{parameters, ports::ClientPorts, settings::Settings},
-    net::{housekeeping as net_housekeeping, listener, worker::Workers},
-    node::Node,
-    report::{audit::Event, logging},
-    system::secret::secret_u64,
-    tls::{certificates::TlsError, current::Loaded},
-};
+use crate::net::{housekeeping as net_housekeeping, listener, worker::Workers};
 
 /// Why a node could not start.
 #[derive(Debug, thiserror::Error)]
@@ -164,12 +165,12 @@ pub struct RunningNode {
     _dir_lock: Option<std::fs::File>,
 }
 
-impl Node {
+impl RunningNode {
     /// Starts a node with its own threads. Returns as soon as clients can connect.
     ///
     /// # Errors
     /// An address is in use or does not belong to this machine, or the system refuses a thread.
-    pub fn start(mut settings: Settings) -> Result<RunningNode, StartError> {
+    pub fn start(mut settings: Settings) -> Result<Self, StartError> {
         let seeds = prepare(&mut settings)?;
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
@@ -195,7 +196,7 @@ impl Node {
         let tls = Loaded::load(&settings)?;
         limits::fit_files(&mut settings);
         log_differences_from_redis(&settings);
-        let node = Self::new(settings);
+        let node = Node::new(settings);
         node.tls.set(tls);
         catalog.iter_mut().for_each(|file| file.restore(&node));
         let memory = node.memory.clone();
@@ -219,11 +220,9 @@ impl Node {
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
-        Ok(RunningNode { node, plain, tls, workers, threads, last_ports, _dir_lock: dir_lock })
+        Ok(Self { node, plain, tls, workers, threads, last_ports, _dir_lock: dir_lock })
     }
-}
 
-impl RunningNode {
     /// The state that the node's threads share.
     #[must_use]
     pub fn node(&self) -> &Arc<Node> {

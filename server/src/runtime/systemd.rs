@@ -4,9 +4,8 @@
 
 use std::{env, sync::Arc, time::Duration};
 
+use rondache_node::{Node, peers::status::ClusterStatus};
 use sd_notify::NotifyState;
-
-use crate::{cluster::status::ClusterStatus, node::Node};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The time that a start or a stop gets from each report of progress on.

@@ -7,8 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-
-use crate::{clients::client::CAPABILITY, node::Node};
+use rondache_node::{Node, clients::client::CAPABILITY};
 
 /// Changes within this time cause only one message, because hundreds of slots may move at once.
 const GATHERED_FOR: Duration = Duration::from_millis(250);
@@ -43,8 +42,10 @@ fn push_to_clients(node: &Node, version: u64) {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
+    use rondache_config::settings::Settings;
+    use rondache_node::clients::client::Client;
+
     use super::*;
-    use crate::{clients::client::Client, config::settings::Settings};
 
     fn client(node: &Node, wants: bool, is_resp3: bool) -> Arc<Client> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));

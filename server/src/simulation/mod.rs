@@ -12,7 +12,7 @@
 //! | `world` | the hosts, the order of events, and the invariants |
 //!
 //! *Real* parts: `Membership`, the coordinator, routes, the guard, replication, the store, sessions and batches
-//! (`remote::entry`, `session::batch`), remote requests and their links, `remote::owner`, and replies that wait for
+//! (`remote::entry`, `executor::batch`), remote requests and their links, `remote::owner`, and replies that wait for
 //! acknowledgements. All of them read simulated clocks (`system::clock::simulated`).
 //!
 //! *Modelled* parts: the network; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use rondache_config::cluster::{PartitionPolicy, ReadFrom};
+
 use super::{
     partition::cut_in_two,
     world::{Asks, Options, Situation, World},
 };
-use crate::config::cluster::{PartitionPolicy, ReadFrom};
 
 /// The scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

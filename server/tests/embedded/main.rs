@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use rondache_server::{LocalNode, Node, Settings};
+use rondache_node::Node;
+use rondache_protocol::resp::client::request;
+use rondache_server::{LocalNode, Settings};
 
 /// The same allocator as in the `rondache` program. Without it a node cannot measure its memory.
 #[global_allocator]
@@ -21,16 +23,6 @@ fn node(change: impl FnOnce(&mut Settings)) -> (Arc<Node>, LocalNode) {
     node.memory.apply(&node.store, &node.settings.load());
     let local = LocalNode::new(&node);
     (node, local)
-}
-
-fn request(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        request.extend_from_slice(word);
-        request.extend_from_slice(b"\r\n");
-    }
-    request
 }
 
 fn run(local: &LocalNode, words: &[&[u8]]) -> Vec<u8> {

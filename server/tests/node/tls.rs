@@ -410,7 +410,7 @@ fn admin_port_can_be_https() {
 }
 
 #[test]
-#[ignore = "measures times, which other tests would disturb: see CONTRIBUTING.md"]
+#[ignore = ".ci/ignored alone"]
 fn flood_of_handshakes_does_not_delay_connected_clients() {
     const FLOOD: usize = 5000;
     let limit = getrlimit(Resource::Nofile);

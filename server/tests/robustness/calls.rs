@@ -34,8 +34,9 @@ const SUBCOMMANDS_APART: [(&str, &str); 6] = [
 ];
 
 /// Creates keys of all types. Repeated, because random commands delete and rename them.
-const FILL: [&str; 16] = [
+const FILL: [&str; 17] = [
     "SELECT 0",
+    "SHIELD SET s LOADS 1 WAIT 0",
     "SET s1 value",
     "SET s2 12",
     "SET {t}s 1.5",
@@ -58,151 +59,21 @@ const KEYS: [&str; 16] = [
     "{t}none",
 ];
 
-/// Words that some command accepts, and numbers that must not cause a proportional amount of work.
-const WORDS: [&str; 134] = [
-    "NX",
-    "XX",
-    "GT",
-    "LT",
-    "CH",
-    "INCR",
-    "WITHSCORES",
-    "WITHSCORE",
-    "LIMIT",
-    "COUNT",
-    "MATCH",
-    "BYSCORE",
-    "BYLEX",
-    "REV",
-    "WEIGHTS",
-    "AGGREGATE",
-    "SUM",
-    "MIN",
-    "MAX",
-    "LEFT",
-    "RIGHT",
-    "BEFORE",
-    "AFTER",
-    "GET",
-    "SET",
-    "KEEPTTL",
-    "EX",
-    "PX",
-    "EXAT",
-    "PXAT",
-    "PERSIST",
-    "FIELDS",
-    "STORE",
-    "STOREDIST",
-    "BY",
-    "ALPHA",
-    "ASC",
-    "DESC",
-    "FROMMEMBER",
-    "FROMLONLAT",
-    "BYRADIUS",
-    "BYBOX",
-    "m",
-    "km",
-    "WITHCOORD",
-    "WITHDIST",
-    "WITHHASH",
-    "ANY",
-    "TYPE",
-    "ABSTTL",
-    "REPLACE",
-    "IDLETIME",
-    "FREQ",
-    "DB",
-    "OVERFLOW",
-    "SAT",
-    "WRAP",
-    "FAIL",
-    "i8",
-    "u63",
-    "i64",
-    "u64",
-    "#1",
-    "BIT",
-    "BYTE",
-    "AND",
-    "OR",
-    "XOR",
-    "NOT",
-    "LEN",
-    "IDX",
-    "MINMATCHLEN",
-    "WITHMATCHLEN",
-    "NOVALUES",
-    "WITHVALUES",
-    "FNX",
-    "FXX",
-    "RANK",
-    "MAXLEN",
-    "ON",
-    "OFF",
-    "BCAST",
-    "PREFIX",
-    "YES",
-    "NO",
-    "ASYNC",
-    "SYNC",
-    "AUTH",
-    "SETNAME",
-    "VERSION",
-    "FILTERBY",
-    "0",
-    "1",
-    "-1",
-    "2",
-    "3",
-    "-2",
-    "7",
-    "10",
-    "100",
-    "1.5",
-    "-0.0",
-    "9223372036854775807",
-    "-9223372036854775808",
-    "18446744073709551616",
-    "4294967296",
-    "1e308",
-    "inf",
-    "-inf",
-    "nan",
-    "(1",
-    "[a",
-    "-",
-    "+",
-    "*",
-    "a",
-    "f",
-    "nosort",
-    "STREAMS",
-    "GROUP",
-    "BLOCK",
-    "NOACK",
-    "MINID",
-    "~",
-    "=",
-    ">",
-    "$",
-    "1-1",
-    "5-*",
-    "JUSTID",
-    "FORCE",
-    "IDLE",
-    "MKSTREAM",
-    "FULL",
-];
+/// Values with a meaning for some command, and numbers that must not cause a proportional amount of work.
+const VALUES: &str = "0 1 -1 2 3 -2 7 10 85 100 180 16384 1.5 -0.0 9223372036854775807 -9223372036854775808 4294967296 \
+    18446744073709551616 1e308 inf -inf nan (1 [a - + * a f nosort ~ = > $ 1-1 5-* m km i8 u63 i64 u64 #1";
 
-fn word(rng: &mut fastrand::Rng) -> Vec<u8> {
+/// A random argument. The options come from the command's own syntax, so a new command needs no change here.
+fn word(spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<u8> {
+    let words = spec.syntax.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
+    let options = Vec::from_iter(words.filter(|word| word.starts_with(char::is_uppercase)));
     match rng.u8(..20) {
         0 => (0..rng.usize(..40)).map(|_| rng.u8(..)).collect(),
         1 => vec![b'x'; rng.usize(..3000)],
         2 => Vec::new(),
         3..=5 => KEYS[rng.usize(..KEYS.len())].into(),
-        _ => WORDS[rng.usize(..WORDS.len())].into(),
+        6..=11 if !options.is_empty() => options[rng.usize(..options.len())].into(),
+        _ => rng.choice(Vec::from_iter(VALUES.split(' '))).expect("a value").into(),
     }
 }
 
@@ -230,7 +101,7 @@ fn with_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut fastrand
         .collect();
     while args.len() < argc {
         let is_key = begins.contains(&args.len());
-        args.push(if is_key && rng.u8(..10) > 0 { KEYS[rng.usize(..KEYS.len())].into() } else { word(rng) });
+        args.push(if is_key && rng.u8(..10) > 0 { KEYS[rng.usize(..KEYS.len())].into() } else { word(spec, rng) });
     }
     args
 }
@@ -324,12 +195,13 @@ fn every_subcommand_without_arguments_gets_a_reply() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn every_command_with_random_arguments_gets_a_reply() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let victim = Victim::start();
-    let mut wire = victim.connect();
-    call_randomly(&mut wire, seed, 10_000);
+    call_randomly(&mut victim.connect(), seed, 30_000);
+    call_randomly(&mut victim.connect_as_cluster_client(), seed, 10_000);
     assert!(victim.rss_bytes() < 512 << 20, "{} bytes", victim.rss_bytes());
 }
 

@@ -27,6 +27,11 @@ impl Victim {
         self.node.wire()
     }
 
+    /// A new connection to the redirect port.
+    pub(crate) fn connect_as_cluster_client(&self) -> Wire {
+        Wire::connect(self.node.listening("redirect-listen"))
+    }
+
     /// The resident memory of the process, in bytes.
     pub(crate) fn rss_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.node.pid())).expect("the node runs");

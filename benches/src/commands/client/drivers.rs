@@ -1,13 +1,10 @@
 //! The clients that are compared, each used as its own documentation recommends: one client, cloned for every task.
 
-use std::str::FromStr;
-
 use bytes::Bytes;
 use clap::ValueEnum;
-use fred::interfaces::{ClientLike, KeysInterface};
 
 use super::failed;
-use crate::error::{BenchError, Result};
+use crate::error::Result;
 
 /// A client that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -16,8 +13,6 @@ pub(super) enum Contender {
     Rondache,
     /// redis-rs, asynchronous, for clusters
     Redis,
-    /// fred, for clusters
-    Fred,
 }
 
 impl Contender {
@@ -26,7 +21,6 @@ impl Contender {
         match self {
             Self::Rondache => "rondache",
             Self::Redis => "redis",
-            Self::Fred => "fred",
         }
     }
 }
@@ -36,14 +30,13 @@ impl Contender {
 pub(super) enum Driver {
     Rondache(rondache_client::Client),
     Redis(Box<redis::cluster_async::ClusterConnection>),
-    Fred(fred::clients::Client),
 }
 
 impl Driver {
     pub(super) async fn connect(contender: Contender, seeds: &[String]) -> Result<Self> {
         let wrong = |error: &dyn std::fmt::Display| failed(contender.name(), error);
         let own = rondache_client::Client::builder().seeds(seeds).build().await.map_err(|error| wrong(&error))?;
-        // The others are cluster clients, which start at the redirect ports.
+        // redis-rs is a cluster client, which starts at the redirect ports.
         let seeds = own.nodes();
         match contender {
             Contender::Rondache => Ok(Self::Rondache(own)),
@@ -52,14 +45,6 @@ impl Driver {
                 let client = redis::cluster::ClusterClient::new(urls).map_err(|error| wrong(&error))?;
                 let connection = client.get_async_connection().await.map_err(|error| wrong(&error))?;
                 Ok(Self::Redis(Box::new(connection)))
-            }
-            Contender::Fred => {
-                let hosts = seeds.iter().map(|seed| host_and_port(seed)).collect::<Result<Vec<_>>>()?;
-                let server = fred::types::config::ServerConfig::new_clustered(hosts);
-                let config = fred::types::config::Config { server, ..Default::default() };
-                let client = fred::types::Builder::from_config(config).build().map_err(|error| wrong(&error))?;
-                client.init().await.map_err(|error| wrong(&error))?;
-                Ok(Self::Fred(client))
             }
         }
     }
@@ -72,7 +57,6 @@ impl Driver {
                 let reply = redis::cmd("GET").arg(key).query_async::<Option<Vec<u8>>>(connection.as_mut()).await;
                 reply.is_ok()
             }
-            Self::Fred(client) => client.get::<Option<Bytes>, _>(key).await.is_ok(),
         }
     }
 
@@ -84,12 +68,6 @@ impl Driver {
                 let reply = redis::cmd("SET").arg(key).arg(&value[..]).query_async::<()>(connection.as_mut()).await;
                 reply.is_ok()
             }
-            Self::Fred(client) => client.set::<(), _, _>(key, value.clone(), None, None, false).await.is_ok(),
         }
     }
-}
-
-fn host_and_port(seed: &str) -> Result<(String, u16)> {
-    let parts = seed.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), u16::from_str(port).ok()?)));
-    parts.ok_or_else(|| BenchError::Usage(format!("{seed} is no address and port")))
 }

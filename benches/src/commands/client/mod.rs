@@ -2,7 +2,7 @@
 //!
 //! | case | what is measured |
 //! |---|---|
-//! | `throughput` | GET and SET from many tasks: requests a second and CPU per request, against redis-rs and fred |
+//! | `throughput` | GET and SET from many tasks: requests a second and CPU per request, against redis-rs |
 //! | `near` | hits of the near cache, and the delay until it shows a write that another client made |
 //! | `flight` | how often 1,000 tasks that want one missing key at once load it |
 //! | `kill` | errors and the slowest call of idempotent commands while a node is killed |

@@ -97,7 +97,7 @@ pub(super) const HOTKEYS: &[CommandSpec] = &[
         .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT])
         .tips(&["request_policy:all_nodes", "response_policy:special", "nondeterministic_output"])
         .spread(Spread::AllNodes(Merge::HotKeys))
-        .docs("Returns the most used keys, with their accesses per second.", "O(N) for N keys returned"),
+        .docs("Returns the ten most read keys, with their reads per second.", "O(N) for N keys returned"),
     command("help", 2, "9.2.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
     command("reset", 2, "9.2.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT])

@@ -418,7 +418,7 @@ fn death_is_known_soon_at_low_traffic_among_a_hundred_members() {
 }
 
 #[test]
-#[ignore = "takes half a minute optimised, and minutes otherwise"]
+#[ignore = ".ci/ignored large"]
 fn death_is_known_soon_at_low_traffic_among_a_thousand_members() {
     check(4, 1000, 0.0);
     check(5, 1000, 0.01);

@@ -6,13 +6,11 @@ use std::{
     time::Duration,
 };
 
+use rondache_node::tls::certificates::names_in;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::Connection;
-use crate::{
-    net::{listener, transport::Transport},
-    tls::certificates::names_in,
-};
+use crate::net::{listener, transport::Transport};
 
 /// The longest duration of a handshake.
 const PATIENCE: Duration = Duration::from_secs(10);

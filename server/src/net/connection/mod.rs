@@ -2,7 +2,7 @@
 //!
 //! 1. `poll_turn` reads into the worker's buffer, which stays in the processor's cache. The connection itself needs
 //!    memory only while a request is incomplete.
-//! 2. [`batch`](crate::session::batch) executes the complete requests.
+//! 2. [`batch`](rondache_commands::executor::batch) executes the complete requests.
 //! 3. The replies are sent with one write. A long string is not copied into them, but sent from the store's memory.
 //! 4. What the socket does not accept is kept. Until it is sent, no further request of this connection is executed, so
 //!    a client that does not read its replies cannot use more and more memory.
@@ -24,23 +24,24 @@ use std::{
 };
 
 use bytes::BufMut;
+use rondache_commands::executor::batch::{BatchEnd, BatchMode, Delay, Input};
+use rondache_config::settings::OutputLimit;
+use rondache_node::{
+    Node,
+    clients::{client::Client, mailbox::CloseReason},
+    memory::compaction::SLOWED_BYTES_MIN,
+    session::{Session, transaction::forget_watch},
+};
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+use rondache_request::args::LongArg;
+use rondache_system::clock;
 
 use self::receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg};
 use super::{housekeeping, listener::Accepted, standin, transport::Transport, unsent::Unsent};
-use crate::{
-    clients::{client::Client, mailbox::CloseReason, session::Session, transaction::forget_watch},
-    config::settings::OutputLimit,
-    memory::compaction::SLOWED_BYTES_MIN,
-    node::Node,
-    remote::{
-        entry::EntryNode,
-        links::RemoteBatchKey,
-        worker::{READ_BUF_LEN, Worker, with_worker},
-    },
-    request::args::LongArg,
-    session::batch::{BatchEnd, BatchMode, Delay, Input},
-    system::clock,
+use crate::remote::{
+    entry::EntryNode,
+    links::RemoteBatchKey,
+    worker::{READ_BUF_LEN, Worker, with_worker},
 };
 
 /// If a connection's own read buffer is larger than this, it is freed when it is empty.
@@ -458,15 +459,17 @@ impl Drop for Connection {
         self.session.client.end_remote_wait();
         self.session.client.mailbox.shut();
         standin::forget(&self.session.client);
-        self.node.hub.forget(&mut self.session);
+        self.session.unregister(&self.node.hub);
         self.node.clients.remove(self.session.client.id);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rondache_config::settings::Settings;
+    use rondache_node::session::caller::PortKind;
+
     use super::*;
-    use crate::{clients::caller::PortKind, config::settings::Settings};
 
     #[tokio::test]
     async fn connection_is_unregistered_after_a_panic() {

@@ -13,10 +13,12 @@ use std::{
     task::{Context, Poll},
 };
 
+use rondache_commands::executor::batch::BatchEnd;
+use rondache_request::args::LongArg;
 use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 
 use super::Connection;
-use crate::{remote::worker::Worker, request::args::LongArg, session::batch::BatchEnd};
+use crate::remote::worker::Worker;
 
 /// The size of the first read if the client's last request had a long argument. Another one is likely, and its bytes
 /// should not go through the read buffer, from which they would have to be copied.

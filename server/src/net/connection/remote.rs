@@ -6,23 +6,22 @@ use std::{
     time::Instant,
 };
 
+use rondache_acl::{call::Call, log::Context as Where};
+use rondache_commands::{executor::batch::BatchEnd, handlers::registry};
+use rondache_node::{
+    session::transaction::forget_watch,
+    state::{blocked::UNBLOCKED, unacked},
+};
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+use rondache_request::{args::Args, keys::Slots};
 
 use super::{Connection, OUT_KEPT_MAX, waiting::READ_WHILE_BLOCKED_MAX};
-use crate::{
-    acl::{call::Call, log::Context as Where},
-    clients::transaction::forget_watch,
-    command::registry,
-    node::{blocked::UNBLOCKED, unacked},
-    remote::{
-        batch::Kind,
-        entry::{EntryNode, Progress},
-        links::RemoteBatchKey,
-        socket::start_tasks,
-        worker::{Worker, with_worker},
-    },
-    request::{args::Args, keys::Slots},
-    session::batch::BatchEnd,
+use crate::remote::{
+    batch::Kind,
+    entry::{EntryNode, Progress},
+    links::RemoteBatchKey,
+    socket::start_tasks,
+    worker::{Worker, with_worker},
 };
 
 /// What may interrupt the wait for remote requests.

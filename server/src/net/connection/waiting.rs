@@ -3,21 +3,22 @@
 
 use std::{future::poll_fn, io, task::Poll};
 
+use rondache_commands::executor::batch::Delay;
+use rondache_node::{
+    clients::client::Client,
+    session::Session,
+    state::{
+        blocked::{Answer, Blocked, Unblocked},
+        unacked,
+    },
+};
+use rondache_system::clock;
 use tokio::time::Instant;
 
 use super::Connection;
 use crate::{
-    clients::client::Client,
-    clients::session::Session,
     net::transport::Transport,
-    node::{
-        blocked::{Answer, Blocked, Unblocked},
-        unacked,
-    },
-    remote::batch::write_failure,
-    remote::worker::with_worker,
-    session::batch::Delay,
-    system::clock,
+    remote::{batch::write_failure, worker::with_worker},
 };
 
 /// While a command is blocked, at most this many bytes are read from the client. That is enough to notice that the

@@ -5,8 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_config::cluster::LOSS_NOTICED_MS;
+use rondache_node::peers::routing::PeerIndex;
+use rondache_request::encode::with_timeout;
+
 use super::{Kind, RemoteBatch, State};
-use crate::{cluster::routing::PeerIndex, config::cluster::LOSS_NOTICED_MS, request::encode::with_timeout};
 
 /// The state of [`Kind::Blocking`].
 #[derive(Debug)]

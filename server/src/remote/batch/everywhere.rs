@@ -2,8 +2,11 @@
 
 use std::time::Instant;
 
+use rondache_node::peers::routing::PeerIndex;
+use rondache_request::failure::ForwardFailure;
+
 use super::{Kind, RemoteBatch, RemoteRequest, State, Target};
-use crate::{cluster::routing::PeerIndex, remote::merge::Flushed, request::failure::ForwardFailure};
+use crate::remote::merge::Flushed;
 
 /// The state of [`Kind::Everywhere`].
 #[derive(Debug, Default)]

@@ -6,14 +6,14 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_node::state::blocked::UNBLOCKED;
 use rondache_protocol::{bus::forward::Manner, slot::Database};
-
-use super::{Kind, NewRequest, RemoteBatch, State, write_failure};
-use crate::node::blocked::UNBLOCKED;
-use crate::request::{
+use rondache_request::{
     args::{Args, OwnedArgs},
     encode::write_request,
 };
+
+use super::{Kind, NewRequest, RemoteBatch, State, write_failure};
 
 /// The pause between two rounds is a quarter of the time waited so far, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(1);

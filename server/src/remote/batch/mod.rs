@@ -23,23 +23,23 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_commands::executor::batch::pause_after;
+use rondache_node::{
+    peers::routing::{PeerIndex, Route, Routing},
+    state::unacked::UnackedWrite,
+};
 use rondache_protocol::{
     bus::forward::{Manner, Patience},
     resp::writer::{ReplyWriter, RespVersion},
 };
+use rondache_request::failure::ForwardFailure;
 use rondache_store::keyspace::Written;
+use rondache_system::clock;
 
 use self::{
     blocking::Blocking, everywhere::Everywhere, first_ready::FirstReady, transaction::Transaction, wait::WaitFor,
 };
 use super::merge::Gather;
-use crate::{
-    cluster::routing::{PeerIndex, Route, Routing},
-    node::unacked::UnackedWrite,
-    request::failure::ForwardFailure,
-    session::batch::pause_after,
-    system::clock,
-};
 
 /// The remote requests of one batch.
 ///

@@ -1,12 +1,14 @@
 use std::{ops::Range, time::Instant};
 
+use rondache_node::peers::routing::PeerIndex;
 use rondache_protocol::{
     bus::{forward::Manner, replicate::SlotPosition},
     command::Merge,
 };
+use rondache_request::failure::ForwardFailure;
 
 use super::*;
-use crate::{cluster::routing::PeerIndex, remote::merge::Gather, request::failure::ForwardFailure};
+use crate::remote::merge::Gather;
 
 fn new_request(at: usize) -> NewRequest {
     NewRequest {

@@ -18,15 +18,15 @@ use rondache_protocol::{
     },
     slot::Database,
 };
-
-use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
-use crate::remote::merge::{Gather, is_done, may_have_run};
-use crate::request::{
+use rondache_request::{
     args::Args,
     encode::{header, write_request, write_split},
     failure::ForwardFailure,
     keys::{Slots, keys_by_slot, selected_db, slots_of, split_of},
 };
+
+use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
+use crate::remote::merge::{Gather, is_done, may_have_run};
 
 /// The reply to commands whose stage was not started.
 const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
@@ -310,10 +310,12 @@ fn earliest_stage(spec: &CommandSpec) -> Stage {
 
 #[cfg(test)]
 mod tests {
+    use rondache_commands::handlers::registry;
     use rondache_protocol::{bus::forward::Manner, command::lookup, slot::slot_of};
+    use rondache_request::args::OwnedArgs;
 
     use super::*;
-    use crate::{command::registry, remote::batch::State, request::args::OwnedArgs};
+    use crate::remote::batch::State;
 
     /// A transaction of these lines whose first stage has started.
     fn started(lines: &[&str], watched: Option<&str>) -> RemoteBatch {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_node::state::blocked::UNBLOCKED;
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
+use rondache_request::args::Args;
 
 use super::{Kind, NewRequest, RemoteBatch};
-use crate::node::blocked::UNBLOCKED;
-use crate::request::args::Args;
 
 /// The pause before the owners are asked again. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);

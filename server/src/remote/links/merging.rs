@@ -15,15 +15,18 @@
 
 use std::ops::Range;
 
-use rondache_protocol::bus::forward::{Manner, Reply, Status};
+use hashbrown::HashMap;
+use rondache_node::{peers::routing::PeerIndex, report::stats::WorkerStats};
+use rondache_protocol::{
+    bus::forward::{Manner, Reply, Status},
+    resp::value::split_value,
+};
+use rondache_request::encode::header;
+use rondache_store::{Store, sample::HOT_KEY_LEN_MAX};
 use smallvec::SmallVec;
 
 use super::{Link, Links, RemoteBatchKey};
-use crate::{
-    cluster::routing::PeerIndex,
-    remote::batch::{RemoteBatch, State},
-    report::stats::WorkerStats,
-};
+use crate::remote::batch::{RemoteBatch, State};
 
 /// A link remembers its latest read for each of this many classes of slots.
 const CLASSES: usize = 16;
@@ -55,6 +58,40 @@ pub(super) type FrameFollowers = SmallVec<[Followers; 4]>;
 /// The latest reads in a link's queue.
 #[derive(Debug, Default)]
 pub(super) struct Leaders([Leader; CLASSES]);
+
+/// The merged reads that were not counted yet. Their owners have not seen them, so the entry node counts them.
+#[derive(Debug, Default)]
+pub(super) struct Merged {
+    /// By their command, and by whether they missed.
+    calls: HashMap<(u16, bool), u64>,
+    /// For the hot keys. Each read falls to a random one.
+    samples: [Sample; 16],
+}
+
+/// One read that was drawn to stand for several (reservoir sampling).
+#[derive(Debug, Default)]
+struct Sample {
+    db: u8,
+    key: SmallVec<[u8; 64]>,
+    reads: u64,
+}
+
+impl Sample {
+    /// `None`: the key is too long to be counted.
+    fn of(db: u8, request: &[u8], reads: u64) -> Option<Self> {
+        let (_name, rest) = split_value(header(request)?.1)?;
+        let (len, rest) = header(rest)?;
+        let key = rest.get(..usize::try_from(len).ok()?).filter(|key| key.len() <= HOT_KEY_LEN_MAX)?;
+        Some(Self { db, key: SmallVec::from_slice(key), reads })
+    }
+
+    fn add(&mut self, other: Self) {
+        self.reads += other.reads;
+        if fastrand::u64(..self.reads) < other.reads {
+            (self.db, self.key) = (other.db, other.key);
+        }
+    }
+}
 
 fn kind_of(manner: &Manner) -> (u8, bool, bool) {
     (manner.db, manner.is_resp3, manner.no_touch)
@@ -115,7 +152,7 @@ impl Links {
         for Followers { key, frame, nth } in all {
             let (bytes, mut served, mut command) = (replies.get(nth).copied().flatten(), 0, 0);
             let Some(remote) = self.remote(key) else { continue };
-            let from = remote.replies.len();
+            let (from, mut last) = (remote.replies.len(), 0);
             for index in 0..remote.items.len() {
                 let item = &mut remote.items[index];
                 if item.state != (State::Sent { peer, frame }) {
@@ -128,6 +165,7 @@ impl Links {
                     None => State::Waiting,
                 };
                 served += u64::from(state != State::Waiting);
+                last = index;
                 remote.resolve(index, state);
             }
             remote.replies.extend_from_slice(bytes.unwrap_or_default());
@@ -135,13 +173,24 @@ impl Links {
                 remote.schedule.retry_at = None;
             }
             remote.wake();
-            *self.merged.entry((command, bytes.is_some_and(is_miss))).or_default() += served;
+            let item = remote.items.get(last).filter(|_| served > 0);
+            if let Some(sample) =
+                item.and_then(|item| Sample::of(item.manner.db, remote.requests.get(item.request.clone())?, served))
+            {
+                let samples = &mut self.merged.samples;
+                samples[fastrand::usize(..samples.len())].add(sample);
+            }
+            *self.merged.calls.entry((command, bytes.is_some_and(is_miss))).or_default() += served;
         }
     }
 
-    /// Counts the reads that were merged since the last call, because their owners have not seen them.
-    pub(crate) fn count_merged(&mut self, stats: &WorkerStats) {
-        for ((command, is_miss), count) in self.merged.drain() {
+    /// Counts the reads that were merged since the last call.
+    pub(crate) fn count_merged(&mut self, store: &Store, stats: &WorkerStats) {
+        for sample in self.merged.samples.iter_mut().filter(|sample| sample.reads > 0) {
+            let db = usize::from(sample.db);
+            store.sampler().count_hot(db, &store.key(db, &sample.key), std::mem::take(&mut sample.reads));
+        }
+        for ((command, is_miss), count) in self.merged.calls.drain() {
             stats.count_calls(command, count);
             stats.merged_reads.add(count);
             if is_miss { &stats.misses } else { &stats.hits }.add(count);

@@ -14,6 +14,10 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use rondache_node::{
+    memory::Memory,
+    peers::routing::{PeerIndex, Route, Routing},
+};
 use rondache_protocol::{
     bus::{
         forward::{self, ForwardEncoder, Patience, Reply, Status, kind},
@@ -22,20 +26,16 @@ use rondache_protocol::{
     },
     command::Merge,
 };
+use rondache_request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet};
 use rondache_store::keyspace::Written;
+use rondache_system::clock;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use self::merging::{FrameFollowers, Leaders};
+use self::merging::{FrameFollowers, Leaders, Merged};
 use super::{
     LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
     batch::{RemoteBatch, RemoteRequest, State, Target},
-};
-use crate::{
-    cluster::routing::{PeerIndex, Route, Routing},
-    memory::Memory,
-    request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet},
-    system::clock,
 };
 
 /// A worker's connections to other nodes, for remote requests.
@@ -66,8 +66,7 @@ pub(crate) struct Links {
     peers_version: u64,
     /// The memory of the links' queues when it was last counted.
     counted_bytes: usize,
-    /// The merged reads that were not counted yet, by their command and by whether they missed.
-    merged: HashMap<(u16, bool), u64>,
+    merged: Merged,
 }
 
 impl Links {
@@ -90,7 +89,7 @@ impl Links {
             earlier_tick: Arc::default(),
             peers_version: u64::MAX,
             counted_bytes: 0,
-            merged: HashMap::new(),
+            merged: Merged::default(),
         }
     }
 

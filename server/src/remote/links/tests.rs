@@ -1,13 +1,11 @@
+use rondache_node::peers::routing::{Route, Routing};
 use rondache_protocol::bus::forward::{self, Forward, Manner, ReplyEncoder, Status};
+use rondache_request::failure::ForwardFailure;
 
 use super::{BadReply, RECONNECT_PAUSE, *};
-use crate::{
-    cluster::routing::{Route, Routing},
-    remote::{
-        PARKED_BYTES_MAX,
-        batch::{NewRequest, State, Target},
-    },
-    request::failure::ForwardFailure,
+use crate::remote::{
+    PARKED_BYTES_MAX,
+    batch::{NewRequest, State, Target},
 };
 
 const PEER: PeerIndex = PeerIndex(0);
@@ -263,10 +261,9 @@ fn timer_task_runs_when_the_first_pause_ends() {
 
 #[test]
 fn links_to_new_peers_connect_before_the_first_request() {
-    use rondache_protocol::bus::identity::{Identity, NodeId};
-
-    use crate::cluster::routing::Peer;
     use rondache_cluster::member::Addrs;
+    use rondache_node::peers::routing::Peer;
+    use rondache_protocol::bus::identity::{Identity, NodeId};
 
     let (mut links, routing, now) = (Links::new(1), Routing::default(), Instant::now());
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));

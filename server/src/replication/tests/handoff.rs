@@ -1,10 +1,10 @@
 //! Routes, roles and counters during handoffs and failovers.
 
+use rondache_node::peers::routing::Route;
 use rondache_protocol::slot::SLOTS;
 use rondache_store::SHARDS;
 
 use super::*;
-use crate::cluster::routing::Route;
 
 const SLOT_KEY: &str = "{t}k";
 

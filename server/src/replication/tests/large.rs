@@ -34,7 +34,7 @@ impl Steps {
 }
 
 #[test]
-#[ignore = "needs an optimised build, 2 GB and a quiet machine"]
+#[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     let (mut world, mut steps, mut rng) = (World::new(2, 1), Steps::default(), fastrand::Rng::with_seed(1));
     let (node, replica) = (world.0[0].node.clone(), world.id(1));

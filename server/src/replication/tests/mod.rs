@@ -17,6 +17,12 @@ use rondache_cluster::{
     member::Addrs,
     storage::{Data, Event, Order, Start, Storage},
 };
+use rondache_commands::executor::{
+    execute::Tools,
+    harness::{run_on, show_reply},
+};
+use rondache_config::settings::Settings;
+use rondache_node::{Node, peers::routing::Peer, session::Session};
 use rondache_protocol::{
     bus::{
         identity::Identity,
@@ -35,16 +41,6 @@ use super::{
     apply::Applier,
     mover::{Mover, Step},
     storage::NodeStorage,
-};
-use crate::{
-    clients::session::Session,
-    cluster::routing::Peer,
-    config::settings::Settings,
-    node::Node,
-    session::{
-        execute::Tools,
-        harness::{run_on, show_reply},
-    },
 };
 
 /// The time at which the tests begin.

@@ -3,12 +3,10 @@
 use std::time::Instant;
 
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+use rondache_request::encode::write_request;
 
 use super::*;
-use crate::{
-    remote::{entry::EntryNode, worker::Worker},
-    request::encode::write_request,
-};
+use crate::remote::{entry::EntryNode, worker::Worker};
 
 const KEY: &str = "{t}k";
 

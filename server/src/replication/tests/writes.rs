@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use rondache_node::state::{unacked, unacked::UnackedWrite};
 use rondache_protocol::bus::identity::WriteId;
 use rondache_store::replicate::recent::{Retention, Retried};
+use rondache_system::clock;
 
 use super::*;
-use crate::{
-    node::unacked::{self, UnackedWrite},
-    system::clock,
-};
 
 const KEY: &str = "{t}k";
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -9,12 +9,25 @@ mod examples;
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
+use rondache_acl::user::User;
 use rondache_cluster::{
     membership::{
         GossipItem,
         seal::{DatagramKey, Sealer},
     },
     table::{Claim, Row, SlotTable},
+};
+use rondache_commands::executor::harness::Harness;
+use rondache_config::{
+    parameters,
+    settings::{DebugCommand, Settings},
+};
+use rondache_node::peers::{
+    bus::control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question},
+    catalog::{Catalog, configured_in},
+    restart::Header,
+    saved,
+    saved::SavedCluster,
 };
 use rondache_protocol::{
     bus::{
@@ -46,21 +59,7 @@ use super::{
     member::saved_catalog,
     snapshots::{HEADER_FIELD, files::LastRun},
 };
-use crate::{
-    acl::user::User,
-    cluster::{
-        bus::control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question},
-        catalog::{Catalog, configured_in},
-        restart::Header,
-        saved::{self, SavedCluster},
-    },
-    config::{
-        parameters,
-        settings::{DebugCommand, Settings},
-    },
-    replication::link::{KIND_ACKS, KIND_RECORDS},
-    session::harness::Harness,
-};
+use crate::replication::link::{KIND_ACKS, KIND_RECORDS};
 
 /// Commands whose effects are not their own words, and DUMP, whose payloads fill new replicas and snapshots.
 const COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSETEX s 100 v, GETEX s EX 50, GETEX s PERSIST, DUMP s, \

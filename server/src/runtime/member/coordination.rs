@@ -16,18 +16,10 @@ use rondache_cluster::{
     ownership::PartitionPolicy,
     storage::Event as PlaneEvent,
 };
-use rondache_protocol::bus::identity::Identity;
-use rondache_store::DATABASES;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{MissedTickBehavior, interval, timeout},
-};
-
-use super::{
-    departure::Departure, reports::Reports, restart::Restart, status::Statuses, stop::Stop, whole_sizes::WholeSizes,
-};
-use crate::{
-    cluster::{
+use rondache_config::{cluster as config, settings::Settings as NodeSettings};
+use rondache_node::{
+    Node,
+    peers::{
         bus::control::Control,
         catalog::Catalog,
         problems,
@@ -37,12 +29,23 @@ use crate::{
         thread::net::{ClusterNet, Joined, JoinedAs, Standing},
         version,
     },
-    config::{cluster as config, settings::Settings as NodeSettings},
-    node::{Node, progress::StallWatch},
-    replication::{Replication, storage::NodeStorage},
     report::audit::Event,
+    state::progress::StallWatch,
+};
+use rondache_protocol::bus::identity::Identity;
+use rondache_store::DATABASES;
+use rondache_system::clock;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{MissedTickBehavior, interval, timeout},
+};
+
+use super::{
+    departure::Departure, reports::Reports, restart::Restart, status::Statuses, stop::Stop, whole_sizes::WholeSizes,
+};
+use crate::{
+    replication::{Replication, storage::NodeStorage},
     runtime::{limits, snapshots::files::Remains},
-    system::clock,
 };
 
 /// Time between two of the coordinator's ticks.
@@ -317,7 +320,7 @@ impl Coordination {
                 self.follow_catalog(&before).await;
             }
             Control::Report(report) => self.reports.note(from, *report, &self.view),
-            #[cfg(any(test, feature = "next-version"))]
+            #[cfg(feature = "testing")]
             Control::Next => tracing::info!("a message of version 2 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {

@@ -12,13 +12,13 @@ use std::{
 };
 
 use rondache_cluster::member::{Member, Standing};
+use rondache_config::sizes::human_size;
+use rondache_node::{
+    peers::restart::{RestartMessage, Run},
+    state::snapshots::Parting,
+};
 
 use super::coordination::Coordination;
-use crate::{
-    cluster::restart::{RestartMessage, Run},
-    config::sizes::human_size,
-    node::snapshots::Parting,
-};
 
 /// A leave gives up if no slot and no byte has moved for this long.
 const PATIENCE: Duration = Duration::from_secs(30);

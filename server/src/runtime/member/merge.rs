@@ -12,27 +12,26 @@ use std::{
     time::Duration,
 };
 
-use rondache_protocol::{bus::changes::Change, slot::SLOTS};
-use rondache_store::{observer::Observer, replicate::Role};
-use tokio::{
-    sync::mpsc,
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
-
-use crate::{
-    cluster::{
+use rondache_node::{
+    Node,
+    peers::{
         bus::{
             control::{Answer, Control, Introduction, Outdated, Question},
             credentials::{Admits, Credentials},
             dial::ask,
         },
-        problems,
-        saved::{self, SavedCluster, SavedMember},
+        problems, saved,
+        saved::{SavedCluster, SavedMember},
         thread::net::{ClusterNet, Merge},
     },
-    node::Node,
-    system::clock,
+};
+use rondache_protocol::{bus::changes::Change, slot::SLOTS};
+use rondache_store::{observer::Observer, replicate::Role};
+use rondache_system::clock;
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{Instant, sleep},
 };
 
 /// Time for a message to the other members, and between two rounds of sending changes.

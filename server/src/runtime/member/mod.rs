@@ -36,23 +36,25 @@ use rondache_cluster::{
     member::{Capacity, MemberInfo, WEIGHT_ONE},
     membership::Tuning,
 };
-
-use self::coordination::Coordination;
-use crate::{
-    cluster::{
+use rondache_config::cluster::ClusterSettings;
+use rondache_node::{
+    Node,
+    peers::{
         bus::{credentials::Admits, listener::OnRefusal},
-        own_addrs,
-        saved::{self, SavedAt},
+        own_addrs, saved,
+        saved::SavedAt,
         status::RELEASE,
         thread as cluster_thread,
         thread::{Options, Sockets, joining::Search, net::ClusterNet, seeds::Seed},
     },
-    config::cluster::ClusterSettings,
+    report::audit::Event,
+};
+
+use self::coordination::Coordination;
+use crate::{
     net::worker::Workers,
-    node::Node,
     remote::socket::BusDial,
     replication::{Replication, mover::Mover},
-    report::audit::Event,
     runtime::snapshots::files::Remains,
 };
 

@@ -7,14 +7,14 @@ use std::{
 };
 
 use rondache_cluster::member::View;
-use rondache_protocol::bus::identity::Identity;
-
-use crate::{
-    cluster::status::{MemberStatus, Report},
-    node::Node,
-    replication::Replication,
-    system::clock,
+use rondache_node::{
+    Node,
+    peers::status::{MemberStatus, Report},
 };
+use rondache_protocol::bus::identity::Identity;
+use rondache_system::clock;
+
+use crate::replication::Replication;
 
 /// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. Each report goes to all members, so in larger
 /// clusters the interval grows with the root of the size: to 2 s with 32 members, and 11 s with 1,000.

@@ -1,4 +1,4 @@
-//! A node from its start until every slot has an owner. [`crate::cluster::restart`] has the rules.
+//! A node from its start until every slot has an owner. [`rondache_node::peers::restart`] has the rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,6 +7,17 @@ use std::{
 };
 
 use rondache_cluster::{coordinator::Founding, member::Standing};
+use rondache_node::{
+    Node,
+    peers::{
+        bus::control::Outdated,
+        catalog::Catalog,
+        problems,
+        restart::{Header, Offer, RestartMessage, Run, SlotBits, Sources},
+        thread::net::JoinedAs,
+    },
+    report::logging,
+};
 use rondache_protocol::{
     bus::{
         changes::{ALL_DATABASES, Change, Kind},
@@ -17,20 +28,11 @@ use rondache_protocol::{
 use tokio::sync::oneshot;
 
 use super::{coordination::Coordination, merge};
-use crate::{
-    cluster::{
-        bus::control::Outdated,
-        catalog::Catalog,
-        problems,
-        restart::{Header, Offer, RestartMessage, Run, SlotBits, Sources},
-        thread::net::JoinedAs,
-    },
-    node::Node,
-    report::logging,
-    runtime::snapshots::{
-        files::{self, Found, LastRun, Remains, Usage},
-        loading::{self, LoadError},
-    },
+use crate::runtime::snapshots::{
+    files,
+    files::{Found, LastRun, Remains, Usage},
+    loading,
+    loading::LoadError,
 };
 
 /// The time between two offers.

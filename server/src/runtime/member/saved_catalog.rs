@@ -7,18 +7,17 @@
 
 use std::{fmt::Display, fs, io, sync::Arc};
 
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    acl::file,
-    cluster::{
+use rondache_acl::file;
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    peers::{
         catalog::{Change, Configured, Kind, Remembered, configured_in, put_user, version_in},
         saved::{SavedAt, catalog_path},
         version,
     },
-    config::settings::Settings,
-    node::Node,
 };
+use serde::{Deserialize, Serialize};
 
 /// The file's content, as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,17 +4,16 @@
 use std::{sync::Arc, time::Duration};
 
 use hashbrown::HashMap;
+use rondache_node::{
+    Node,
+    peers::{bus::control::Control, thread::net::ClusterNet},
+};
 use rondache_protocol::bus::identity::Identity;
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval},
 };
 use tracing::field;
-
-use crate::{
-    cluster::{bus::control::Control, thread::net::ClusterNet},
-    node::Node,
-};
 
 /// How often a busy node says so.
 const TICK: Duration = Duration::from_millis(100);

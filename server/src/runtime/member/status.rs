@@ -12,16 +12,18 @@ use rondache_cluster::{
     placement::memory,
     table::epoch_count,
 };
+use rondache_node::{
+    Node,
+    peers::{
+        catalog::Catalog,
+        status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
+    },
+};
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_system::clock;
 
 use super::reports::Reports;
-use crate::{
-    cluster::catalog::Catalog,
-    cluster::status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
-    node::Node,
-    replication::Replication,
-    system::clock,
-};
+use crate::replication::Replication;
 
 /// The shortest time between two statuses …
 const INTERVAL_MIN: Duration = Duration::from_millis(200);

@@ -15,17 +15,17 @@ use rondache_cluster::{
     member::Standing,
     storage::{Data, Order, Storage},
 };
+use rondache_node::{
+    peers::restart::{RestartMessage, Run},
+    state::snapshots::{Parting, Stopped},
+};
 use rondache_protocol::{
     bus::{identity::Identity, replicate::SlotPosition},
     slot::SLOTS,
 };
+use rondache_system::clock;
 
 use super::coordination::Coordination;
-use crate::{
-    cluster::restart::{RestartMessage, Run},
-    node::snapshots::{Parting, Stopped},
-    system::clock,
-};
 
 /// How long a node waits for the others in each step.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -2,6 +2,13 @@
 
 use std::sync::Arc;
 
+use rondache_node::peers::bus::{
+    credentials::Credentials,
+    dial::DialError,
+    listener::OnStream,
+    relay,
+    stream::{BusStream, DetachedStream},
+};
 use rondache_protocol::bus::{
     hello::{Peer, Purpose},
     identity::Identity,
@@ -10,13 +17,6 @@ use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
-    cluster::bus::{
-        credentials::Credentials,
-        dial::DialError,
-        listener::OnStream,
-        relay,
-        stream::{BusStream, DetachedStream},
-    },
     net::worker::Workers,
     replication::{Replication, link},
 };

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_node::Node;
 use rondache_store::{DATABASES, SHARDS};
-
-use crate::node::Node;
 
 /// A size is announced again when it has changed by this part of `maxmemory`. Each announcement may move slots.
 const STEP_SHARE: u64 = 12;

@@ -14,19 +14,18 @@ use std::{
     time::Duration,
 };
 
+use rondache_acl::file::replace;
+use rondache_config::settings::Settings;
+use rondache_node::peers::{
+    restart::{Header, Offer, Run},
+    saved,
+    saved::{SavedAt, SavedCluster, SavedMember},
+};
 use rondache_protocol::bus::identity::ClusterId;
+use rondache_system::{clock, disk::sync_folder};
 use serde::{Deserialize, Serialize};
 
 use super::loading::{self, LoadError};
-use crate::{
-    acl::file::replace,
-    cluster::{
-        restart::{Header, Offer, Run},
-        saved::{self, SavedAt, SavedCluster, SavedMember},
-    },
-    config::settings::Settings,
-    system::clock,
-};
 
 /// The extensions of the files that are named after the bus port. The one that names the cluster is last.
 const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
@@ -85,11 +84,6 @@ fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
 pub(crate) fn stop_path(settings: &Settings) -> Option<PathBuf> {
     let is_refused = settings.snapshots.points.is_empty() && settings.cluster.configured.contains(&"save");
     own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
-}
-
-/// Makes a change of a file's directory durable.
-pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Takes over the files that another node has left in `dir`, unless a node is running there. Each node holds the

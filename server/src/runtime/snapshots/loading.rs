@@ -8,6 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_commands::handlers::scripting::run::load_libraries;
+use rondache_config::{settings::Settings, sizes::human_size};
+use rondache_node::{
+    Node,
+    peers::{
+        catalog::Kind,
+        problems,
+        restart::{Header, SlotBits},
+    },
+};
 use rondache_protocol::slot::SLOTS;
 use rondache_store::{
     DATABASES, SHARDS,
@@ -22,21 +32,11 @@ use rondache_store::{
     snapshot::{MARKS_FIELD, marks_of},
     types::limits::EncodingLimits,
 };
+use rondache_system::clock;
 
 use super::{
     HEADER_FIELD,
     files::{self, Found, Usage},
-};
-use crate::{
-    cluster::{
-        catalog::Kind,
-        problems,
-        restart::{Header, SlotBits},
-    },
-    command::scripting::run::load_libraries,
-    config::{settings::Settings, sizes::human_size},
-    node::Node,
-    system::clock,
 };
 
 /// The time between two lines of progress in the log.

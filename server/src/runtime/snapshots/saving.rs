@@ -11,7 +11,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    peers::{
+        problems,
+        restart::{Header, SlotBits},
+        saved,
+    },
+    state::snapshots::{Parting, Stopped},
+};
 use rondache_protocol::bus::identity::ClusterId;
+use rondache_request::REDIS_VERSION;
 use rondache_store::{
     rdb::{
         Format,
@@ -19,24 +30,11 @@ use rondache_store::{
     },
     replicate::Role,
 };
+use rondache_system::clock;
 
 use super::{
     HEADER_FIELD,
     files::{self, LastRun},
-};
-use crate::{
-    cluster::{
-        problems,
-        restart::{Header, SlotBits},
-        saved,
-    },
-    config::settings::Settings,
-    node::{
-        Node,
-        snapshots::{Parting, Stopped},
-    },
-    request::REDIS_VERSION,
-    system::clock,
 };
 
 /// How often the save points are checked.
@@ -207,7 +205,7 @@ fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Res
         let keys = write(node, &file, header, is_last)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
-        files::sync_folder(path).map(|()| keys)
+        rondache_system::disk::sync_folder(path).map(|()| keys)
     });
     match saved {
         Ok(keys) => tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display()),

@@ -196,10 +196,7 @@ impl Ask {
     fn put(&self, request: &mut Vec<u8>) {
         for line in self.lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            request.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-            for word in words {
-                request.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-            }
+            request.extend(rondache_protocol::resp::client::request(&words));
         }
     }
 

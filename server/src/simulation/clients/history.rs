@@ -6,6 +6,7 @@ use std::{
 };
 
 use rondache_cluster::simulation::shows_steps;
+use rondache_config::cluster::ReadFrom;
 use rondache_linearizable::{Action, Operation, check};
 use rondache_protocol::resp::value::Value;
 
@@ -13,12 +14,9 @@ use super::{
     ask::{Ask, Call, Role, Subject, draw_slot, replies_of, value_of},
     queues::{QUEUE_SLOTS, Queues},
 };
-use crate::{
-    config::cluster::ReadFrom,
-    simulation::{
-        node::Now,
-        world::{Asks, Faults, Options, Promise},
-    },
+use crate::simulation::{
+    node::Now,
+    world::{Asks, Faults, Options, Promise},
 };
 
 /// The difference between two values that clients write. A key may be incremented this often before values collide.

@@ -12,10 +12,16 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use rondache_commands::executor::batch::BatchEnd;
+use rondache_node::{
+    session::Session,
+    state::{blocked::Blocked, unacked, unacked::UnackedWrite},
+};
 use rondache_protocol::{
     bus::identity::Identity,
     resp::request::{RequestLimits, RequestParser},
 };
+use rondache_system::clock;
 
 use self::ask::Call;
 pub(super) use self::{
@@ -27,19 +33,10 @@ use super::{
     node::{Now, SimNode, bus_addr},
     world::Options,
 };
-use crate::{
-    clients::session::Session,
-    node::{
-        blocked::Blocked,
-        unacked::{self, UnackedWrite},
-    },
-    remote::{
-        batch::write_failure,
-        entry::{EntryNode, Progress},
-        links::RemoteBatchKey,
-    },
-    session::batch::BatchEnd,
-    system::clock,
+use crate::remote::{
+    batch::write_failure,
+    entry::{EntryNode, Progress},
+    links::RemoteBatchKey,
 };
 
 /// The pause between two commands of a client.

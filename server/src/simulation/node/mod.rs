@@ -25,6 +25,18 @@ use rondache_cluster::{
     storage::Event,
     table::Row,
 };
+use rondache_commands::executor::{execute::Tools, harness::run_on};
+use rondache_config::{cluster::ClusterSettings, settings::Settings};
+use rondache_node::{
+    Node,
+    peers::{
+        bus::control::Control,
+        routing::{PeerIndex, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
+        shared_catalog::Outbox,
+        thread::seeds::Founding,
+    },
+    session::Session,
+};
 use rondache_protocol::{
     bus::{
         identity::{ClusterId, Identity},
@@ -39,28 +51,14 @@ use rondache_store::{
     replicate::Role,
     shield::rules::{self, Rules},
 };
+use rondache_system::clock;
 
 use self::streams::Streams;
 use super::{clients::replies_of, world::Options};
 use crate::{
-    clients::session::Session,
-    cluster::{
-        bus::control::Control,
-        routing::{PeerIndex, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
-        shared_catalog::Outbox,
-        thread::seeds::Founding,
-    },
-    config::{cluster::ClusterSettings, settings::Settings},
-    node::Node,
-    remote::{
-        owner::Serving,
-        socket::{self, take_frames},
-        worker::Worker,
-    },
+    remote::{owner::Serving, socket, socket::take_frames, worker::Worker},
     replication::{Outlets, Replication, mover::Mover, storage::NodeStorage},
     runtime::member::coordination,
-    session::{execute::Tools, harness::run_on},
-    system::clock,
 };
 
 /// The seed of the cluster's key hashes, which its first node would choose at random.
@@ -485,7 +483,7 @@ impl SimNode {
     pub(in crate::simulation) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
-        self.node.stats.in_background(|stats| self.worker.links.count_merged(stats));
+        self.node.stats.in_background(|stats| self.worker.links.count_merged(&self.node.store, stats));
         // As in `remote/broadcast.rs`.
         for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
             self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_cluster::member::MemberInfo;
+use rondache_node::peers::thread::seeds::Founding;
 
 use super::{Host, World};
-use crate::{cluster::thread::seeds::Founding, simulation::node::SimNode};
+use crate::simulation::node::SimNode;
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;

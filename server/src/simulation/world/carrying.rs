@@ -1,15 +1,13 @@
 //! Carries messages and bytes between the hosts.
 
 use rondache_cluster::{member::MemberInfo, simulation::Kind};
+use rondache_node::peers::thread::seeds::Found;
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Event, What, World};
-use crate::{
-    cluster::thread::seeds::Found,
-    simulation::{
-        node::{Parcel, SimNode, bus_addr, host_at},
-        wires::{End, Signal, Use},
-    },
+use crate::simulation::{
+    node::{Parcel, SimNode, bus_addr, host_at},
+    wires::{End, Signal, Use},
 };
 
 /// The time limit for a handshake.
@@ -253,5 +251,5 @@ impl World {
 /// Whether a member admits a program.
 fn fits(node: &SimNode, joiner: &MemberInfo) -> bool {
     let version = node.node.settings.load().cluster.version;
-    version == 0 || crate::cluster::version::check(version, joiner.protocol).is_ok()
+    version == 0 || rondache_node::peers::version::check(version, joiner.protocol).is_ok()
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use rondache_node::peers::catalog::Catalog;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 
 use super::World;
-use crate::{cluster::catalog::Catalog, simulation::node::SimNode};
+use crate::simulation::node::SimNode;
 
 const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
 /// The mean time between two changes.

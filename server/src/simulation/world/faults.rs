@@ -7,10 +7,10 @@ use std::{
     ops::RangeInclusive,
 };
 
+use rondache_config::cluster::PartitionPolicy;
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Options, STEP_MS};
-use crate::config::cluster::PartitionPolicy;
 
 /// Without a fault a replica has a write after this time, also if its connection breaks once or twice.
 const LAG_MS: u64 = 500;

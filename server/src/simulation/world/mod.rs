@@ -18,7 +18,10 @@ use rondache_cluster::{
     membership::{Tuning, exchange::MemberRecord},
     simulation::{Network, shows_steps},
 };
+use rondache_config::cluster::{PartitionPolicy, ReadFrom};
+use rondache_node::peers::bus::control::Control;
 use rondache_protocol::bus::{codec, identity::Identity};
+use rondache_system::clock::{simulated, simulated::Times};
 use tokio::{runtime::Runtime, time::advance};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -28,11 +31,6 @@ use super::{
     clients::{Application, Client, History, Role, look_aside::LookAside},
     node::{Now, SimNode},
     wires::{Signal, Wires},
-};
-use crate::{
-    cluster::bus::control::Control,
-    config::cluster::{PartitionPolicy, ReadFrom},
-    system::clock::simulated::{self, Times},
 };
 
 const STEP_MS: u64 = 10;

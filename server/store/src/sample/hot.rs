@@ -7,11 +7,12 @@ use super::miniatures::Id;
 /// A key with more than this part of the sampled reads is always found.
 const COUNTERS: usize = 48;
 /// Longer keys are not counted.
-const KEY_LEN_MAX: usize = 200;
+pub const HOT_KEY_LEN_MAX: usize = 200;
 const WINDOW_MS: u64 = 5000;
 /// Fewer samples are chance.
 const SAMPLES_MIN: u32 = 4;
-const REPORTED_MAX: usize = 10;
+/// A node reports this many hot keys at most.
+pub const HOT_KEYS_MAX: usize = 10;
 
 /// A key that is read often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +47,7 @@ impl HotKeys {
     pub(super) fn count(&mut self, id: Id, key: &[u8], reads: u64) {
         if let Some(counter) = self.counters.iter_mut().find(|counter| counter.id == id) {
             (counter.reads, counter.samples) = (counter.reads + reads, counter.samples + 1);
-        } else if key.len() <= KEY_LEN_MAX {
+        } else if key.len() <= HOT_KEY_LEN_MAX {
             let new = |inherited| Counter { id, name: key.into(), inherited, reads, samples: 1 };
             if self.counters.len() < COUNTERS {
                 self.counters.push(new(0));
@@ -65,12 +66,17 @@ impl HotKeys {
         }
         self.counters.retain(|counter| counter.samples >= SAMPLES_MIN);
         self.counters.sort_by_key(|counter| std::cmp::Reverse(counter.reads));
-        let hot = self.counters.drain(..).take(REPORTED_MAX).map(|Counter { id, name, reads, .. }| HotKey {
+        let hot = self.counters.drain(..).take(HOT_KEYS_MAX).map(|Counter { id, name, reads, .. }| HotKey {
             db: id.db(),
             name: name.into(),
             reads_per_s: (reads * 1000).div_ceil(elapsed_ms),
         });
         (self.latest, self.began_ms) = (hot.collect(), now_ms);
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.counters.clear();
+        self.latest.clear();
     }
 
     pub(super) fn report(&self) -> Vec<HotKey> {

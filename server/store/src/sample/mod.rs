@@ -33,7 +33,7 @@ use self::{
 };
 pub use self::{
     families::{Cause, Family},
-    hot::HotKey,
+    hot::{HOT_KEY_LEN_MAX, HOT_KEYS_MAX, HotKey},
     miniatures::{Policy, SIZES, UNLIMITED},
 };
 use crate::{
@@ -200,6 +200,18 @@ impl Sampler {
     #[must_use]
     pub fn hot_keys(&self) -> Vec<HotKey> {
         self.state.lock().hot.report()
+    }
+
+    /// Counts reads towards the hot keys that the node has answered without its store.
+    pub fn count_hot(&self, db: usize, key: &Key<'_>, reads: u64) {
+        if let Some(mut state) = self.state.try_lock() {
+            state.hot.count(Id::new(key.hash, db), key.bytes, reads);
+        }
+    }
+
+    /// Forgets which keys were read so far.
+    pub fn forget_hot_keys(&self) {
+        self.state.lock().hot.forget();
     }
 
     /// Records that a database, or all of them, were emptied.

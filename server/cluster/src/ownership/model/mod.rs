@@ -218,7 +218,7 @@ fn properties_hold_for_four_nodes() {
 }
 
 #[test]
-#[ignore = "takes some minutes with --release"]
+#[ignore = ".ci/ignored large"]
 fn properties_hold_within_larger_bounds() {
     check_all(3, 2, Bounds(2, 1, 0));
     check_all(3, 1, Bounds(2, 1, 0));

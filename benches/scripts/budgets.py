@@ -1,0 +1,291 @@
+#!/usr/bin/env python3
+"""Counts what requests, keys and an idle node cost, and fails if a count exceeds benches/budgets.toml.
+
+Counts repeat on a busy machine, and times do not. It needs valgrind and strace, and a `release` build.
+"""
+
+import argparse
+import contextlib
+import os
+import platform
+import random
+import re
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+TABLE = ROOT / "benches/budgets.toml"
+TIMEOUT_S = 120
+DEPTH = 16
+# Enough that the share of sampled keys hardly depends on the node's seed.
+KEYS = 2048
+# The median of so many rounds is taken, so the first may create the keys.
+ROUNDS = 3
+STORED_KEYS = 100_000
+IDLE_S = 3
+GET = "GET page:{{a}}{}"
+SET = "SET page:{{a}}{} " + "v" * 64
+# Name, preparation, request. These are counted in pipelines at a single node, in this order.
+FEATURES = [
+    ("LPUSH", [], "LPUSH list {}"),
+    ("HSET", [], "HSET hash:{} field value"),
+    ("EVAL", [], "EVAL return(redis.call('GET',KEYS[1])) 1 page:{{a}}{}"),
+    ("SET with a TTL", [], SET + " EX 9999"),
+    ("GET under a rule", ["SHIELD SET page:"], GET),
+    ("GET as a restricted user", ["SHIELD DEL page:", "ACL SETUSER app on >p ~page:* +@read", "AUTH app p"], GET),
+]
+TYPES = {
+    "string of 64 bytes": "SET key:{:08} " + "v" * 64,
+    "string of 64 bytes with a TTL": "SET key:{:08} " + "v" * 64 + " EX 9999",
+    "counter": "INCR key:{:08}",
+    "hash of 5 fields": "HSET key:{:08} name ada city london plan free visits 17 theme dark",
+    "list of 5": "RPUSH key:{:08} one two three four five",
+    "set of 5": "SADD key:{:08} one two three four five",
+    "sorted set of 10": "ZADD key:{:08} " + " ".join(f"{score} member{score}" for score in range(10)),
+    "stream of 1 entry": "XADD key:{:08} 1-1 event login",
+}
+
+
+def wait_for(what, attempt):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (result := attempt()):
+        if time.monotonic() > deadline:
+            sys.exit(f"waited in vain for {what}")
+        time.sleep(0.05)
+    return result
+
+
+def free_port():
+    """A port for clients, at whose fixed distances a node finds its other ports free."""
+    for port in random.sample(range(19101, 19400), 100):
+        with contextlib.suppress(OSError):
+            for offset in (0, 1000, 2000, 3000, 10_000):
+                socket.create_server(("127.0.0.1", port + offset)).close()
+            return port
+    sys.exit("no port is free")
+
+
+class Node(contextlib.ExitStack):
+    """A node with one worker, and a connection to it."""
+
+    tool, profile = [], None
+
+    def __init__(self, *options):
+        super().__init__()
+        self.options, self.port = options, free_port()
+
+    def __enter__(self):
+        with contextlib.ExitStack() as stack:
+            self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            log = self.folder / "log"
+            command = [*self.tool, ARGS.binary, "--port", str(self.port), "--threads", "1", *self.options]
+            output = stack.enter_context(log.open("w"))
+            process = stack.enter_context(subprocess.Popen(command, cwd=self.folder, stderr=output, process_group=0))
+            stack.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGKILL) or False)
+            wait_for("a node", lambda: process.poll() is not None or "accept connections" in log.read_text())
+            if process.poll() is not None:
+                sys.exit(log.read_text())
+            self.socket = stack.enter_context(socket.create_connection(("127.0.0.1", self.port), TIMEOUT_S))
+            self.reader = stack.enter_context(self.socket.makefile("rb"))
+            self.pid = self.info("server", "process_id")
+            self.push(stack.pop_all())
+        return self
+
+    def call(self, *lines):
+        """Sends commands in one write, and returns the last reply. An error or a miss would spoil the counts."""
+        encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+        self.socket.sendall("".join(encode(line.split()) for line in lines).encode())
+        for line in lines:
+            reply = self.reader.readline()
+            assert reply[:1] in (b"+", b":", b"$") and reply != b"$-1\r\n", (line, reply)
+            if reply.startswith(b"$"):
+                reply = self.reader.read(int(reply[1:]) + 2)
+        return reply.decode()
+
+    def info(self, section, field):
+        return int(re.search(rf"\b{field}:(\d+)", self.call(f"INFO {section}"))[1])
+
+    def threads(self):
+        """Their folders in /proc, in the order of their start."""
+        return list(Path(f"/proc/{self.pid}/task").iterdir())
+
+    def worker(self):
+        return next(thread for thread in self.threads() if (thread / "comm").read_text() == "worker-0\n")
+
+
+class Instructions(Node):
+    tool = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--fair-sched=yes", "--instr-atstart=no"]
+
+    def control(self, *words):
+        subprocess.run(["vgdb", f"--pid={self.pid}", *words], capture_output=True, check=True, timeout=TIMEOUT_S)
+
+    def begin(self):
+        self.control("instrumentation", "on")
+
+    def take(self):
+        """The worker's instructions since the last call."""
+        self.control("dump")
+        (dump,) = self.folder.glob(f"callgrind.out.*.*-{self.threads().index(self.worker()) + 1:02}")
+        text = dump.read_text()
+        dump.unlink()
+        self.profile = text
+        return int(re.search(r"(?m)^totals: (\d+)", text)[1])
+
+
+class SystemCalls(Node):
+    # Whether a clock needs a system call depends on the machine.
+    tool = ["strace", "--follow-forks", "--output-separately", "--output=calls", "--raw=all", "--trace=!clock_gettime"]
+
+    def begin(self):
+        self.taken = 0
+
+    def take(self):
+        """The worker's system calls since the last call."""
+        before, self.taken = self.taken, (self.folder / f"calls.{self.worker().name}").read_bytes().count(b"\n")
+        return self.taken - before
+
+
+@contextlib.contextmanager
+def pair(kind, *options):
+    """A cluster of two nodes: the owner of the keys of GET and SET, and the other one."""
+    with kind(*options) as first, kind(*options, "--join", f"127.0.0.1:{first.port}") as second:
+        is_settled = lambda status: '"settled":true' in status and '"live_members":2' in status
+        wait_for("a cluster", lambda: all(is_settled(node.call("RONDACHE STATUS")) for node in (first, second)))
+        with socket.create_connection(("127.0.0.1", first.port + 1000), TIMEOUT_S) as redirecting:
+            redirecting.sendall(f"{GET.format(0)}\r\n".encode())
+            is_moved = redirecting.recv(100).startswith(b"-MOVED")
+        yield (second, first) if is_moved else (first, second)
+
+
+class Meter:
+    """Counts for requests that are sent to the first of some nodes."""
+
+    def __init__(self, *nodes):
+        self.nodes, self.taken_at = nodes, time.monotonic()
+        for node in nodes:
+            node.begin()
+        # The workers' timers run for longer on a slow or busy machine, so their share is subtracted.
+        self.idle_per_s = statistics.median(count / took_s for count, took_s in self.rounds(lambda: time.sleep(0.5)))
+
+    def rounds(self, work):
+        for _ in range(ROUNDS):
+            work()
+            count = sum(node.take() for node in self.nodes)
+            began, self.taken_at = self.taken_at, time.monotonic()
+            yield count, self.taken_at - began
+
+    def row(self, name, request, depth):
+        requests = [request.format(number) for number in range(KEYS)] * (4 if depth > 1 else 1)
+        send = lambda: [self.nodes[0].call(*requests[first : first + depth]) for first in range(0, len(requests), depth)]
+        count = statistics.median(count - took_s * self.idle_per_s for count, took_s in self.rounds(send))
+        for number, node in enumerate(self.nodes):
+            if ARGS.profiles and node.profile:
+                ARGS.profiles.mkdir(parents=True, exist_ok=True)
+                (ARGS.profiles / f"{name}.{number}").write_text(node.profile)
+        return name, count / len(requests)
+
+    def set_and_get(self, prefix=""):
+        for name, request in ("SET", SET), ("GET", GET):
+            yield self.row(f"{prefix}{name}", request, 1)
+            yield self.row(f"{prefix}{name}, pipelined", request, DEPTH)
+
+
+def of_requests(kind, features=()):
+    with kind() as node:
+        yield from (meter := Meter(node)).set_and_get()
+        for name, preparation, request in features:
+            node.call("PING", *preparation)
+            yield meter.row(f"{name}, pipelined", request, DEPTH)
+    # The tools slow a node down so much that the other might take it for dead.
+    patient = ["--suspicion-timeout", "60s", "--request-deadline", "60s"]
+    with pair(kind, *patient, "--replicas", "0") as (owner, entry):
+        yield from Meter(entry, owner).set_and_get("forwarded ")
+    # Without `write-acks` the number of effects in a frame would depend on the machine's speed.
+    with pair(kind, *patient, "--write-acks", "1") as nodes:
+        yield from Meter(*nodes).set_and_get("replicated ")
+
+
+def of_keys():
+    for name, request in TYPES.items():
+        with Node() as node:
+            before = node.info("memory", "used_memory")
+            for first in range(0, STORED_KEYS, 100):
+                node.call(*(request.format(number) for number in range(first, first + 100)))
+            yield name, (node.info("memory", "used_memory") - before) / STORED_KEYS
+
+
+def status_field(folder, name):
+    return int(re.search(rf"(?m)^{name}:\s*(\d+)", (folder / "status").read_text())[1])
+
+
+def wake_ups(node):
+    total = lambda: sum(status_field(thread, "voluntary_ctxt_switches") for thread in node.threads())
+    ticks = lambda: sum(map(int, Path(f"/proc/{node.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
+    before, ticks_before, began = total(), ticks(), time.monotonic()
+    time.sleep(IDLE_S)
+    # A thread that never sleeps has no wake-ups.
+    assert ticks() - ticks_before < 0.2 * IDLE_S * os.sysconf("SC_CLK_TCK"), "an idle node uses a fifth of a core"
+    return (total() - before) / (time.monotonic() - began)
+
+
+def of_wake_ups():
+    with Node() as node:
+        yield "single node", min(wake_ups(node) for _ in range(2))
+    with pair(Node) as nodes:
+        yield "one of two members", statistics.mean(map(wake_ups, nodes))
+
+
+def of_idle_memory():
+    with Node() as node:
+        time.sleep(IDLE_S)
+        yield "used_memory", node.info("memory", "used_memory") / 1024
+        yield "resident, without the program", status_field(node.worker(), "RssAnon")
+
+
+SECTIONS = {
+    "instructions": lambda: of_requests(Instructions, FEATURES),
+    "system-calls": lambda: of_requests(SystemCalls),
+    "bytes-per-key": of_keys,
+    "idle-wake-ups-per-second": of_wake_ups,
+    "idle-kib": of_idle_memory,
+}
+
+
+def check(section):
+    """Prints a section's counts, and yields the names of those that exceed their budgets."""
+    text = TABLE.read_text()
+    budgets = tomllib.loads(text)[section]
+    margin, rows = budgets.pop("margin-percent"), ""
+    print(f"\n{section:40}{'count':>10}{'budget':>10}  + {margin} %")
+    for name, count in SECTIONS[section]():
+        count, budget = float(f"{count:.3g}") if count < 100 else round(count), budgets.pop(name, None)
+        assert count > 0 and (ARGS.update or count > (budget or 0) / 2), f"{name}: {count} is too good to be true"
+        percent = 100 * (count / budget - 1) if budget else float("inf")
+        verdict = "EXCEEDED" if percent > margin else "lower it by --update" if percent < -margin else ""
+        print(f"  {name:38}{count:10}{budget or 0:10}{percent:+7.1f} %  {verdict}", flush=True)
+        rows += f'"{name}" = {count}\n'
+        if percent > margin and not ARGS.update:
+            yield f"{section}: {name}"
+    if ARGS.update:
+        TABLE.write_text(re.sub(rf'(\[{section}\]\n.*\n)(".*\n)*', lambda old: old[1] + rows, text))
+    else:
+        yield from (f"{section}: {name} (not counted)" for name in budgets)
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("binary", nargs="?", default=ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release/rondache", type=os.path.abspath)
+parser.add_argument("--only", choices=SECTIONS, help="only this section of the table")
+parser.add_argument("--update", action="store_true", help="write the counts into the table")
+parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")
+ARGS = parser.parse_args()
+if platform.machine() != "x86_64":
+    print("SKIPPED: the budgets are those of x86-64", file=sys.stderr)
+elif exceeded := [name for section in SECTIONS if ARGS.only in (None, section) for name in check(section)]:
+    sys.exit("\nThese exceed their budgets:\n  " + "\n  ".join(exceeded))

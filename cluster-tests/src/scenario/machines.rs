@@ -1,0 +1,33 @@
+//! Starts nodes on machines with their own network.
+
+use std::net::SocketAddr;
+
+use rondache_test_kit::process::{NodeProcess, binary};
+
+use crate::netns::Network;
+
+/// The client port of every node. Each node has its own machine.
+pub(super) const PORT: u16 = 6379;
+
+/// Starts a cluster with one node per machine, and additional arguments.
+#[must_use]
+pub fn start(network: &Network, machines: usize, further: &[&str]) -> Vec<NodeProcess> {
+    let mut nodes: Vec<NodeProcess> = Vec::new();
+    for machine in 0..machines {
+        let seed = nodes.first().map(|first| first.addr().to_string());
+        nodes.push(start_one(network, machine, seed.as_deref(), further));
+    }
+    nodes.iter_mut().for_each(|node| node.wait_settled(machines));
+    nodes
+}
+
+/// Starts a node on a machine.
+pub(super) fn start_one(network: &Network, machine: usize, seed: Option<&str>, further: &[&str]) -> NodeProcess {
+    let addr = SocketAddr::new(network.addr(machine), PORT);
+    let join = seed.map(|seed| ["--join", seed]);
+    let arguments = ["--cluster-secret", "the secret of isolated nodes", "--protected-mode", "no"]
+        .iter()
+        .chain(join.iter().flatten());
+    let arguments: Vec<String> = arguments.chain(further).map(|&word| word.to_owned()).collect();
+    NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments)
+}

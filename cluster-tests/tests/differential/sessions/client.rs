@@ -1,0 +1,89 @@
+//! One connection, which sorts what it receives into replies, messages and invalidations.
+
+use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, time::Duration};
+
+use rondache_protocol::resp::value::Value;
+use rondache_test_kit::wire::{Wire, text_of};
+
+/// Follows each step. Its reply has the same text in every state of a connection.
+const BARRIER: &str = "PING barrier";
+
+/// The replies and pushes of one connection during a step.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    pub(super) replies: Vec<Value>,
+    /// Sorted, because the order of a channel's and a pattern's message is not defined.
+    pub(super) messages: Vec<String>,
+    /// The keys, each with the number of replies that came before its last invalidation. `*` stands for all keys.
+    pub(super) invalidated: BTreeMap<String, usize>,
+    pub(super) is_closed: bool,
+}
+
+pub(super) struct Client {
+    wire: Wire,
+    pub(super) id: i64,
+    pub(super) received: Received,
+    /// The reply to a barrier is outstanding.
+    pub(super) is_busy: bool,
+}
+
+impl Client {
+    pub(super) fn connect(addr: SocketAddr, timeout: Duration) -> Self {
+        let mut wire = Wire::connect(addr);
+        let id = wire.text("CLIENT ID").parse().expect("an id");
+        wire.transport().set_read_timeout(Some(timeout)).expect("a socket option");
+        Self { wire, id, received: Received::default(), is_busy: false }
+    }
+
+    /// Sends the commands and a barrier in one write.
+    pub(super) fn send(&mut self, commands: &[String]) {
+        self.wire.send_all(&commands.iter().map(String::as_str).chain([BARRIER]).collect::<Vec<_>>());
+        self.is_busy = true;
+    }
+
+    /// Receives everything up to the reply to a barrier, or up to the timeout.
+    pub(super) fn catch_up(&mut self) {
+        while self.is_busy && self.receive() {}
+        // Valkey sends the invalidations of BCAST after the reply to the step's own barrier.
+        if !self.is_busy {
+            self.send(&[]);
+            while self.is_busy && self.receive() {}
+        }
+    }
+
+    /// Receives one value. Returns `false` after the timeout, and at the end of the connection.
+    pub(super) fn receive(&mut self) -> bool {
+        match self.wire.receive() {
+            Ok(value) => {
+                self.sort(value);
+                return true;
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
+            Err(_) => (self.received.is_closed, self.is_busy) = (true, false),
+        }
+        false
+    }
+
+    fn sort(&mut self, value: Value) {
+        let items = match &value {
+            Value::Array(items) | Value::Push(items) => items.as_slice(),
+            other => std::slice::from_ref(other),
+        };
+        let texts: Vec<String> = items.iter().map(text_of).collect();
+        let received = &mut self.received;
+        let mut invalidate = |key| _ = received.invalidated.insert(key, received.replies.len());
+        match texts.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["barrier"] | ["pong", "barrier"] => self.is_busy = false,
+            ["invalidate", _] | ["message", "__redis__:invalidate", _] => match items.last() {
+                Some(Value::Array(keys)) => keys.iter().map(text_of).for_each(invalidate),
+                _ => invalidate("*".to_owned()),
+            },
+            ["tracking-redir-broken", _] => invalidate(texts[0].clone()),
+            ["message" | "pmessage", ..] => {
+                received.messages.push(format!("{value:?}"));
+                received.messages.sort();
+            }
+            _ => received.replies.push(value),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Frameworks that were written for a single Redis. `docs/applications.md` is derived from these tests.
+//!
+//! Each has a small application beside this file, which takes the server from `REDIS_URL`. The application of a job
+//! queue starts a worker. While jobs are running, it prints `midway` and waits for a line, so that a node can be killed.
+//!
+//! `TEST_FRAMEWORK=celery` selects applications by a part of their path. `tests/clients/mod.rs` explains the other
+//! variables.
+
+use std::{
+    env,
+    io::{BufRead, BufReader, Write},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess},
+    programs,
+};
+
+const SPREAD_DB: u8 = 0;
+const WHOLE_DB: u8 = 8;
+
+/// The time after which an application and its workers are ended.
+const TIMEOUT: &str = "150s";
+
+struct Application {
+    path: &'static str,
+    /// For a job queue: the key that holds the waiting jobs.
+    queue_key: Option<&'static str>,
+    /// Whether one of its scripts or commands uses keys of several slots.
+    needs_whole_db: bool,
+}
+
+const APPLICATIONS: &[Application] = &[
+    Application::new("python/redis_py_app.py"),
+    Application::new("python/django_app.py"),
+    Application::new("python/flask_app.py"),
+    Application::new("python/aiocache_app.py"),
+    Application::new("python/cashews_app.py"),
+    Application::new("python/revoked_tokens_app.py"),
+    Application::new("python/celery_app.py").queue("celery").whole(),
+    Application::new("python/rq_app.py").queue("rq:queue:default").whole(),
+    Application::new("python/arq_app.py").queue("arq:queue"),
+    Application::new("python/huey_app.py").queue("huey.redis.jobs"),
+    Application::new("python/dramatiq_app.py").queue("dramatiq:default").whole(),
+    Application::new("node/clients.js"),
+    Application::new("node/keyv.js"),
+    Application::new("node/rate_limiter.js"),
+    Application::new("node/redlock.js"),
+    Application::new("node/connect_redis.js"),
+    Application::new("node/socket_io.js"),
+    Application::new("node/bullmq.js").queue("bull:jobs:wait").whole(),
+    Application::new("node/bee_queue.js").queue("bq:jobs:waiting").whole(),
+    Application::new("sidekiq_app.rb").queue("queue:default"),
+    Application::new("sessions.php"),
+    Application::new("symfony_cache.php"),
+];
+
+impl Application {
+    const fn new(path: &'static str) -> Self {
+        Self { path, queue_key: None, needs_whole_db: false }
+    }
+
+    const fn queue(self, key: &'static str) -> Self {
+        Self { queue_key: Some(key), ..self }
+    }
+
+    const fn whole(self) -> Self {
+        Self { needs_whole_db: true, ..self }
+    }
+
+    /// The command that runs the application. `None`: its language or its packages are not installed.
+    fn command(&self) -> Option<Command> {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frameworks").join(self.path);
+        let variable = |name| env::var_os(name).map(Into::into).or_else(|| programs::skip(name));
+        let mut command = Command::new("timeout");
+        command.args(["--signal=KILL", TIMEOUT]).current_dir(path.parent().expect("a folder"));
+        match path.extension().and_then(|extension| extension.to_str()) {
+            Some("py") => command.arg(variable("TEST_PYTHON")?).env("PYTHONDONTWRITEBYTECODE", "1"),
+            Some("js") => command.arg(programs::find("node")?).env("NODE_PATH", variable("TEST_NODE_MODULES")?),
+            Some("rb") => command.arg(programs::find("sidekiq").and(programs::find("ruby"))?),
+            _ => command.arg(programs::find("php")?),
+        };
+        command.arg(path);
+        Some(command)
+    }
+
+    /// Runs the application on an empty database. An error contains its error output. `None`: it was skipped.
+    fn run(&self, url: &str, variables: &[(&str, &str)], mut midway: impl FnMut()) -> Option<Result<(), String>> {
+        let mut command = self.command()?;
+        send(url, &redis::cmd("FLUSHALL"));
+        let errors = tempfile::NamedTempFile::new().expect("a temporary file");
+        command.env("REDIS_URL", url).envs(variables.iter().copied()).stderr(errors.reopen().expect("the file exists"));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+        let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
+        for _ in lines.map_while(Result::ok).filter(|line| line == "midway") {
+            midway();
+            // If the application has failed meanwhile, its status shows that.
+            let _ = writeln!(child.stdin.as_mut().expect("its input is a pipe"));
+        }
+        let status = child.wait().expect("it ends");
+        eprintln!("{} with {url}: {status}", self.path);
+        let errors = std::fs::read_to_string(errors).unwrap_or_default();
+        Some(if status.success() { Ok(()) } else { Err(format!("{} with {url}: {status}\n{errors}", self.path)) })
+    }
+}
+
+fn url(node: &NodeProcess, db: u8) -> String {
+    format!("redis://{}/{db}", node.addr())
+}
+
+fn send(url: &str, command: &redis::Cmd) {
+    command.exec(&mut redis::Client::open(url).expect("a well-formed URL")).expect("the node serves");
+}
+
+/// Calls `check` with each selected application, and reports all failures together.
+fn check_all(check: impl FnMut(&'static Application) -> Option<Result<(), String>>) {
+    let wanted = env::var("TEST_FRAMEWORK").unwrap_or_default();
+    let selected = APPLICATIONS.iter().filter(|application| application.path.contains(&wanted));
+    let failures: Vec<String> = selected.filter_map(check).filter_map(Result::err).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Returns the position of the node that owns a key. The cluster must be empty.
+fn owner_of(cluster: &ClusterProcess, db: u8, key: &str) -> usize {
+    send(&url(&cluster.nodes[0], db), &redis::Cmd::set(key, ""));
+    let has_key = |node: &NodeProcess| node.admin("/metrics").expect("metrics").1.contains("\nrondache_keys 1\n");
+    cluster.nodes.iter().position(has_key).expect("a node owns the key")
+}
+
+#[test]
+fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
+    let cluster = ClusterProcess::start(3, &[]);
+    let [entry, other] = [1, 2].map(|node| url(&cluster.nodes[node], SPREAD_DB));
+    check_all(|application| {
+        Some(match application.run(&entry, &[("REDIS_OTHER_URL", &other)], || ())? {
+            Ok(()) if application.needs_whole_db => Err(format!("{} needs no whole database", application.path)),
+            Err(errors) if application.needs_whole_db && errors.contains("whole database") => Ok(()),
+            result => result,
+        })
+    });
+    // The queues for Node.js also work with a hash tag in their prefix.
+    check_all(|application| {
+        let has_prefix = application.needs_whole_db && application.path.starts_with("node/");
+        has_prefix.then(|| application.run(&entry, &[("QUEUE_PREFIX", "{jobs}")], || ()))?
+    });
+}
+
+#[test]
+fn frameworks_work_in_a_whole_database_through_another_node() {
+    let cluster = ClusterProcess::start(3, &[]);
+    let entry = &cluster.nodes[(owner_of(&cluster, WHOLE_DB, "key") + 1) % 3];
+    check_all(|application| application.run(&url(entry, WHOLE_DB), &[], || ()));
+}
+
+#[test]
+#[ignore = ".ci/ignored long"]
+fn frameworks_work_on_one_node() {
+    let cluster = ClusterProcess::start(1, &[]);
+    for db in [SPREAD_DB, WHOLE_DB] {
+        check_all(|application| application.run(&url(&cluster.nodes[0], db), &[], || ()));
+    }
+}
+
+fn kill_owners_of_queues(db: u8) {
+    check_all(|application| {
+        let key = application.queue_key.filter(|_| db == WHOLE_DB || !application.needs_whole_db)?;
+        let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
+        let owner = owner_of(&cluster, db, key);
+        let result = application.run(&url(&cluster.nodes[(owner + 1) % 3], db), &[], || cluster.nodes[owner].kill())?;
+        assert!(result.is_err() || !cluster.nodes[owner].is_running(), "{} has no midway", application.path);
+        Some(result)
+    });
+}
+
+#[test]
+#[ignore = ".ci/ignored long"]
+fn spread_queues_lose_no_job_when_their_owner_is_killed() {
+    kill_owners_of_queues(SPREAD_DB);
+}
+
+#[test]
+#[ignore = ".ci/ignored long"]
+fn queues_in_a_whole_database_lose_no_job_when_its_owner_is_killed() {
+    kill_owners_of_queues(WHOLE_DB);
+}

@@ -1,0 +1,28 @@
+//! Tests of clusters of real processes. They are one program, because Cargo links each test program
+//! separately, and runs one after another.
+
+mod advice;
+mod arrival;
+mod attacker;
+mod client;
+mod clients;
+mod compaction;
+mod console;
+mod differential;
+mod embedded;
+mod faults;
+mod frameworks;
+mod harmless;
+mod leaving;
+mod memory;
+mod operators;
+mod rebalancing;
+mod reload;
+mod restarts;
+mod returning;
+mod saturation;
+mod style;
+mod support;
+mod trust;
+mod truthful;
+mod upgrade;

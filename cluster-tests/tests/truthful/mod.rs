@@ -1,0 +1,159 @@
+//! What nodes have deleted or replaced does not come back with a node that was away.
+
+mod away;
+
+use std::ops::Range;
+
+use rondache_protocol::resp::value::Value;
+use rondache_test_kit::process::{ClusterProcess, NodeProcess, wait_agreed};
+
+const SECRET: [&str; 2] = ["--cluster-secret", "a secret of these nodes, long enough for them"];
+
+/// Runs a command with these keys, each followed by the value if there is one.
+fn on_keys(node: &NodeProcess, command: &str, keys: Range<u32>, value: Option<&str>) -> Value {
+    let words = keys.flat_map(|key| [format!("key:{key}")].into_iter().chain(value.map(str::to_owned)));
+    let words: Vec<String> = [command.to_owned()].into_iter().chain(words).collect();
+    let mut wire = node.wire();
+    let reply = wire.query(&words).expect("a reply");
+    assert!(reply.as_error().is_none(), "{command}: {reply:?}\n{}", node.log_tail());
+    // A frozen node with writes that its replica lacks may win the slot, and then the other's writes are lost.
+    if value == Some("old") {
+        assert_eq!(wire.text("WAIT 1 0"), "1");
+    }
+    reply
+}
+
+fn count(node: &NodeProcess, keys: Range<u32>, value: &str) -> usize {
+    let Value::Array(values) = on_keys(node, "MGET", keys, None) else { panic!("MGET returns an array") };
+    values.iter().filter(|found| found.as_bytes() == Some(value.as_bytes())).count()
+}
+
+fn wait_for_live(node: &mut NodeProcess, live: usize) {
+    node.wait_until("sees so many members", |node| {
+        node.admin("/cluster").is_ok_and(|(_, status)| status.contains(&format!("\"live_members\":{live},")))
+    });
+}
+
+/// One of two nodes is frozen while keys are deleted and replaced. It continues, and after `between` the other dies.
+/// Returns how many of these keys have their old values, and how many the new ones.
+fn freeze_one_and_kill_the_other(between: impl FnOnce(&mut [NodeProcess])) -> (usize, usize) {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+    on_keys(stayed, "MSET", 0..3_000, Some("old"));
+    frozen.freeze();
+    wait_for_live(stayed, 1);
+    on_keys(stayed, "DEL", 0..1_000, None);
+    on_keys(stayed, "MSET", 1_000..2_000, Some("new"));
+    frozen.thaw();
+    between(&mut cluster.nodes);
+    cluster.nodes[0].kill();
+    let frozen = &mut cluster.nodes[1];
+    wait_for_live(frozen, 1);
+    (count(frozen, 0..2_000, "old"), count(frozen, 1_000..2_000, "new"))
+}
+
+#[test]
+fn node_that_was_frozen_gets_the_new_values() {
+    assert_eq!(freeze_one_and_kill_the_other(wait_agreed), (0, 1_000));
+}
+
+#[test]
+fn node_that_was_frozen_serves_no_old_value_if_the_other_dies_at_once() {
+    assert_eq!(freeze_one_and_kill_the_other(|_| {}).0, 0);
+}
+
+#[test]
+fn node_that_was_frozen_serves_no_old_value_if_the_other_is_replaced_at_once() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_agreed(&mut cluster.nodes);
+    on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
+    cluster.nodes[0].freeze();
+    wait_for_live(&mut cluster.nodes[1], 1);
+    on_keys(&cluster.nodes[1], "DEL", 0..1_000, None);
+    cluster.nodes[1].kill();
+    cluster.restart(1);
+    cluster.nodes[1].wait_until("listens", |node| node.admin("/livez").is_ok());
+    cluster.nodes[0].thaw();
+    wait_agreed(&mut cluster.nodes);
+    assert_eq!(count(&cluster.nodes[0], 0..1_000, "old"), 0);
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn node_that_was_frozen_serves_no_old_value_if_the_other_has_left_meanwhile() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let [left, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+    on_keys(left, "MSET", 0..1_000, Some("old"));
+    frozen.freeze();
+    wait_for_live(left, 1);
+    on_keys(left, "DEL", 0..1_000, None);
+    left.terminate();
+    assert_eq!(left.wait().code(), Some(1));
+    frozen.thaw();
+    wait_for_live(frozen, 1);
+    assert_eq!(count(frozen, 0..1_000, "old"), 0);
+}
+
+#[test]
+fn slots_of_dead_members_wait_under_majority_until_these_are_forgotten() {
+    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority", "--replicas", "0"]);
+    wait_agreed(&mut cluster.nodes);
+    let dead = cluster.nodes[2].addr();
+    assert!(cluster.nodes[0].wire().text(&format!("RONDACHE FORGET {dead}")).contains("is alive"));
+    cluster.nodes[2].kill();
+    let node = &mut cluster.nodes[0];
+    wait_for_live(node, 2);
+    let keys: Vec<String> = (0..50).map(|key| format!("key:{key}")).collect();
+    assert!(node.wire().text(&format!("EXISTS {}", keys.join(" "))).starts_with("TRYAGAIN"));
+    assert_eq!(node.wire().text(&format!("RONDACHE FORGET {dead}")), "1");
+    node.wait_until("serves all slots", |node| node.wire().text(&format!("DEL {}", keys.join(" "))) == "0");
+}
+
+#[test]
+fn user_is_not_edited_without_a_quorum_and_later_changes_reach_a_node_that_was_away() {
+    let mut cluster = ClusterProcess::start(2, &SECRET);
+    wait_agreed(&mut cluster.nodes);
+    let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+    let library = "#!lua name=late\nredis.register_function('late', function() return 7 end)";
+    assert_eq!(frozen.wire().text("ACL SETUSER app on >word +@all"), "OK");
+    stayed.wait_until("has the user", |node| node.wire().text("AUTH app word") == "OK");
+    frozen.freeze();
+    wait_for_live(stayed, 1);
+    assert!(stayed.wire().text("ACL SETUSER app >other").starts_with("CLUSTERDOWN"));
+    assert_eq!(stayed.wire().text("ACL DELUSER app"), "1");
+    assert_eq!(stayed.wire().text("SHIELD SET page:"), "OK");
+    stayed.wait_until("loads a library", |node| {
+        node.wire().query(&["FUNCTION", "LOAD", "REPLACE", library]).is_some_and(|reply| reply.as_error().is_none())
+    });
+    frozen.thaw();
+    frozen.wait_until("has the library", |node| node.wire().text("FCALL late 0") == "7");
+    assert!(frozen.wire().text("AUTH app word").starts_with("WRONGPASS"));
+    assert_eq!(frozen.wire().text("SHIELD DEL page:"), "1");
+}
+
+#[test]
+fn rolling_restart_with_a_new_password_replaces_the_old_one() {
+    let with = |password: &str| [SECRET[0], SECRET[1], "--requirepass", password].map(str::to_owned).to_vec();
+    let accepts = |node: &NodeProcess, password: &str| {
+        node.wire().try_ask(&format!("AUTH {password}")).is_ok_and(|reply| reply.starts_with("+OK"))
+    };
+    let first = NodeProcess::start(&with("old"));
+    let join = vec!["--join".to_owned(), first.addr().to_string()];
+    let mut nodes = [first, NodeProcess::start(&[with("old"), join].concat())];
+    nodes.iter_mut().for_each(NodeProcess::wait_ready);
+    nodes[1].kill();
+    let join = vec!["--join".to_owned(), nodes[0].addr().to_string()];
+    nodes[1].start_again(&[with("new"), join].concat());
+    nodes[1].wait_ready();
+    let accepted = nodes.each_ref().map(|node| ["old", "new"].map(|password| accepts(node, password)));
+    assert_eq!(accepted, [[true, false], [true, true]], "{}\n{}", nodes[0].log_tail(), nodes[1].log_tail());
+    nodes[0].kill();
+    let join = vec!["--join".to_owned(), nodes[1].addr().to_string()];
+    nodes[0].start_again(&[with("new"), join].concat());
+    for node in &mut nodes {
+        node.wait_ready();
+        node.wait_until("accepts only the new password", |node| accepts(node, "new") && !accepts(node, "old"));
+    }
+}

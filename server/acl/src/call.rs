@@ -1,0 +1,129 @@
+//! A call of a command, as the permissions see it, and why it is denied.
+
+use std::borrow::Cow;
+
+use rondache_protocol::command::{self, CommandSpec, DatabaseArgs};
+use rondache_request::{args::Args, table, table::LastCommand};
+
+/// Of longer keys and channels only the beginning is shown, in bytes.
+const OBJECT_LEN_MAX: usize = 1024;
+
+/// A call of a command.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// The command's index in the table.
+    index: u16,
+    /// The entry of the subcommand, or of the command if it has none.
+    pub(crate) spec: &'static CommandSpec,
+    /// The index of its counter.
+    pub(crate) slot: u16,
+    pub(crate) args: &'a Args<'a>,
+    /// The selected database.
+    pub(crate) db: usize,
+}
+
+impl<'a> Call<'a> {
+    /// A call by a client that has selected `db`.
+    #[inline]
+    #[must_use]
+    pub fn new(index: u16, args: &'a Args<'a>, db: usize) -> Self {
+        let (spec, slot) = (command::spec(index), index);
+        let mut call = Self { index, spec, slot, args, db };
+        if !spec.subcommands.is_empty()
+            && let Some((place, subcommand)) = spec.subcommand(args.get(1))
+        {
+            call.spec = subcommand;
+            call.slot = table::subcommand_counters(index).start + place as u16;
+        }
+        call
+    }
+
+    /// The entry of the subcommand, or of the command if it has none.
+    #[must_use]
+    pub fn spec(&self) -> &'static CommandSpec {
+        self.spec
+    }
+
+    /// The name, such as `get` or `config|set`.
+    #[must_use]
+    pub fn name(&self) -> Cow<'static, str> {
+        let name = command::spec(self.index).name;
+        match std::ptr::eq(command::spec(self.index), self.spec) {
+            true => Cow::Borrowed(name),
+            false => Cow::Owned(format!("{name}|{}", self.spec.name)),
+        }
+    }
+
+    /// The command as CLIENT LIST shows it.
+    #[must_use]
+    pub fn shown(&self) -> LastCommand {
+        LastCommand::of(self.index, self.args)
+    }
+}
+
+/// Why a call is denied. Of several reasons the greatest one is reported: that of the permissions which come closest to
+/// allowing the call. The numbers are indexes of arguments; 0 stands for the selected database or for all databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    /// The user may not use a database.
+    Database(usize),
+    /// The user may not run the command.
+    Command,
+    /// The user may not use a key in this way.
+    Key(usize),
+    /// The user may not use a channel.
+    Channel(usize),
+}
+
+impl Denial {
+    /// The denied command, key, channel or database, for ACL LOG.
+    #[must_use]
+    pub fn object(self, call: &Call<'_>) -> String {
+        match self {
+            Self::Command => call.name().into_owned(),
+            Self::Database(0) if call.spec.databases == DatabaseArgs::All => call.name().into_owned(),
+            Self::Database(0) => call.db.to_string(),
+            Self::Database(index) | Self::Key(index) | Self::Channel(index) => {
+                let object = call.args.get(index);
+                String::from_utf8_lossy(&object[..object.len().min(OBJECT_LEN_MAX)]).into_owned()
+            }
+        }
+    }
+
+    /// The reason for the client, without keys and channels.
+    #[must_use]
+    pub fn reason(self, user: &str, call: &Call<'_>) -> Cow<'static, str> {
+        match self {
+            Self::Command => self.details(user, call).into(),
+            Self::Database(_) => Cow::Borrowed("No permissions to access database"),
+            Self::Key(_) => Cow::Borrowed("No permissions to access a key"),
+            Self::Channel(_) => Cow::Borrowed("No permissions to access a channel"),
+        }
+    }
+
+    /// The reason for a transaction that was allowed when its commands were queued.
+    #[must_use]
+    pub const fn in_transaction(self) -> &'static str {
+        match self {
+            Self::Command => "no permission to execute the command or subcommand",
+            Self::Key(_) => "no permission to touch the specified keys",
+            Self::Channel(_) => "no permission to access one of the channels used as arguments",
+            Self::Database(_) => "no permission to access the database",
+        }
+    }
+
+    /// The reason with the object, for ACL DRYRUN.
+    #[must_use]
+    pub fn details(self, user: &str, call: &Call<'_>) -> String {
+        let object = self.object(call);
+        match self {
+            Self::Command => format!("User {user} has no permissions to run the '{object}' command"),
+            Self::Database(0) if call.spec.databases == DatabaseArgs::All => {
+                format!("User {user} has no permissions to access all databases")
+            }
+            Self::Database(_) => format!("User {user} has no permissions to access database {object}"),
+            Self::Key(_) => format!("User {user} has no permissions to access the '{object}' key"),
+            Self::Channel(_) => format!("User {user} has no permissions to access the '{object}' channel"),
+        }
+    }
+}

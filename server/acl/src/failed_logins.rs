@@ -1,0 +1,91 @@
+//! Slows down clients that guess passwords: the more logins of an address have failed, the longer the next failure takes
+//! to be reported. A right password is never delayed, so a bad neighbour behind the same address does no harm.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv6Addr},
+};
+
+/// Failures without a delay, for people who mistype a password, and for clients that start with an old one.
+const FREE: u32 = 10;
+/// The delay of the first failure after that. Each further one doubles it …
+const DELAY_MIN_MS: u64 = 10;
+/// … up to this.
+const DELAY_MAX_MS: u64 = 2000;
+/// After this time without a failure, an address starts again.
+const FORGOTTEN_AFTER_MS: u64 = 60_000;
+/// The largest number of addresses that are remembered.
+const ADDRESSES_MAX: usize = 4096;
+
+/// The addresses with failed logins.
+#[derive(Debug, Default)]
+pub struct FailedLogins {
+    /// The number of failures, and when the last one happened.
+    by_address: HashMap<IpAddr, (u32, u64)>,
+}
+
+impl FailedLogins {
+    /// Records a failure. Returns how long to wait before the client gets the error, in ms. `now_ms` may come from any
+    /// monotonic clock.
+    pub fn note(&mut self, address: IpAddr, now_ms: u64) -> u64 {
+        let address = network_of(address);
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < FORGOTTEN_AFTER_MS;
+        if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
+            self.by_address.retain(|_, (_, at_ms)| is_recent(*at_ms));
+            if self.by_address.len() >= ADDRESSES_MAX {
+                // So many addresses at once are one attacker.
+                return DELAY_MAX_MS;
+            }
+        }
+        let (count, at_ms) = self.by_address.entry(address).or_default();
+        *count = if is_recent(*at_ms) { count.saturating_add(1) } else { 1 };
+        *at_ms = now_ms;
+        match count.checked_sub(FREE + 1) {
+            None => 0,
+            Some(doublings) => (DELAY_MIN_MS << doublings.min(16)).min(DELAY_MAX_MS),
+        }
+    }
+}
+
+/// The part of an address that its owner cannot choose: of an IPv6 address, the first half.
+fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(last: u32) -> IpAddr {
+        std::net::Ipv4Addr::from_bits(last).into()
+    }
+
+    #[test]
+    fn delay_grows_with_the_failures_of_an_address() {
+        let mut failed = FailedLogins::default();
+        let delays: Vec<u64> = (0..22).map(|_| failed.note(address(1), 5)).collect();
+        assert_eq!(delays[..12], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10, 20]);
+        assert_eq!(delays[17..], [1280, 2000, 2000, 2000, 2000]);
+        assert_eq!(failed.note(address(2), 5), 0);
+        assert_eq!(failed.note(address(1), 5 + FORGOTTEN_AFTER_MS), 0);
+    }
+
+    #[test]
+    fn addresses_of_one_ipv6_network_count_together() {
+        let mut failed = FailedLogins::default();
+        let delays = (0..20_u128).map(|host| failed.note(Ipv6Addr::from_bits(1 << 100 | host).into(), 0));
+        assert_eq!(delays.max(), Some(2000));
+    }
+
+    #[test]
+    fn number_of_addresses_is_limited() {
+        let mut failed = FailedLogins::default();
+        (0..ADDRESSES_MAX as u32).for_each(|last| assert_eq!(failed.note(address(last), 0), 0));
+        assert_eq!(failed.note(address(u32::MAX), 0), DELAY_MAX_MS);
+        assert_eq!(failed.note(address(u32::MAX), FORGOTTEN_AFTER_MS), 0);
+        assert_eq!(failed.by_address.len(), 1);
+    }
+}

@@ -1,0 +1,220 @@
+//! ACL LOG: the latest failed logins and denied commands of this node.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+
+use crate::call::Denial;
+
+/// Events of the same kind within this time share an entry.
+const GROUPED_MS: u64 = 60_000;
+
+/// The number of entries that are searched for an equal event.
+const SEARCHED: usize = 10;
+
+/// Why a client was denied something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A failed login.
+    Auth,
+    /// A command.
+    Command,
+    /// A key.
+    Key,
+    /// A channel.
+    Channel,
+    /// A database.
+    Database,
+    /// A certificate that names no user.
+    Certificate,
+}
+
+impl Reason {
+    /// All reasons.
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database, Self::Certificate];
+
+    /// The name in ACL LOG.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Auth => "auth",
+            Self::Command => "command",
+            Self::Key => "key",
+            Self::Channel => "channel",
+            Self::Database => "database",
+            Self::Certificate => "tls-cert",
+        }
+    }
+
+    /// The name of the number of events in INFO.
+    #[must_use]
+    pub const fn counter(self) -> &'static str {
+        match self {
+            Self::Auth => "acl_access_denied_auth",
+            Self::Command => "acl_access_denied_cmd",
+            Self::Key => "acl_access_denied_key",
+            Self::Channel => "acl_access_denied_channel",
+            Self::Database => "acl_access_denied_db",
+            Self::Certificate => "acl_access_denied_tls_cert",
+        }
+    }
+}
+
+impl From<Denial> for Reason {
+    fn from(denial: Denial) -> Self {
+        match denial {
+            Denial::Command => Self::Command,
+            Denial::Key(_) => Self::Key,
+            Denial::Channel(_) => Self::Channel,
+            Denial::Database(_) => Self::Database,
+        }
+    }
+}
+
+/// Where a command was denied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Context {
+    /// The client called it.
+    TopLevel,
+    /// In a transaction.
+    Multi,
+    /// In a script.
+    Lua,
+}
+
+impl Context {
+    /// The name in ACL LOG.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::TopLevel => "toplevel",
+            Self::Multi => "multi",
+            Self::Lua => "lua",
+        }
+    }
+}
+
+/// The kind of thing that was denied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Why.
+    pub reason: Reason,
+    /// Where.
+    pub context: Context,
+    /// The command, key, channel or database.
+    pub object: String,
+    /// The user, or the name in a failed login.
+    pub user: String,
+}
+
+/// Equal events within a minute.
+#[derive(Clone, Debug)]
+pub struct LogEntry {
+    /// Counts up from 0 since the start of the node.
+    pub id: u64,
+    /// The number of events.
+    pub count: u64,
+    /// Their common part.
+    pub event: Event,
+    /// The client of the last one, as in CLIENT LIST.
+    pub client: String,
+    /// When the first one happened (Unix time in ms).
+    pub created_ms: u64,
+    /// When the last one happened.
+    pub updated_ms: u64,
+}
+
+/// The log. Bound: `acllog-max-len`. The oldest entry is removed first.
+#[derive(Debug, Default)]
+pub struct AccessLog {
+    /// Guards the entries. Locked only when something is denied.
+    inner: Mutex<Inner>,
+    counts: [AtomicU64; Reason::ALL.len()],
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    next_id: u64,
+    /// The latest first.
+    entries: VecDeque<LogEntry>,
+}
+
+impl AccessLog {
+    /// Adds an event, and removes the oldest entries beyond `len_max`.
+    pub fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
+        self.counts[event.reason as usize].fetch_add(1, Relaxed);
+        let mut inner = self.inner.lock();
+        if len_max > 0 {
+            let is_same = |entry: &LogEntry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPED_MS;
+            let known = inner.entries.iter().take(SEARCHED).position(is_same);
+            let entry = match known.and_then(|at| inner.entries.remove(at)) {
+                Some(known) => LogEntry { count: known.count + 1, client: client(), updated_ms: now_ms, ..known },
+                None => {
+                    let id = inner.next_id;
+                    inner.next_id += 1;
+                    LogEntry { id, count: 1, event, client: client(), created_ms: now_ms, updated_ms: now_ms }
+                }
+            };
+            inner.entries.push_front(entry);
+        }
+        inner.entries.truncate(len_max);
+    }
+
+    /// The latest entries.
+    #[must_use]
+    pub fn newest(&self, count: usize) -> Vec<LogEntry> {
+        self.inner.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// Removes all entries. Their ids are not used again.
+    pub fn reset(&self) {
+        self.inner.lock().entries.clear();
+    }
+
+    /// The number of events since the start, for each reason.
+    pub fn counts(&self) -> impl Iterator<Item = (Reason, u64)> {
+        Reason::ALL.into_iter().map(|reason| (reason, self.counts[reason as usize].load(Relaxed)))
+    }
+
+    /// Sets these numbers back to zero (`CONFIG RESETSTAT`).
+    pub fn reset_counts(&self) {
+        self.counts.iter().for_each(|count| count.store(0, Relaxed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(log: &AccessLog, object: &str, now_ms: u64, len_max: usize) {
+        let event =
+            Event { reason: Reason::Key, context: Context::TopLevel, object: object.to_owned(), user: "u".to_owned() };
+        log.push(event, || format!("client at {now_ms}"), now_ms, len_max);
+    }
+
+    #[test]
+    fn equal_events_within_a_minute_share_an_entry() {
+        let log = AccessLog::default();
+        for (object, now_ms) in [("a", 0), ("b", 1), ("a", 60_000), ("a", 120_001)] {
+            push(&log, object, now_ms, 10);
+        }
+        let entries = log.newest(10);
+        let shown: Vec<_> = entries.iter().map(|entry| (entry.id, entry.event.object.as_str(), entry.count)).collect();
+        assert_eq!(shown, [(2, "a", 1), (0, "a", 2), (1, "b", 1)]);
+        assert_eq!((entries[1].created_ms, entries[1].client.as_str()), (0, "client at 60000"));
+        assert_eq!(log.counts().map(|(_, count)| count).collect::<Vec<_>>(), [0, 0, 4, 0, 0, 0]);
+    }
+
+    #[test]
+    fn oldest_entries_are_removed() {
+        let log = AccessLog::default();
+        (0..10).for_each(|number| push(&log, &number.to_string(), 0, 3));
+        assert_eq!(log.newest(10).iter().map(|entry| entry.id).collect::<Vec<_>>(), [9, 8, 7]);
+        push(&log, "x", 0, 0);
+        assert!(log.newest(10).is_empty());
+    }
+}

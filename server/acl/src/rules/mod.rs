@@ -1,0 +1,402 @@
+//! The rules by which users are described: text to user, and user to text.
+//!
+//! ```text
+//! on #2bb8… ~cache:* %R~user:* resetchannels &news db=0,1 -@all +@read (~* resetchannels -@all +ping)
+//! ```
+//! State, password hashes, keys, channels, databases, commands; then further sets of permissions, in parentheses. The
+//! rules are those of [Redis and Valkey](https://valkey.io/topics/acl/). [`describe`] writes them in this order.
+
+pub mod absent;
+
+use std::fmt::{self, Write as _};
+
+use crate::{
+    selector::{Databases, KeyPattern, Named, Pattern, Rights, Selector, category},
+    user::{PasswordHash, User},
+};
+
+/// Why a rule cannot be applied, in Valkey's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RuleError {
+    /// There is no such rule, or its text contains blanks.
+    #[error("Syntax error")]
+    Syntax,
+    /// The command, subcommand or category does not exist.
+    #[error("Unknown command or category name in ACL")]
+    UnknownCommand,
+    /// A key pattern has no effect, because all keys are allowed.
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try \
+         'resetkeys' to start with an empty list of patterns"
+    )]
+    AfterAllKeys,
+    /// A channel pattern has no effect, because all channels are allowed.
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. Try \
+         'resetchannels' to start with an empty list of channels"
+    )]
+    AfterAllChannels,
+    /// The user does not have the password that is to be removed.
+    #[error("The password you are trying to remove from the user does not exist")]
+    NoSuchPassword,
+    /// Not a SHA-256 hash.
+    #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
+    NoHash,
+    /// `+config|get|port`
+    #[error("Allowing first-arg of a subcommand is not supported")]
+    FirstArgOfSubcommand,
+    /// A negative or too large number of a database.
+    #[error("The provided database ID is out of range")]
+    DatabaseOutOfRange,
+}
+
+/// Why a list of rules cannot be applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RulesError {
+    /// A selector has no end.
+    #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
+    Unmatched(String),
+    /// One rule is wrong.
+    #[error("Error in ACL SETUSER modifier '{rule}': {error}")]
+    Rule {
+        /// Its text. It may contain a password.
+        rule: String,
+        /// The mistake.
+        error: RuleError,
+    },
+}
+
+/// Applies rules to a user, one after the other. With `all_channels` a reset user and a new selector may use all
+/// channels. After an error some rules may have been applied.
+///
+/// # Errors
+/// The first rule that is wrong.
+pub fn change(user: &mut User, rules: &[&[u8]], all_channels: bool) -> Result<(), RulesError> {
+    for rule in joined(rules)? {
+        apply(user, &rule, all_channels)
+            .map_err(|error| RulesError::Rule { rule: String::from_utf8_lossy(&rule).into_owned(), error })?;
+    }
+    Ok(())
+}
+
+/// Joins the words of each selector, whose blanks may have separated it.
+fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
+    let mut joined: Vec<Vec<u8>> = Vec::new();
+    let mut open: Option<&[u8]> = None;
+    for &rule in rules {
+        match (open, joined.last_mut()) {
+            (Some(_), Some(selector)) => {
+                selector.push(b' ');
+                selector.extend_from_slice(rule);
+            }
+            _ => {
+                joined.push(rule.to_vec());
+                open = rule.starts_with(b"(").then_some(rule);
+            }
+        }
+        if rule.ends_with(b")") {
+            open = None;
+        }
+    }
+    match open {
+        Some(begin) => Err(RulesError::Unmatched(String::from_utf8_lossy(begin).into_owned())),
+        None => Ok(joined),
+    }
+}
+
+fn apply(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
+    match rule {
+        [] => return Ok(()),
+        [b'>', password @ ..] => add_password(user, PasswordHash::of(password)),
+        [b'#', hash @ ..] => add_password(user, PasswordHash::parse(hash).ok_or(RuleError::NoHash)?),
+        [b'<', password @ ..] => remove_password(user, PasswordHash::of(password))?,
+        [b'!', hash @ ..] => remove_password(user, PasswordHash::parse(hash).ok_or(RuleError::NoHash)?)?,
+        [b'(', inner @ .., b')'] => user.selectors.push(read_selector(inner, all_channels)?),
+        _ => {
+            let rule = std::str::from_utf8(rule).map_err(|_| RuleError::Syntax)?;
+            match rule.to_ascii_lowercase().as_str() {
+                "on" => user.is_on = true,
+                "off" => user.is_on = false,
+                "nopass" => {
+                    user.accepts_any = true;
+                    user.passwords.clear();
+                }
+                "resetpass" => {
+                    user.accepts_any = false;
+                    user.passwords.clear();
+                }
+                "clearselectors" => user.selectors.clear(),
+                "reset" => *user = User::new(&user.name, all_channels),
+                // RESTORE always checks what it gets.
+                "sanitize-payload" | "skip-sanitize-payload" => {}
+                _ => apply_to(&mut user.root, rule)?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn add_password(user: &mut User, hash: PasswordHash) {
+    user.accepts_any = false;
+    if !user.passwords.contains(&hash) {
+        user.passwords.push(hash);
+    }
+}
+
+fn remove_password(user: &mut User, hash: PasswordHash) -> Result<(), RuleError> {
+    let at = user.passwords.iter().position(|known| *known == hash).ok_or(RuleError::NoSuchPassword)?;
+    user.passwords.remove(at);
+    Ok(())
+}
+
+fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError> {
+    let rules = std::str::from_utf8(rules).map_err(|_| RuleError::Syntax)?;
+    let mut selector = Selector::new(all_channels);
+    for rule in rules.split_ascii_whitespace() {
+        // Such a rule would end the selector when its text is read again.
+        if rule.ends_with(')') {
+            return Err(RuleError::Syntax);
+        }
+        apply_to(&mut selector, rule)?;
+    }
+    Ok(selector)
+}
+
+/// Applies a rule that selectors can have, too.
+fn apply_to(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
+    match rule.to_ascii_lowercase().as_str() {
+        "allkeys" | "~*" => (selector.all_keys, selector.keys) = (true, Vec::new()),
+        "resetkeys" => (selector.all_keys, selector.keys) = (false, Vec::new()),
+        "allchannels" | "&*" => (selector.all_channels, selector.channels) = (true, Vec::new()),
+        "resetchannels" => (selector.all_channels, selector.channels) = (false, Vec::new()),
+        "allcommands" | "+@all" => selector.set_all_commands(true),
+        "nocommands" | "-@all" => selector.set_all_commands(false),
+        "alldbs" => selector.databases = Databases::All,
+        "resetdbs" => selector.databases = Databases::Only(Vec::new()),
+        lower => match (lower.as_bytes(), rule.get(1..)) {
+            ([b'~', ..], Some(pattern)) => add_keys(selector, Rights::all(), pattern)?,
+            ([b'%', ..], Some(rest)) => {
+                let (rights, pattern) = rest.split_once('~').unwrap_or((rest, ""));
+                add_keys(selector, read_rights(rights)?, pattern)?;
+            }
+            ([b'&', ..], Some(pattern)) => add_channels(selector, pattern)?,
+            ([b'+', ..], Some(name)) => apply_command(selector, name, true)?,
+            ([b'-', ..], Some(name)) => apply_command(selector, name, false)?,
+            _ => match lower.strip_prefix("db=") {
+                Some(list) => selector.databases = read_databases(list)?,
+                None => return Err(RuleError::Syntax),
+            },
+        },
+    }
+    Ok(())
+}
+
+/// Parses `R`, `W` or both, in any case.
+fn read_rights(text: &str) -> Result<Rights, RuleError> {
+    let mut rights = Rights::empty();
+    for letter in text.chars() {
+        let right = match letter.to_ascii_uppercase() {
+            'R' => Rights::READ,
+            'W' => Rights::WRITE,
+            _ => return Err(RuleError::Syntax),
+        };
+        if rights.contains(right) {
+            return Err(RuleError::Syntax);
+        }
+        rights |= right;
+    }
+    if rights.is_empty() { Err(RuleError::Syntax) } else { Ok(rights) }
+}
+
+/// Whether a name or a pattern can be written into a list of rules.
+#[must_use]
+pub(crate) fn is_one_word(text: &str) -> bool {
+    !text.contains(|char: char| char.is_ascii_whitespace() || matches!(char, '\0' | '\x0b'))
+}
+
+fn add_keys(selector: &mut Selector, rights: Rights, pattern: &str) -> Result<(), RuleError> {
+    if selector.all_keys {
+        return Err(RuleError::AfterAllKeys);
+    }
+    if !is_one_word(pattern) {
+        return Err(RuleError::Syntax);
+    }
+    match selector.keys.iter_mut().find(|known| known.pattern.text() == pattern) {
+        Some(known) => known.rights |= rights,
+        None => selector.keys.push(KeyPattern { rights, pattern: Pattern::new(pattern) }),
+    }
+    if selector.keys.iter().any(|known| known.pattern.is_any() && known.rights.is_all()) {
+        (selector.all_keys, selector.keys) = (true, Vec::new());
+    }
+    Ok(())
+}
+
+fn add_channels(selector: &mut Selector, pattern: &str) -> Result<(), RuleError> {
+    if selector.all_channels {
+        return Err(RuleError::AfterAllChannels);
+    }
+    if !is_one_word(pattern) {
+        return Err(RuleError::Syntax);
+    }
+    if !selector.channels.iter().any(|known| known.text() == pattern) {
+        selector.channels.push(Pattern::new(pattern));
+    }
+    Ok(())
+}
+
+fn read_databases(list: &str) -> Result<Databases, RuleError> {
+    let mut databases = Vec::new();
+    for number in list.split(',') {
+        let is_number = number.strip_prefix('-').unwrap_or(number).bytes().all(|byte| byte.is_ascii_digit());
+        if !is_number || number.is_empty() || number == "-" {
+            return Err(RuleError::Syntax);
+        }
+        let db: i32 = number.parse().map_err(|_| RuleError::DatabaseOutOfRange)?;
+        databases.push(u32::try_from(db).map_err(|_| RuleError::DatabaseOutOfRange)?);
+    }
+    databases.sort_unstable();
+    databases.dedup();
+    Ok(Databases::Only(databases))
+}
+
+/// Applies what follows `+` or `-`.
+fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
+    if absent::is_absent(name) {
+        // The rule is kept for ACL LIST, and has no other effect.
+    } else if let Some(of) = name.strip_prefix('@') {
+        selector.set_category(category(of).ok_or(RuleError::UnknownCommand)?, allows);
+    } else if let Some(named) = Named::find(name) {
+        selector.set_command(&named, allows);
+    } else {
+        // A command without subcommands can be allowed with one first argument.
+        let (command, argument) = name.rsplit_once('|').filter(|_| allows).ok_or(RuleError::UnknownCommand)?;
+        let named = Named::find(command).ok_or(RuleError::UnknownCommand)?;
+        if named.is_subcommand {
+            return Err(RuleError::FirstArgOfSubcommand);
+        }
+        if argument.is_empty() || !is_one_word(argument) {
+            return Err(RuleError::Syntax);
+        }
+        if !named.subcommands.is_empty() {
+            return Err(RuleError::UnknownCommand);
+        }
+        selector.allow_first_arg(&named, argument);
+    }
+    selector.note_rule(name, allows);
+    Ok(())
+}
+
+/// A user from its rules, separated by blanks.
+///
+/// # Errors
+/// As [`change`].
+pub fn read(name: &str, rules: &str, all_channels: bool) -> Result<User, RulesError> {
+    let mut user = User::new(name, all_channels);
+    let rules: Vec<&[u8]> = rules.split_ascii_whitespace().map(str::as_bytes).collect();
+    change(&mut user, &rules, all_channels)?;
+    Ok(user)
+}
+
+/// The rules about a user's state.
+pub fn flags(user: &User) -> impl Iterator<Item = &'static str> {
+    let state = if user.is_on { "on" } else { "off" };
+    let nopass = user.accepts_any.then_some("nopass");
+    [Some(state), nopass].into_iter().flatten()
+}
+
+/// The hashes of a user's passwords.
+pub fn hashes(user: &User) -> impl Iterator<Item = String> {
+    user.passwords.iter().map(PasswordHash::to_string)
+}
+
+/// The rules that make a new user the same as this one.
+#[must_use]
+pub fn describe(user: &User) -> String {
+    let mut text = flags(user).collect::<Vec<_>>().join(" ");
+    for hash in &user.passwords {
+        push(&mut text, format_args!(" #{hash}"));
+    }
+    push(&mut text, format_args!(" {}", Shown(&user.root)));
+    for selector in &user.selectors {
+        push(&mut text, format_args!(" ({})", Shown(selector)));
+    }
+    text
+}
+
+fn push(text: &mut String, part: fmt::Arguments<'_>) {
+    // Writing to a String cannot fail.
+    let _ = text.write_fmt(part);
+}
+
+/// A selector's rules.
+struct Shown<'a>(&'a Selector);
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let facts = Facts::of(self.0);
+        if !facts.keys.is_empty() {
+            write!(f, "{} ", facts.keys)?;
+        }
+        if !self.0.all_channels {
+            f.write_str("resetchannels ")?;
+        }
+        if !facts.channels.is_empty() {
+            write!(f, "{} ", facts.channels)?;
+        }
+        match &self.0.databases {
+            Databases::All => {}
+            Databases::Only(none) if none.is_empty() => f.write_str("resetdbs ")?,
+            Databases::Only(_) => write!(f, "{} ", facts.databases)?,
+        }
+        f.write_str(&facts.commands)
+    }
+}
+
+/// The fields of a selector in the reply of ACL GETUSER.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Facts {
+    /// Rules such as `-@all +get`.
+    pub commands: String,
+    /// Patterns such as `~*` or `~a %R~b`.
+    pub keys: String,
+    /// Patterns such as `&news`.
+    pub channels: String,
+    /// `alldbs` or a rule such as `db=0,1`; empty: none.
+    pub databases: String,
+}
+
+impl Facts {
+    /// The fields of the user's permissions outside of parentheses, followed by those of each selector.
+    pub fn of_user(user: &User) -> impl Iterator<Item = Self> {
+        std::iter::once(&user.root).chain(&user.selectors).map(Self::of)
+    }
+
+    fn of(selector: &Selector) -> Self {
+        let mut commands = if selector.begins_with_all { "+@all" } else { "-@all" }.to_owned();
+        for rule in &selector.command_rules {
+            push(&mut commands, format_args!(" {}{}", if rule.allows { '+' } else { '-' }, rule.name));
+        }
+        let keys = selector.keys.iter().map(|known| match known.rights {
+            Rights::READ => format!("%R~{}", known.pattern.text()),
+            Rights::WRITE => format!("%W~{}", known.pattern.text()),
+            _ => format!("~{}", known.pattern.text()),
+        });
+        let channels = selector.channels.iter().map(|known| format!("&{}", known.text()));
+        let databases = match &selector.databases {
+            Databases::All => "alldbs".to_owned(),
+            Databases::Only(none) if none.is_empty() => String::new(),
+            Databases::Only(some) => {
+                format!("db={}", some.iter().map(u32::to_string).collect::<Vec<_>>().join(","))
+            }
+        };
+        Self {
+            commands,
+            keys: if selector.all_keys { "~*".to_owned() } else { keys.collect::<Vec<_>>().join(" ") },
+            channels: if selector.all_channels { "&*".to_owned() } else { channels.collect::<Vec<_>>().join(" ") },
+            databases,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,415 @@
+//! One set of permissions: which commands on which keys, channels and databases.
+
+use std::ops::Range;
+
+use bitflags::bitflags;
+use rondache_protocol::command::{
+    self, AclCategories, ChannelArgs, CommandSpec, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key,
+};
+use rondache_request::{args::Args, table};
+use rondache_store::{
+    DATABASES,
+    util::{glob, number},
+};
+
+use crate::call::{Call, Denial};
+
+bitflags! {
+    /// The rights of a user to keys.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct Rights: u8 {
+        /// See their data.
+        const READ = 1;
+        /// Change or remove them.
+        const WRITE = 1 << 1;
+    }
+}
+
+impl Rights {
+    /// The rights that a command needs for a key. A command that only tests whether something exists needs neither.
+    #[inline]
+    const fn needed_for(access: KeyAccess) -> Self {
+        const WRITES: KeyAccess = KeyAccess::INSERT.union(KeyAccess::UPDATE).union(KeyAccess::DELETE);
+        let read = if access.contains(KeyAccess::ACCESS) { Self::READ } else { Self::empty() };
+        if access.intersects(WRITES) { read.union(Self::WRITE) } else { read }
+    }
+}
+
+/// Keys that a user may use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeyPattern {
+    pub(crate) rights: Rights,
+    pub(crate) pattern: Pattern,
+}
+
+/// A rule about commands as it was written, for ACL LIST.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CommandRule {
+    pub(crate) allows: bool,
+    /// `get`, `config|get`, `select|0` or `@read`.
+    pub(crate) name: Box<str>,
+}
+
+/// Databases that a user may select.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Databases {
+    All,
+    /// Sorted. May contain databases that this node does not have.
+    Only(Vec<u32>),
+}
+
+/// One set of permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Selector {
+    commands: CommandSet,
+    /// Commands that are allowed only with this first argument.
+    first_args: Vec<(u16, Box<str>)>,
+    /// Whether the rules begin with `+@all`, and not with `-@all`.
+    pub(crate) begins_with_all: bool,
+    pub(crate) command_rules: Vec<CommandRule>,
+    pub(crate) all_keys: bool,
+    pub(crate) keys: Vec<KeyPattern>,
+    pub(crate) all_channels: bool,
+    pub(crate) channels: Vec<Pattern>,
+    pub(crate) databases: Databases,
+}
+
+impl Selector {
+    /// No commands, no keys, no channels except by default, and all databases.
+    pub(crate) fn new(all_channels: bool) -> Self {
+        Self {
+            commands: CommandSet::NONE,
+            first_args: Vec::new(),
+            begins_with_all: false,
+            command_rules: Vec::new(),
+            all_keys: false,
+            keys: Vec::new(),
+            all_channels,
+            channels: Vec::new(),
+            databases: Databases::All,
+        }
+    }
+
+    /// Whether it allows everything.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.commands == CommandSet::ALL && self.all_keys && self.all_channels && self.databases == Databases::All
+    }
+
+    /// Checks a call.
+    ///
+    /// # Errors
+    /// Why it is denied.
+    #[inline]
+    pub(crate) fn check(&self, call: &Call<'_>) -> Result<(), Denial> {
+        if let Databases::Only(allowed) = &self.databases {
+            check_databases(allowed, call)?;
+        }
+        if !self.commands.contains(call.slot) && !self.allows_otherwise(call) {
+            return Err(Denial::Command);
+        }
+        if !self.all_keys {
+            self.check_keys(call)?;
+        }
+        if !self.all_channels && call.spec.channels != ChannelArgs::None {
+            self.check_channels(call)?;
+        }
+        Ok(())
+    }
+
+    /// A short way for the usual call, with one key. `false`: [`Selector::check`] must decide.
+    #[inline(always)]
+    pub(crate) fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+        let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
+        matches!((&self.databases, spec.channels), (Databases::All, ChannelArgs::None))
+            && self.commands.contains(index)
+            && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
+    }
+
+    /// Whether a command is allowed although it is not in the set: commands for logging in always are, and some may be
+    /// with this first argument.
+    #[cold]
+    fn allows_otherwise(&self, call: &Call<'_>) -> bool {
+        let argument = call.args.get(1);
+        call.spec.flags.contains(Flags::NO_AUTH)
+            || self.first_args.iter().any(|(slot, first)| {
+                *slot == call.slot && call.args.len() > 1 && argument.eq_ignore_ascii_case(first.as_bytes())
+            })
+    }
+
+    #[inline]
+    fn check_keys(&self, call: &Call<'_>) -> Result<(), Denial> {
+        let (spec, args) = (call.spec, call.args);
+        if let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) {
+            let index = usize::from(spec.first_key.unsigned_abs());
+            let is_allowed = only.access.contains(KeyAccess::NOT_KEY) || self.allows_key(args.get(index), only.access);
+            return if is_allowed { Ok(()) } else { Err(Denial::Key(index)) };
+        }
+        let mut denied = None;
+        // If the keys cannot be found, the handler returns an error before it uses any key.
+        let _ = for_each_key(
+            spec,
+            args.len(),
+            |index| args.get(index),
+            |key| {
+                if denied.is_none()
+                    && !key.access.contains(KeyAccess::NOT_KEY)
+                    && !self.allows_key(args.get(key.index), key.access)
+                {
+                    denied = Some(key.index);
+                }
+            },
+        );
+        denied.map_or(Ok(()), |index| Err(Denial::Key(index)))
+    }
+
+    #[inline(always)]
+    fn allows_key(&self, key: &[u8], access: KeyAccess) -> bool {
+        let needed = Rights::needed_for(access);
+        self.keys.iter().any(|allowed| allowed.rights.contains(needed) && allowed.pattern.matches(key))
+    }
+
+    /// Whether every key may be read. SORT needs that for its patterns.
+    pub(crate) fn reads_all_keys(&self) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|allowed| allowed.rights.contains(Rights::READ) && allowed.pattern.is_any())
+    }
+
+    fn check_channels(&self, call: &Call<'_>) -> Result<(), Denial> {
+        let is_pattern = call.spec.channels == ChannelArgs::Patterns;
+        let denied =
+            call.spec.channels.indexes(call.args.len()).find(|at| !self.allows_channel(call.args.get(*at), is_pattern));
+        denied.map_or(Ok(()), |index| Err(Denial::Channel(index)))
+    }
+
+    /// Whether a channel may be used. A pattern of PSUBSCRIBE must be allowed literally.
+    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.all_channels
+            || self.channels.iter().any(|allowed| match is_pattern {
+                true => allowed.text().as_bytes() == name,
+                false => allowed.matches(name),
+            })
+    }
+
+    /// Allows or denies all commands, also those of later versions.
+    pub(crate) fn set_all_commands(&mut self, allows: bool) {
+        self.commands = if allows { CommandSet::ALL } else { CommandSet::NONE };
+        self.begins_with_all = allows;
+        self.first_args.clear();
+        self.command_rules.clear();
+    }
+
+    /// Allows or denies a category.
+    pub(crate) fn set_category(&mut self, category: AclCategories, allows: bool) {
+        self.commands.set(slots_of(category), allows);
+        self.first_args.retain(|(slot, _)| !slots_of(category).any(|of_category| of_category == *slot));
+    }
+
+    /// Allows or denies a command with its subcommands, or one subcommand.
+    pub(crate) fn set_command(&mut self, named: &Named, allows: bool) {
+        self.commands.set(named.slots(), allows);
+        self.first_args.retain(|(slot, _)| *slot != named.slot);
+    }
+
+    /// Allows a command with this first argument, in any case.
+    pub(crate) fn allow_first_arg(&mut self, named: &Named, argument: &str) {
+        let allowed = (named.slot, argument.to_ascii_lowercase().into_boxed_str());
+        self.first_args.retain(|known| *known != allowed);
+        self.first_args.push(allowed);
+    }
+
+    /// Remembers a rule. It replaces earlier ones about the same command or its subcommands.
+    pub(crate) fn note_rule(&mut self, name: &str, allows: bool) {
+        let name = name.to_ascii_lowercase();
+        let is_replaced = |rule: &CommandRule| {
+            rule.name.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        };
+        self.command_rules.retain(|rule| !is_replaced(rule));
+        self.command_rules.push(CommandRule { allows, name: name.into() });
+    }
+}
+
+/// Checks the databases that a call uses. A number that is not a database is left to the command's handler.
+#[cold]
+fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
+    let is_allowed = |db: usize| u32::try_from(db).is_ok_and(|db| allowed.binary_search(&db).is_ok());
+    if call.spec.databases == DatabaseArgs::All && !(0..DATABASES).all(is_allowed)
+        || call.spec.uses_selected_database() && !is_allowed(call.db)
+    {
+        return Err(Denial::Database(0));
+    }
+    let mut denied = None;
+    call.spec.databases.for_each(
+        call.args.len(),
+        |index| call.args.get(index),
+        |index| {
+            let db = number::parse_i64(call.args.get(index)).and_then(|db| usize::try_from(db).ok());
+            if denied.is_none() && db.is_some_and(|db| db < DATABASES && !is_allowed(db)) {
+                denied = Some(index);
+            }
+        },
+    );
+    denied.map_or(Ok(()), |index| Err(Denial::Database(index)))
+}
+
+/// A glob pattern. Most end in their only star, and are compared as prefixes, which is much faster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Pattern {
+    text: Box<str>,
+    form: Form,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Literal,
+    Prefix,
+    Glob,
+}
+
+impl Pattern {
+    pub(crate) fn new(text: &str) -> Self {
+        let form = match text.strip_suffix('*') {
+            _ if glob::is_literal(text.as_bytes()) => Form::Literal,
+            Some(prefix) if glob::is_literal(prefix.as_bytes()) => Form::Prefix,
+            _ => Form::Glob,
+        };
+        Self { text: text.into(), form }
+    }
+
+    /// The pattern as it was written.
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Whether it matches every text.
+    pub(crate) fn is_any(&self) -> bool {
+        &*self.text == "*"
+    }
+
+    #[inline]
+    pub(crate) fn matches(&self, text: &[u8]) -> bool {
+        let own = self.text.as_bytes();
+        match self.form {
+            Form::Literal => text == own,
+            Form::Prefix => text.starts_with(&own[..own.len() - 1]),
+            Form::Glob => glob::matches(own, text, false),
+        }
+    }
+}
+
+/// Enough for twice as many commands and subcommands as there are. A test checks that.
+const WORDS: usize = 16;
+
+/// A set of commands and subcommands. Each has one bit, at the index of its counter: see
+/// [`table::subcommand_counter`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CommandSet([u64; WORDS]);
+
+impl CommandSet {
+    pub(crate) const ALL: Self = Self([u64::MAX; WORDS]);
+    pub(crate) const NONE: Self = Self([0; WORDS]);
+
+    #[inline]
+    pub(crate) fn contains(&self, slot: u16) -> bool {
+        self.0.get(usize::from(slot / 64)).is_some_and(|word| word & 1 << (slot % 64) != 0)
+    }
+
+    pub(crate) fn set(&mut self, slots: impl Iterator<Item = u16>, is_in: bool) {
+        for slot in slots {
+            let Some(word) = self.0.get_mut(usize::from(slot / 64)) else { continue };
+            match is_in {
+                true => *word |= 1 << (slot % 64),
+                false => *word &= !(1 << (slot % 64)),
+            }
+        }
+    }
+}
+
+/// A command or subcommand that a rule names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Named {
+    pub(crate) slot: u16,
+    /// The slots of its subcommands.
+    pub(crate) subcommands: Range<u16>,
+    /// Whether it is itself a subcommand.
+    pub(crate) is_subcommand: bool,
+}
+
+impl Named {
+    /// Finds `command` or `command|subcommand`, in any case.
+    pub(crate) fn find(name: &str) -> Option<Self> {
+        let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
+        let index = command::lookup(command.as_bytes())?;
+        match subcommand {
+            None => Some(Self { slot: index, subcommands: table::subcommand_counters(index), is_subcommand: false }),
+            Some(subcommand) => {
+                let (place, _) = command::spec(index).subcommand(subcommand.as_bytes())?;
+                let slot = table::subcommand_counters(index).start + place as u16;
+                Some(Self { slot, subcommands: 0..0, is_subcommand: true })
+            }
+        }
+    }
+
+    /// Its own slot and those of its subcommands.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<> {
+        std::iter::once(self.slot).chain(self.subcommands.clone())
+    }
+}
+
+/// The category with this name, in any case.
+pub fn category(name: &str) -> Option<AclCategories> {
+    AclCategories::from_name(&name.to_ascii_uppercase())
+}
+
+/// The commands and subcommands of a category. A command with subcommands brings all of them, as in Redis.
+pub(crate) fn slots_of(category: AclCategories) -> impl Iterator<Item = u16> {
+    (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
+        let own = spec.acl.contains(category);
+        let subcommands = table::subcommand_counters(index).zip(spec.subcommands);
+        let chosen = subcommands.filter(move |(_, sub)| own || sub.acl.contains(category)).map(|(slot, _)| slot);
+        own.then_some(index).into_iter().chain(chosen)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use rondache_request::table;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_form_matches_as_the_glob_does(pattern in "[ab*?\\[\\]\\\\]{0,5}", text in "[ab*]{0,5}") {
+            let matches = glob::matches(pattern.as_bytes(), text.as_bytes(), false);
+            prop_assert_eq!(Pattern::new(&pattern).matches(text.as_bytes()), matches);
+        }
+    }
+
+    #[test]
+    fn every_command_and_subcommand_has_a_bit() {
+        assert!(table::counters() * 2 <= WORDS * 64, "{}", table::counters());
+    }
+
+    #[test]
+    fn names_lead_to_the_counters_of_their_commands() {
+        let names: Vec<(usize, String)> = table::counter_names().collect();
+        for (slot, name) in names {
+            let found = Named::find(&name.to_uppercase()).unwrap_or_else(|| panic!("{name}"));
+            assert_eq!(usize::from(found.slot), slot, "{name}");
+        }
+        for unknown in ["", "gets", "config|", "config|gets", "get|key", "get|a|b", "config|get|a"] {
+            assert_eq!(Named::find(unknown), None, "{unknown}");
+        }
+    }
+
+    #[test]
+    fn set_holds_what_was_put_in() {
+        let mut set = CommandSet::NONE;
+        set.set(slots_of(AclCategories::HASH), true);
+        let has = |set: &CommandSet, name| set.contains(Named::find(name).unwrap().slot);
+        assert!(has(&set, "hget") && !has(&set, "get"));
+        set.set(Named::find("hget").unwrap().slots(), false);
+        assert!(!has(&set, "hget") && has(&set, "hset"));
+        assert!(CommandSet::ALL.contains(5) && !CommandSet::ALL.contains(u16::MAX));
+    }
+}

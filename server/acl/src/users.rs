@@ -1,0 +1,370 @@
+//! All users of a node. In a cluster they are the same on all nodes: the catalog has them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    rules,
+    rules::{RulesError, is_one_word},
+    user::{DEFAULT_USER, PasswordHash, User},
+};
+
+/// The largest number of users.
+pub const USERS_MAX: usize = 4096;
+
+/// The longest name, in bytes.
+pub(crate) const NAME_LEN_MAX: usize = 128;
+
+/// The longest description of a user, in bytes. Together with the number of users it limits the messages by which nodes
+/// share them.
+pub(crate) const RULES_LEN_MAX: usize = 64 * 1024;
+
+/// The longest descriptions of all users together, in bytes.
+pub(crate) const ALL_RULES_LEN_MAX: usize = 4 * 1024 * 1024;
+
+/// Why users cannot be changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UsersError {
+    /// A name that cannot be written into a list of rules.
+    #[error("Usernames can't contain spaces or null characters")]
+    Name,
+    /// A rule is wrong.
+    #[error(transparent)]
+    Rules(#[from] RulesError),
+    /// The default user always exists.
+    #[error("The 'default' user cannot be removed")]
+    Default,
+    /// A list names a user twice.
+    #[error("Duplicate user found. A user can only be defined once in config files")]
+    Duplicate,
+    /// One of the limits of this module.
+    #[error("too many users, or too many rules")]
+    TooMany,
+}
+
+/// The users.
+#[derive(Clone, Debug)]
+pub struct Users {
+    by_name: BTreeMap<Arc<str>, Arc<User>>,
+    /// Also in the map.
+    default: Arc<User>,
+    /// The length of all descriptions together.
+    rules_len: usize,
+    /// Grows with every change, so that connections notice it.
+    version: u64,
+}
+
+impl Default for Users {
+    /// The default user alone, which may do everything without a password.
+    fn default() -> Self {
+        Self::only(Arc::new(User::unrestricted(DEFAULT_USER)))
+    }
+}
+
+impl Users {
+    /// The default user alone.
+    pub(crate) fn only(default: Arc<User>) -> Self {
+        let rules_len = rules::describe(&default).len();
+        Self { by_name: BTreeMap::from([(default.name.clone(), default.clone())]), default, rules_len, version: 0 }
+    }
+
+    /// Grows with every change.
+    #[inline]
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The user of connections that have not logged in.
+    #[must_use]
+    pub fn default_user(&self) -> &Arc<User> {
+        &self.default
+    }
+
+    /// The user with this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Arc<User>> {
+        self.by_name.get(name)
+    }
+
+    /// The user with this id.
+    #[must_use]
+    pub fn by_id(&self, id: u64) -> Option<&Arc<User>> {
+        self.iter().find(|user| user.id() == id)
+    }
+
+    /// All users, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.by_name.values()
+    }
+
+    /// Whether clients may do anything without a login. If not, and a node has no cluster secret, other nodes could
+    /// bypass the users' permissions.
+    #[must_use]
+    pub fn are_unrestricted(&self) -> bool {
+        self.default.is_open() && self.default.is_unrestricted()
+    }
+
+    /// The user that a client logs in as. `None`: the name or the password is wrong, or the user is off.
+    #[must_use]
+    pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
+        // The password is hashed in any case, so that the time does not reveal which users exist.
+        let hash = PasswordHash::of(password);
+        self.get(std::str::from_utf8(name).ok()?).filter(|user| user.accepts(&hash))
+    }
+
+    /// Adds a user, or replaces the one with its name.
+    ///
+    /// # Errors
+    /// There would be too many users or rules.
+    pub fn put(&mut self, user: User) -> Result<(), UsersError> {
+        let before = self.by_name.get(&user.name);
+        let len = rules::describe(&user).len();
+        let rules_len = self.rules_len + len - before.map_or(0, |before| rules::describe(before).len());
+        let is_one_more = before.is_none() && self.by_name.len() >= USERS_MAX;
+        if is_one_more || len > RULES_LEN_MAX || rules_len > ALL_RULES_LEN_MAX {
+            return Err(UsersError::TooMany);
+        }
+        let user = Arc::new(user);
+        if &*user.name == DEFAULT_USER {
+            self.default = user.clone();
+        }
+        self.by_name.insert(user.name.clone(), user);
+        self.rules_len = rules_len;
+        self.version += 1;
+        Ok(())
+    }
+
+    /// Applies rules to a user, and creates it if it does not exist. All rules are applied or none.
+    ///
+    /// # Errors
+    /// The name or a rule is wrong, or there would be too many.
+    pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
+        let name = valid_name(name)?;
+        // Each rule is compared with the earlier ones, so a huge list would take minutes before it is refused.
+        if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > RULES_LEN_MAX {
+            return Err(UsersError::TooMany);
+        }
+        let mut user = self.get(name).map_or_else(|| User::new(name, all_channels), |user| User::clone(user));
+        rules::change(&mut user, rules, all_channels)?;
+        self.put(user)
+    }
+
+    /// Removes a user. Returns `false` if there is none.
+    ///
+    /// # Errors
+    /// It is the default user.
+    pub fn remove(&mut self, name: &str) -> Result<bool, UsersError> {
+        if name == DEFAULT_USER {
+            return Err(UsersError::Default);
+        }
+        let Some(removed) = self.by_name.remove(name) else { return Ok(false) };
+        self.rules_len -= rules::describe(&removed).len();
+        self.version += 1;
+        Ok(true)
+    }
+
+    /// Replaces all users. The version still grows.
+    pub fn replace(&mut self, users: Self) {
+        *self = Self { version: self.version.max(users.version) + 1, ..users };
+    }
+
+    /// The names of users that are not the same in both sets, or exist only in one.
+    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
+        let differs = move |user: &&Arc<User>| other.get(&user.name).is_none_or(|known| known != *user);
+        let is_gone = move |user: &&Arc<User>| self.get(&user.name).is_none();
+        self.iter().filter(differs).chain(other.iter().filter(is_gone)).map(|user| &user.name)
+    }
+}
+
+/// Checks a user's name.
+///
+/// # Errors
+/// It is empty or too long, contains blanks, or is not text.
+pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
+    let is_valid = |name: &&str| !name.is_empty() && name.len() <= NAME_LEN_MAX && is_one_word(name);
+    std::str::from_utf8(name).ok().filter(is_valid).ok_or(UsersError::Name)
+}
+
+/// The parameters `requirepass` and `user`, which describe the same users in two ways.
+impl Users {
+    /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty: it has none, or needs a
+    /// description of its own.
+    #[must_use]
+    pub fn password_text(&self) -> String {
+        match self.default.passwords.as_slice() {
+            [only] if self.has_plain_default() => format!("#{only}"),
+            _ => String::new(),
+        }
+    }
+
+    /// Whether this is the only password of the default user.
+    #[must_use]
+    pub fn has_password(&self, text: &str) -> bool {
+        self.default.passwords == [PasswordHash::of(text.as_bytes())]
+    }
+
+    /// Makes this the only password of the default user. `text` is the password or, after `#`, its hash. Empty: no
+    /// password is needed.
+    ///
+    /// # Errors
+    /// As [`put`](Self::put).
+    pub fn set_password(&mut self, text: &str) -> Result<(), UsersError> {
+        self.set_passwords([text])
+    }
+
+    /// As [`set_password`](Self::set_password), with several passwords. Empty ones are left out.
+    ///
+    /// # Errors
+    /// As [`put`](Self::put).
+    pub fn set_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
+        let mut user = User::clone(&self.default);
+        user.passwords.clear();
+        for text in texts.into_iter().filter(|text| !text.is_empty()) {
+            let hash = text.strip_prefix('#').and_then(|hash| PasswordHash::parse(hash.as_bytes()));
+            let hash = hash.unwrap_or_else(|| PasswordHash::of(text.as_bytes()));
+            if !user.passwords.contains(&hash) {
+                user.passwords.push(hash);
+            }
+        }
+        user.accepts_any = user.passwords.is_empty();
+        self.put(user)
+    }
+
+    /// Whether `requirepass` describes the default user completely.
+    fn has_plain_default(&self) -> bool {
+        let user = &self.default;
+        let has_plain_login = if user.accepts_any { user.passwords.is_empty() } else { user.passwords.len() == 1 };
+        let open = User { accepts_any: true, passwords: Vec::new(), ..User::clone(user) };
+        has_plain_login && open == User::unrestricted(DEFAULT_USER)
+    }
+
+    /// All users that `requirepass` does not describe, one a line: the name, then the rules.
+    #[must_use]
+    pub fn lines(&self) -> String {
+        let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.has_plain_default());
+        described.map(|user| format!("{} {}", user.name, rules::describe(user))).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Replaces all users by those in `lines`. The default user stays if no line is about it.
+    ///
+    /// # Errors
+    /// A line is wrong, or a name occurs twice.
+    pub fn set_lines(&mut self, lines: &str, all_channels: bool) -> Result<(), UsersError> {
+        let mut users = Self::only(self.default.clone());
+        let mut names = BTreeSet::new();
+        for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (name, rules) = line.split_once(|char: char| char.is_ascii_whitespace()).unwrap_or((line, ""));
+            let name = valid_name(name.as_bytes())?;
+            if !names.insert(name) {
+                return Err(UsersError::Duplicate);
+            }
+            users.put(rules::read(name, rules, all_channels)?)?;
+        }
+        self.replace(users);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(users: &mut Users, name: &str, rules: &str) -> Result<(), UsersError> {
+        let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
+        users.set(name.as_bytes(), &rules, false)
+    }
+
+    fn names(users: &Users) -> Vec<&str> {
+        users.iter().map(|user| &**user.name()).collect()
+    }
+
+    #[test]
+    fn only_the_right_password_of_an_enabled_user_logs_in() {
+        let mut users = Users::default();
+        set(&mut users, "a", ">one >two").unwrap();
+        assert!(users.log_in(b"a", b"one").is_none(), "it is off");
+        set(&mut users, "a", "on").unwrap();
+        assert!(users.log_in(b"a", b"one").is_some() && users.log_in(b"a", b"two").is_some());
+        for (name, password) in [("a", "three"), ("a", ""), ("b", "one"), ("A", "one")] {
+            assert!(users.log_in(name.as_bytes(), password.as_bytes()).is_none(), "{name} {password}");
+        }
+        assert!(users.log_in(b"default", b"anything").is_some());
+    }
+
+    #[test]
+    fn wrong_rule_changes_nothing() {
+        let mut users = Users::default();
+        set(&mut users, "a", "on").unwrap();
+        let version = users.version();
+        for (name, rules) in [("a", "off nonsense"), ("b", "nonsense"), ("a a", ""), ("", "")] {
+            assert!(set(&mut users, name, rules).is_err(), "{name} {rules}");
+        }
+        assert_eq!((names(&users), users.version()), (vec!["a", "default"], version));
+        assert!(users.get("a").unwrap().is_on);
+    }
+
+    #[test]
+    fn default_user_cannot_be_removed() {
+        let mut users = Users::default();
+        assert_eq!(users.remove(DEFAULT_USER), Err(UsersError::Default));
+        assert_eq!(users.remove("a"), Ok(false));
+    }
+
+    #[test]
+    fn differences_are_new_changed_and_removed_users() {
+        let mut before = Users::default();
+        for name in ["changed", "gone", "same"] {
+            set(&mut before, name, "").unwrap();
+        }
+        let mut after = before.clone();
+        after.remove("gone").unwrap();
+        for (name, rules) in [("changed", "on"), ("new", ""), ("same", "off")] {
+            set(&mut after, name, rules).unwrap();
+        }
+        let differences: Vec<&str> = after.differences(&before).map(|name| &**name).collect();
+        assert_eq!(differences, ["changed", "new", "gone"]);
+    }
+
+    #[test]
+    fn lines_and_password_describe_all_users() {
+        let mut users = Users::default();
+        assert_eq!((users.lines(), users.password_text()), (String::new(), String::new()));
+        users.set_password("secret").unwrap();
+        set(&mut users, "a", "on >x ~a:* +@read").unwrap();
+        for rules in ["", "-debug", "+@all >second", "resetpass", "nopass", "off"] {
+            set(&mut users, DEFAULT_USER, rules).unwrap();
+            let mut read = Users::default();
+            read.set_password(&users.password_text()).unwrap();
+            read.set_lines(&users.lines(), true).unwrap();
+            assert_eq!(read.differences(&users).count(), 0, "{rules}: {}", users.lines());
+        }
+    }
+
+    #[test]
+    fn lines_replace_all_users_but_the_default_one() {
+        let mut users = Users::default();
+        users.set_password("secret").unwrap();
+        set(&mut users, "a", "on").unwrap();
+        assert_eq!(users.set_lines("b on\n\nb off", false), Err(UsersError::Duplicate));
+        assert_eq!(names(&users), ["a", "default"]);
+        users.set_lines("b on", false).unwrap();
+        assert_eq!(names(&users), ["b", "default"]);
+        assert!(!users.are_unrestricted(), "the default user has kept its password");
+    }
+
+    #[test]
+    fn number_and_size_are_limited() {
+        let mut users = Users::default();
+        assert_eq!(set(&mut users, "a", &format!("~{}", "x".repeat(RULES_LEN_MAX))), Err(UsersError::TooMany));
+        assert_eq!(set(&mut users, &"x".repeat(NAME_LEN_MAX + 1), ""), Err(UsersError::Name));
+        for number in 1..USERS_MAX {
+            set(&mut users, &number.to_string(), "").unwrap();
+        }
+        assert_eq!(set(&mut users, "a", ""), Err(UsersError::TooMany));
+        users.remove("1").unwrap();
+        assert_eq!(set(&mut users, "a", ""), Ok(()));
+    }
+}

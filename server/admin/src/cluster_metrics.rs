@@ -1,0 +1,112 @@
+//! Metrics of the cluster, as this node sees it.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use rondache_node::peers::{
+    Cluster,
+    status::{ClusterStatus, MemberState},
+};
+
+use crate::exposition::Out;
+
+pub(crate) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+    const STATES: [MemberState; 6] = [
+        MemberState::Joining,
+        MemberState::Active,
+        MemberState::Leaving,
+        MemberState::Suspect,
+        MemberState::Dead,
+        MemberState::Left,
+    ];
+    let members =
+        STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count()));
+    out.gauge("cluster_version", "The cluster version. 0: not known yet.", status.cluster_version)?;
+    out.gauges("cluster_members", "Members by their state.", "state", members)?;
+    out.gauge(
+        "cluster_quorum",
+        "Whether the node sees more than half of the members.",
+        u8::from(status.has_majority && !status.is_searching()),
+    )?;
+    out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u8::from(status.is_warm))?;
+    out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch)?;
+    out.gauge("cluster_slots_served", "Slots that a live node owns.", status.slots_served())?;
+    out.gauge("cluster_slots_short_of_replicas", "Slots that lack a replica.", status.slots_short_of_replicas())?;
+    share(out, status)?;
+    rebalancing(out, status)?;
+    let takeovers = status.takeovers;
+    let kinds = [("firm", takeovers.firm), ("provisional", takeovers.provisional), ("cold", takeovers.cold)];
+    out.counters("cluster_takeovers", "Slots of dead nodes that this node took over.", "kind", kinds)?;
+    if let Some(headroom) = status.headroom_bytes {
+        out.gauge("cluster_headroom_bytes", "Memory that would be left if the largest node died.", headroom)?;
+    }
+    Ok(())
+}
+
+/// Counters of this node's work for the cluster.
+pub(crate) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
+    let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
+    let datagrams = [
+        ("sent", &gossip.datagrams_sent),
+        ("received", &gossip.datagrams_received),
+        ("refused", &gossip.datagrams_refused),
+        ("senseless", &gossip.datagrams_senseless),
+    ];
+    out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(loaded))?;
+    out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.bytes_sent.load(Relaxed))?;
+    let zones = [("same_zone", &gossip.bytes_in_zone), ("other_zone", &gossip.bytes_to_other_zones)];
+    out.counters("bus_sent_bytes", "Bytes sent to other nodes by TCP, before encryption.", "to", zones.map(loaded))?;
+    out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.refuted_deaths.load(Relaxed))?;
+    let dropped = gossip.control_dropped.load(Relaxed);
+    out.counter("cluster_messages_dropped", "Messages dropped because the cluster layer was behind.", dropped)?;
+    let fates = [
+        ("begun", &copies.copies_begun),
+        ("synced", &copies.copies_synced),
+        ("lost", &copies.copies_lost),
+        ("diverged", &copies.diverged),
+    ];
+    out.counters("replication_copies", "Copies of slots, by what became of them.", "what", fates.map(loaded))?;
+    out.counter("replication_copied_bytes", "Bytes of slots that were copied.", copies.copied_bytes.load(Relaxed))?;
+    let outdated = copies.outdated_keys.load(Relaxed);
+    out.counter(
+        "outdated_keys",
+        "Keys that were deleted because the other side of a partition changed them.",
+        outdated,
+    )?;
+    let effects = [("applied", &copies.applied), ("refused", &copies.refused)];
+    out.counters("replication_effects", "Effects of other owners that came here.", "what", effects.map(loaded))
+}
+
+fn loaded<'a>((name, count): (&'a str, &AtomicU64)) -> (&'a str, u64) {
+    (name, count.load(Relaxed))
+}
+
+fn share(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+    let Some(me) = status.me() else { return Ok(()) };
+    out.gauge("cluster_slots_owned", "Slots that the node owns.", me.slots_owned)?;
+    out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
+    out.gauge("cluster_slots_copied", "Slots that the node replicates.", me.slots_copied)?;
+    let known = |of: fn(&rondache_node::peers::status::MemberStatus) -> Option<f64>| {
+        // Members may share a name, and a series must be unique.
+        status
+            .members
+            .iter()
+            .filter_map(move |member| Some((member.name.as_str(), of(member)?)))
+            .collect::<BTreeMap<_, _>>()
+    };
+    let lag = known(|member| member.lag_ms.map(|ms| ms as f64 / 1000.0));
+    out.gauges("replication_lag_seconds", "How far the replicas of a member's slots are behind.", "member", lag)?;
+    let skew = known(|member| member.clock_skew_ms.map(|ms| ms as f64 / 1000.0));
+    out.gauges("clock_skew_seconds", "How far a member's clock is ahead of this node's.", "member", skew)
+}
+
+fn rebalancing(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+    let moving = &status.rebalancing;
+    out.gauge("rebalance_slots_left", "Slots that are not yet where the placement wants them.", moving.slots_left)?;
+    out.gauge("rebalance_slots_moving", "Slots that are being copied.", moving.slots_moving)?;
+    out.gauge("rebalance_left_bytes", "Bytes estimated to be left.", moving.bytes_left)?;
+    out.gauge("rebalance_bytes_per_second", "Bytes moved lately, a second.", moving.bytes_per_s)
+}

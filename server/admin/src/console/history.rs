@@ -1,0 +1,119 @@
+//! The cluster's last hour, as this node has seen it: points for the charts, and events.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
+use rondache_node::{
+    advice::{Level, count},
+    peers::{
+        status::{ClusterStatus, MemberState},
+        survey::Pulse,
+    },
+};
+use serde::Serialize;
+
+/// With a point every five seconds, an hour.
+const POINTS_MAX: usize = 720;
+const EVENTS_MAX: usize = 50;
+
+/// The traffic of the whole cluster. Counts are per second.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Point {
+    at_ms: u64,
+    requests: f32,
+    hit_ratio: Option<f32>,
+    /// Those of the slowest member.
+    p50_us: Option<f32>,
+    p99_us: Option<f32>,
+    loads: f32,
+    loads_saved: f32,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Event {
+    at_ms: u64,
+    level: Level,
+    text: String,
+}
+
+/// Only the admin thread takes these locks.
+#[derive(Debug, Default)]
+pub struct History {
+    /// The oldest first.
+    pub(super) points: Mutex<VecDeque<Point>>,
+    /// The latest first.
+    pub(super) events: Mutex<VecDeque<Event>>,
+    seen: Mutex<Option<Arc<ClusterStatus>>>,
+}
+
+impl History {
+    /// Adds up the pulses of the live members.
+    pub fn add_point(&self, pulses: &[Pulse], at_ms: u64) {
+        let rate = |of: fn(&Pulse) -> u64| {
+            pulses.iter().map(|it| of(it) as f32 * 1000.0 / it.elapsed_ms.max(1) as f32).sum::<f32>()
+        };
+        let slowest =
+            |rank: usize| pulses.iter().filter_map(|it| Some(it.latency_ns?[rank])).max().map(|ns| ns as f32 / 1000.0);
+        let (hits, loads) = (rate(|it| it.hits), rate(|it| it.misses));
+        let mut points = self.points.lock();
+        if points.len() == POINTS_MAX {
+            points.pop_front();
+        }
+        points.push_back(Point {
+            at_ms,
+            requests: rate(|it| it.commands),
+            hit_ratio: (hits + loads > 0.0).then(|| hits / (hits + loads)),
+            p50_us: slowest(0),
+            p99_us: slowest(1),
+            loads,
+            loads_saved: rate(|it| it.loads_saved),
+        });
+    }
+
+    /// Records how the status differs from the last one.
+    pub fn note_changes(&self, status: &Arc<ClusterStatus>, at_ms: u64) {
+        let name = status.me().map_or("", |me| &me.name);
+        let changes = match self.seen.lock().replace(status.clone()) {
+            None => vec![(Level::Ok, format!("{name} has started. It knows nothing of earlier events."))],
+            Some(before) => changes(&before, status),
+        };
+        let mut events = self.events.lock();
+        changes.into_iter().for_each(|(level, text)| events.push_front(Event { at_ms, level, text }));
+        events.truncate(EVENTS_MAX);
+    }
+}
+
+fn changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(Level, String)> {
+    use MemberState::{Active, Dead, Joining, Leaving, Left, Suspect};
+    let mut changes = Vec::new();
+    for member in &now.members {
+        let was = before.members.iter().find(|known| known.id == member.id).map(|known| known.state);
+        let (level, text) = match (was, member.state) {
+            _ if was == Some(member.state) => continue,
+            (None, _) if before.is_searching() => continue,
+            (None, Joining | Active) => (Level::Ok, "has joined"),
+            (Some(Dead | Suspect), Joining | Active) => (Level::Ok, "is back"),
+            (_, Suspect) => (Level::Warn, "does not answer"),
+            (_, Dead) => (Level::Bad, "is dead, frozen or cut off"),
+            (_, Leaving) => (Level::Ok, "is leaving"),
+            (Some(Dead), Left) => (Level::Ok, "is replaced or forgotten"),
+            (Some(_), Left) => (Level::Ok, "has left"),
+            _ => continue,
+        };
+        changes.push((level, format!("{} {text}.", member.name)));
+    }
+    match (before.has_majority, now.has_majority) {
+        (true, false) => changes.push((Level::Bad, "This node has lost its quorum.".to_owned())),
+        (false, true) => changes.push((Level::Ok, "This node has a quorum again.".to_owned())),
+        _ => {}
+    }
+    let (was_moving, left) = (before.rebalancing.slots_left > 0, now.rebalancing.slots_left);
+    if !was_moving && left > 0 {
+        changes.push((Level::Ok, format!("{} slots begin to move, or to get replicas.", count(left.into()))));
+    } else if was_moving && left == 0 {
+        changes.push((Level::Ok, "All slots are in their places.".to_owned()));
+    }
+    let new = now.problems.iter().filter(|problem| !before.problems.contains(problem));
+    changes.extend(new.map(|problem| (Level::Warn, super::as_sentence(&problem.what))));
+    changes
+}

@@ -1,0 +1,79 @@
+//! Checks the `Host` header, so that web pages cannot read the admin port.
+//!
+//! A web page can only read responses from its own host. But its owner can change that host's DNS entry to this node's
+//! address after the page was loaded (DNS rebinding). Such a request still contains the name of the page's host.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    extract::{Request, State},
+    http::{StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use rondache_config::settings::Settings;
+use rondache_node::Node;
+use rondache_store::util::glob;
+
+/// Accepts requests that cannot come from a foreign web page.
+pub(crate) async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    // Otherwise one connection's pipelined requests would all run before `/livez`.
+    tokio::task::yield_now().await;
+    // Browsers always send the header, so a client without it is not a browser.
+    let is_known =
+        request.headers().get(header::HOST).is_none_or(|host| is_known(host.as_bytes(), &node.settings.load()));
+    if is_known {
+        next.run(request).await
+    } else {
+        let text = "this host name is not known here: name it in the setting admin-hosts, or use the IP address\n";
+        (StatusCode::FORBIDDEN, text).into_response()
+    }
+}
+
+/// Whether the value of a `Host` header names this node and cannot be the name of a foreign web page.
+fn is_known(host: &[u8], settings: &Settings) -> bool {
+    let Ok(host) = std::str::from_utf8(host) else { return false };
+    let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();
+    // Public names contain a dot. A name without one, such as `localhost`, belongs to this machine or its own network.
+    let is_local = !name.contains('.') || name.ends_with(".localhost");
+    let is_address = || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let is_advertised = || name.eq_ignore_ascii_case(&settings.cluster.advertise);
+    let is_listed =
+        || settings.admin_hosts.iter().any(|listed| glob::matches(listed.as_bytes(), name.as_bytes(), true));
+    is_local || is_address() || is_advertised() || is_listed()
+}
+
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        // The colons of `[::1]` belong to the address.
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_no_web_page_can_have_are_accepted() {
+        let settings = Settings::default();
+        for host in ["localhost:8379", "a.localhost", "127.0.0.1:8379", "[::1]:8379", "[::1]", "10.1.2.3", "cache-1:80"]
+        {
+            assert!(is_known(host.as_bytes(), &settings), "{host}");
+        }
+    }
+
+    #[test]
+    fn other_names_must_be_advertised_or_listed() {
+        let mut settings = Settings::default();
+        let hosts = ["cache.example.com", "Cache.Example.Com.:8379", "127.0.0.1.evil.com", "evil.com:"];
+        for host in hosts {
+            assert!(!is_known(host.as_bytes(), &settings), "{host}");
+        }
+        settings.cluster.advertise = "cache.example.com".to_owned();
+        assert!(is_known(hosts[0].as_bytes(), &settings) && is_known(hosts[1].as_bytes(), &settings));
+        settings.admin_hosts = vec!["*.evil.com".to_owned()];
+        assert!(is_known(hosts[2].as_bytes(), &settings) && !is_known(hosts[3].as_bytes(), &settings));
+    }
+}

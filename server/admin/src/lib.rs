@@ -1,0 +1,189 @@
+//! The admin HTTP server: the console for people, `/metrics` for Prometheus, `/livez` and `/readyz` for orchestrators
+//! and load balancers, `/cluster` for operators and scripts. With `tls-admin` it accepts only HTTPS.
+
+mod cluster_metrics;
+mod console;
+mod exposition;
+mod host;
+mod metrics;
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use axum::{
+    Extension, Json, Router,
+    extract::State,
+    http::{StatusCode, header},
+    middleware,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use rondache_node::{Node, peers::bus::handshakes::Handshakes};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+pub use self::console::history::History;
+
+/// Each connection has some 40 KB, which count against `maxmemory`.
+const CONNECTIONS_MAX: usize = 32;
+/// The largest header of a request, in bytes. Bodies are not read.
+const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// The timeout for a TLS handshake, for a request's header, and for the next request on the same connection.
+const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+/// The longest duration of a connection, so that a client that does not read its response cannot occupy a place for
+/// ever.
+const CONNECTION_PATIENCE: Duration = Duration::from_secs(120);
+/// How long to pause if the process has no free file descriptor.
+const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
+
+/// The response to clients of other machines in protected mode.
+const FORBIDDEN: &[u8] =
+    b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 92\r\n\r\n\
+protected mode: only from this machine, until there is a password or --protected-mode is no\n";
+
+/// Serves requests until the node shuts down.
+pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Arc<History>) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
+    let places = Handshakes::at_most(CONNECTIONS_MAX);
+    let router = router(node.clone(), history);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = node.shutdown.cancelled() => return Ok(()),
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, peer)) => {
+                let is_welcome = peer.ip().to_canonical().is_loopback() || !node.settings.load().is_protected();
+                let router = is_welcome.then(|| router.clone());
+                let node = node.clone();
+                let gives_way = places.begin(peer.ip(), |_| false);
+                tokio::spawn(async move {
+                    tokio::select! {
+                        _ = timeout(CONNECTION_PATIENCE, serve_one(&node, stream, peer, router)) => {}
+                        _ = gives_way => {}
+                    }
+                });
+                // Lets the displaced connection close its file.
+                tokio::task::yield_now().await;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "could not accept an admin connection");
+                tokio::time::sleep(PAUSE_WHEN_EXHAUSTED).await;
+            }
+        }
+    }
+}
+
+async fn serve_one(node: &Node, stream: TcpStream, peer: SocketAddr, router: Option<Router>) {
+    if !node.settings.load().tls.is_for_admin {
+        return serve_http(stream, peer, router).await;
+    }
+    let Some(config) = node.tls.config() else { return };
+    match timeout(HEAD_PATIENCE, TlsAcceptor::from(config).accept(stream)).await {
+        Ok(Ok(stream)) => serve_http(stream, peer, router).await,
+        Ok(Err(error)) => node.incidents.failed_handshake(peer, &error),
+        Err(_) => {}
+    }
+}
+
+async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: SocketAddr, router: Option<Router>) {
+    let Some(router) = router else {
+        // Best effort: the connection is refused anyway.
+        let _ = stream.write_all(FORBIDDEN).await;
+        return;
+    };
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_PATIENCE)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.layer(Extension(peer))))
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%peer, %error, "an admin connection ended");
+    }
+}
+
+fn router(node: Arc<Node>, history: Arc<History>) -> Router {
+    Router::new()
+        .route("/metrics", get(scrape))
+        .route("/livez", get(live))
+        .route("/readyz", get(ready))
+        .route("/healthz", get(healthy))
+        .route("/cluster", get(cluster))
+        .with_state(node.clone())
+        .merge(console::router(node.clone(), history))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "try /, /metrics, /livez, /readyz, /healthz or /cluster\n") })
+        .layer(middleware::from_fn_with_state(node, host::check))
+}
+
+async fn scrape(State(node): State<Arc<Node>>) -> Response {
+    match metrics::text(&node) {
+        Ok(text) => ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
+}
+
+/// "Live" means that every worker makes progress. If one does not, restarting the node helps.
+async fn live(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.progress.stalled() {
+        None => (StatusCode::OK, "alive\n".to_owned()),
+        Some(since) => {
+            let text = format!("stalled: a worker has made no progress for {} s\n", since.as_secs());
+            (StatusCode::SERVICE_UNAVAILABLE, text)
+        }
+    }
+}
+
+/// "Ready" means that the node should get requests. This does not change while slots move.
+async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
+    if node.is_ready() {
+        (StatusCode::OK, "ready\n")
+    } else if node.progress.stalled().is_some() {
+        (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
+    } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
+        node.cluster.control.checks_refused.fetch_add(1, Relaxed);
+        (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
+    } else if node.snapshots.is_loading() {
+        (StatusCode::SERVICE_UNAVAILABLE, "loading a snapshot\n")
+    } else if !node.cluster.may_write() {
+        (StatusCode::SERVICE_UNAVAILABLE, "no quorum: partition-policy majority allows no writes\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "joining: its share is not warm yet\n")
+    }
+}
+
+/// "Healthy" is about the whole cluster: a node may be stopped now.
+async fn healthy(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.cluster_status().trouble() {
+        None => (StatusCode::OK, "healthy\n".to_owned()),
+        Some(trouble) => (StatusCode::SERVICE_UNAVAILABLE, trouble + "\n"),
+    }
+}
+
+async fn cluster(State(node): State<Arc<Node>>) -> impl IntoResponse {
+    Json(node.cluster_status_with(node.count_keys().owned))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn refusal_has_the_announced_length() {
+        let text = String::from_utf8(super::FORBIDDEN.to_vec()).unwrap();
+        let (head, body) = text.split_once("\r\n\r\n").unwrap();
+        assert!(head.ends_with(&format!("content-length: {}", body.len())), "{}", body.len());
+    }
+}

@@ -1,0 +1,97 @@
+//! `rondache advise`: shows what other sizes of the cluster would bring, and which keys are worth their memory.
+
+use std::{
+    fmt::{self, Write as _},
+    io::{self, Write as _},
+};
+
+use rondache_node::advice::{Advice, Family, Size, count, percent, size};
+
+use crate::{
+    Target,
+    client::{Client, ClientError},
+    render::{bar, columns, duration},
+};
+
+/// The largest number of families in the text. The JSON has more.
+const FAMILIES_MAX: usize = 12;
+
+/// Prints the advice, as text or as one line of JSON.
+///
+/// # Errors
+/// The node cannot be reached, or refuses.
+pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
+    let advice: Advice = Client::find(target)?.0.json("ADVISE")?;
+    let text = if is_json { serde_json::to_string(&advice).map(|json| json + "\n").ok() } else { text(&advice).ok() };
+    // If the output is closed, nobody is left to tell.
+    let _ = io::stdout().write_all(text.unwrap_or_default().as_bytes());
+    Ok(())
+}
+
+fn text(advice: &Advice) -> Result<String, fmt::Error> {
+    let nodes = if advice.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", advice.nodes) };
+    let limit = if advice.is_limited { format!(" of {}", size(advice.memory_bytes)) } else { ", no limit".to_owned() };
+    let mut out = format!(
+        "{nodes}, {}{limit}; {} reads in {}",
+        size(advice.used_bytes),
+        count(advice.reads),
+        duration(advice.window_s)
+    );
+    writeln!(out, "{}\n", advice.hit_ratio.map(|ratio| format!(", {} hits", percent(ratio))).unwrap_or_default())?;
+    if !advice.silent_members.is_empty() {
+        writeln!(out, "Left out, because they have not answered: {}\n", advice.silent_members.join(", "))?;
+    }
+    match &advice.lacking {
+        Some(lacking) => writeln!(out, "{lacking}\n")?,
+        None => {
+            let rows = advice.scenarios.iter().map(|it| {
+                let mark = if it.name == Size::Now { "*" } else { "" };
+                [
+                    mark.to_owned(),
+                    it.label.clone(),
+                    percent(it.hit_ratio),
+                    bar(it.hit_ratio),
+                    count(it.loads_per_s.round() as u64),
+                ]
+            });
+            out += &columns(["", "SIZE", "HITS", "", "LOADS/S"], rows);
+        }
+    }
+    let causes = advice.causes.named().into_iter().filter(|(_, share)| *share >= 0.005);
+    let causes = Vec::from_iter(causes.map(|(name, share)| format!("{:.0} % {name}", share * 100.0)));
+    if advice.lacking.is_none() && !causes.is_empty() {
+        writeln!(out, "Why keys miss: {}\n", causes.join(", "))?;
+    }
+    if !advice.families.is_empty() {
+        let heads = ["FAMILY (ESTIMATES)", "KEYS", "BYTES", "HITS", "MISSES", "NO TTL", "NEVER READ", "STAMPEDES"];
+        out += &columns(heads, advice.families.iter().take(FAMILIES_MAX).map(row));
+    }
+    if advice.hidden_families > 0 {
+        writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
+    }
+    for sentence in &advice.advice {
+        writeln!(
+            out,
+            "{}{}\n",
+            sentence.text,
+            sentence.command.as_ref().map(|it| format!("\n  → {it}")).unwrap_or_default()
+        )?;
+    }
+    out.pop();
+    Ok(out)
+}
+
+fn row(family: &Family) -> [String; 8] {
+    let share =
+        |keys: u64| (keys * 100).checked_div(family.keys).map_or_else(String::new, |share| format!("{share} %"));
+    [
+        family.name.clone(),
+        count(family.keys),
+        size(family.bytes),
+        count(family.hits),
+        count(family.misses),
+        share(family.keys_without_ttl),
+        share(family.keys_never_read),
+        count(family.stampedes),
+    ]
+}

@@ -1,0 +1,353 @@
+//! A small RESP client for the command-line tools: one blocking connection.
+
+use std::{
+    fmt,
+    io::{self, Read, Write},
+    net::{TcpStream, ToSocketAddrs},
+    os::unix::net::UnixStream,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf, BytesMut};
+use rondache_node::peers::status::ClusterStatus;
+use rondache_protocol::resp::{
+    client::push_request,
+    decoder::{DecodeError, ReplyDecoder},
+    value::Value,
+};
+use tokio_rustls::rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    crypto::ring,
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName,
+        pem::{self, PemObject},
+    },
+};
+
+use crate::{DEMO_PORT, Target, TargetTls};
+
+/// The timeout for connecting and for each reply.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of the socket. A call that has more patience tries again.
+const BRIEF: Duration = Duration::from_millis(50);
+/// The bytes that are read at once.
+const READ_LEN: usize = 64 * 1024;
+/// The longest line outside of replies.
+const LINE_LEN_MAX: usize = 1024;
+
+const PASSWORD_REMEDY: &str =
+    " Give a node's password by --password-file or --password, and another server's in its URL";
+
+/// Whether the same request may succeed later, after this error.
+pub(crate) fn is_passing(error: &[u8]) -> bool {
+    let codes = ["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOMASTERLINK"];
+    codes.iter().any(|code| error.starts_with(code.as_bytes()))
+}
+
+/// Encoded requests.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+impl Requests {
+    pub(crate) fn of(words: &[&[u8]]) -> Self {
+        let mut requests = Self::default();
+        requests.push(words);
+        requests
+    }
+
+    pub(crate) fn push(&mut self, words: &[&[u8]]) {
+        push_request(&mut self.bytes, words);
+        self.len += 1;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+}
+
+/// Why a request to a node failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The node cannot be reached, or closed the connection.
+    #[error("{node}: {source}")]
+    Unreachable {
+        /// The node.
+        node: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The node returned an error.
+    #[error("{node} answers: {refusal}{}", if refusal.starts_with("NOAUTH") { PASSWORD_REMEDY } else { "" })]
+    Refused {
+        /// The node.
+        node: String,
+        /// The error's text.
+        refusal: String,
+    },
+    /// The reply is not one of a Rondache node.
+    #[error("{node} does not answer as a Rondache node: {problem}")]
+    NotANode {
+        /// The node.
+        node: String,
+        /// The difference.
+        problem: String,
+    },
+}
+
+impl ClientError {
+    /// Whether the node could not be reached.
+    #[must_use]
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Unreachable { .. })
+    }
+
+    /// Whether another attempt may succeed.
+    pub(crate) fn is_passing(&self) -> bool {
+        self.is_unreachable() || matches!(self, Self::Refused { refusal, .. } if is_passing(refusal.as_bytes()))
+    }
+}
+
+/// TCP, TLS, or a Unix socket.
+trait Stream: Read + Write + fmt::Debug + Send {}
+impl<S: Read + Write + fmt::Debug + Send> Stream for S {}
+
+/// A connection to a node.
+#[derive(Debug)]
+pub struct Client {
+    node: String,
+    stream: Box<dyn Stream>,
+    decoder: ReplyDecoder,
+    unread: BytesMut,
+    /// The bytes that the decoder has taken of the next value.
+    value_len: u64,
+    patience: Duration,
+}
+
+impl Client {
+    /// Connects, and authenticates if there is a password.
+    ///
+    /// # Errors
+    /// The node cannot be reached, or refuses the password.
+    pub fn connect(target: &Target) -> Result<Self, ClientError> {
+        let unreachable = |source| ClientError::Unreachable { node: target.node.clone(), source };
+        let with_remedy = |error: io::Error| match target.is_default {
+            true => io::Error::new(error.kind(), format!("{error}; --node HOST:PORT names another node")),
+            false => error,
+        };
+        let mut stream = dial(&target.node).map_err(with_remedy).map_err(unreachable)?;
+        if let Some(tls) = &target.tls {
+            stream = Box::new(StreamOwned::new(begin_tls(&target.node, tls).map_err(unreachable)?, stream));
+        }
+        let mut client = Self {
+            node: target.node.clone(),
+            stream,
+            decoder: ReplyDecoder::default(),
+            unread: BytesMut::new(),
+            value_len: 0,
+            patience: PATIENCE,
+        };
+        if let Some(password) = &target.password {
+            match &target.user {
+                Some(user) => client.ask(&["AUTH", user, password])?,
+                None => client.ask(&["AUTH", password])?,
+            };
+        }
+        Ok(client)
+    }
+
+    /// As [`Client::connect`]. If no node was named and none runs at the default address, connects to a demo. Also
+    /// returns the target that was reached.
+    ///
+    /// # Errors
+    /// The error for the given target.
+    pub fn find(target: &Target) -> Result<(Self, Target), ClientError> {
+        let connect = |target: Target| Self::connect(&target).map(|client| (client, target));
+        connect(target.clone()).or_else(|error| match target.is_default && error.is_unreachable() {
+            true => (DEMO_PORT..DEMO_PORT + 3).find_map(|port| connect(Target::of_demo(port)).ok()).ok_or(error),
+            false => Err(error),
+        })
+    }
+
+    /// Sends a command and returns its reply.
+    ///
+    /// # Errors
+    /// The connection broke, or the reply is an error.
+    pub fn ask(&mut self, words: &[&str]) -> Result<Value, ClientError> {
+        self.send(&Requests::of(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
+        match self.receive()? {
+            Value::Error(refusal) => Err(ClientError::Refused {
+                node: self.node.clone(),
+                refusal: String::from_utf8_lossy(&refusal).into_owned(),
+            }),
+            value => Ok(value),
+        }
+    }
+
+    /// Sets how long the other side may be silent.
+    pub(crate) fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    pub(crate) fn unreachable(&self, source: io::Error) -> ClientError {
+        ClientError::Unreachable { node: self.node.clone(), source }
+    }
+
+    /// Repeats a call until it does not time out, or `patience` is over.
+    fn patiently<T>(
+        &mut self,
+        patience: Duration,
+        mut call: impl FnMut(&mut dyn Stream) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let began = Instant::now();
+        loop {
+            match call(&mut *self.stream) {
+                Err(error) if [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind()) => {}
+                result => return result,
+            }
+            if began.elapsed() >= patience {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+
+    pub(crate) fn send(&mut self, requests: &Requests) -> Result<(), ClientError> {
+        let mut rest = &requests.bytes[..];
+        while !rest.is_empty() {
+            let written = self.patiently(self.patience, |stream| stream.write(rest));
+            rest = &rest[written.map_err(|error| self.unreachable(error))?..];
+        }
+        self.patiently(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable(error))
+    }
+
+    fn fill(&mut self, patience: Duration) -> io::Result<()> {
+        let mut buf = [0; READ_LEN];
+        match self.patiently(patience, |stream| stream.read(&mut buf))? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            len => self.unread.extend_from_slice(&buf[..len]),
+        }
+        Ok(())
+    }
+
+    /// Reads what has arrived, or arrives within a moment.
+    pub(crate) fn wait_briefly(&mut self) -> Result<(), ClientError> {
+        match self.fill(Duration::ZERO) {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(self.unreachable(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The next value with its length in bytes, if it has arrived whole.
+    pub(crate) fn take_value(&mut self) -> Result<Option<(Value, u64)>, ClientError> {
+        let decoded = self.decoder.decode(&self.unread).map_err(|error: DecodeError| self.not_a_node(error))?;
+        self.unread.advance(decoded.consumed);
+        self.value_len += decoded.consumed as u64;
+        Ok(decoded.value.map(|value| (value, std::mem::take(&mut self.value_len))))
+    }
+
+    /// Waits for the next value, which may be an error.
+    pub(crate) fn receive(&mut self) -> Result<Value, ClientError> {
+        loop {
+            if let Some((value, _)) = self.take_value()? {
+                return Ok(value);
+            }
+            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+        }
+    }
+
+    /// Waits for a line, and returns it without its end.
+    pub(crate) fn line(&mut self) -> Result<String, ClientError> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.unread) {
+                return Ok(String::from_utf8_lossy(self.unread.split_to(end + 1).trim_ascii_end()).into_owned());
+            }
+            if self.unread.len() > LINE_LEN_MAX {
+                return Err(self.not_a_node("a line without an end"));
+            }
+            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+        }
+    }
+
+    /// Takes back bytes that were read by [`Read`].
+    pub(crate) fn put_back(&mut self, bytes: &[u8]) {
+        self.unread = BytesMut::from(&[bytes, &self.unread].concat()[..]);
+    }
+
+    /// The cluster's status as the node knows it.
+    ///
+    /// # Errors
+    /// As [`Client::ask`], or the reply has an unknown format.
+    pub fn status(&mut self) -> Result<ClusterStatus, ClientError> {
+        self.json("STATUS")
+    }
+
+    /// The reply to a subcommand of RONDACHE that returns JSON.
+    pub(crate) fn json<T: serde::de::DeserializeOwned>(&mut self, subcommand: &str) -> Result<T, ClientError> {
+        let reply = self.ask(&["RONDACHE", subcommand])?;
+        let Some(json) = reply.as_bytes() else { return Err(self.not_a_node("an answer of another kind")) };
+        serde_json::from_slice(json).map_err(|error| self.not_a_node(error))
+    }
+
+    fn not_a_node(&self, problem: impl std::fmt::Display) -> ClientError {
+        ClientError::NotANode { node: self.node.clone(), problem: problem.to_string() }
+    }
+}
+
+impl Read for Client {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() {
+            return self.patiently(self.patience, |stream| stream.read(buf));
+        }
+        let len = self.unread.len().min(buf.len());
+        self.unread.copy_to_slice(&mut buf[..len]);
+        Ok(len)
+    }
+}
+
+fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnection> {
+    let unreadable = |path: &Path, error: pem::Error| io::Error::other(format!("{}: {error}", path.display()));
+    let certificates = |path: &Path| -> io::Result<Vec<CertificateDer<'static>>> {
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, error))
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates(&tls.authorities)?);
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(io::Error::other)?.with_root_certificates(roots);
+    let config = match &tls.identity {
+        None => builder.with_no_client_auth(),
+        Some((chain, key)) => {
+            let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+            builder.with_client_auth_cert(certificates(chain)?, key).map_err(io::Error::other)?
+        }
+    };
+    let host = node.rsplit_once(':').map_or(node, |(host, _)| host).trim_matches(['[', ']']);
+    let name = ServerName::try_from(tls.name.as_deref().unwrap_or(host).to_owned()).map_err(io::Error::other)?;
+    ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)
+}
+
+fn dial(node: &str) -> io::Result<Box<dyn Stream>> {
+    if node.contains('/') {
+        let stream = UnixStream::connect(node)?;
+        stream.set_read_timeout(Some(BRIEF))?;
+        stream.set_write_timeout(Some(BRIEF))?;
+        return Ok(Box::new(stream));
+    }
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for addr in node.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&addr, PATIENCE) {
+            Ok(stream) => {
+                stream.set_read_timeout(Some(BRIEF))?;
+                stream.set_write_timeout(Some(BRIEF))?;
+                stream.set_nodelay(true)?;
+                return Ok(Box::new(stream));
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}

@@ -1,0 +1,114 @@
+//! `rondache doctor`: checks a cluster, and prints each problem with its remedy.
+//!
+//! Three kinds of checks: what each member has found itself (`rondache_node::peers::problems`), whether the members'
+//! ports can be reached from here, and what follows from comparing the members' statuses.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    io::{self, IsTerminal, Write},
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
+
+use rondache_node::peers::{
+    problems::{Problem, of_cluster, problem},
+    status::{ClusterStatus, MemberState, MemberStatus},
+};
+
+use crate::{
+    Target,
+    client::{Client, ClientError},
+};
+
+const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Why the check has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DoctorError {
+    /// The first node cannot be asked.
+    #[error("{0}{hint}", hint = if .0.is_passing() { "; a node that is looking for its cluster logs why" } else { "" })]
+    Unreachable(#[from] ClientError),
+    /// So many problems were printed.
+    #[error("problems found: {0}")]
+    Problems(usize),
+}
+
+/// Checks the cluster and prints the result.
+///
+/// # Errors
+/// The node cannot be asked, or there are problems.
+pub fn run(target: &Target) -> Result<(), DoctorError> {
+    let (mut client, target) = Client::find(target)?;
+    let (status, target) = (client.status()?, &target);
+    let mut found: Vec<(String, Problem)> =
+        of_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
+    let members: Vec<&MemberStatus> = status.known_members().map(|(_, member)| member).collect();
+    for (at, member) in members.iter().enumerate() {
+        if io::stderr().is_terminal() {
+            let _ = write!(io::stderr(), "checking {} of {}\r", at + 1, members.len());
+        }
+        found.extend(
+            of_member(target, &status, member).into_iter().map(|problem| (status.unique_name(member), problem)),
+        );
+    }
+    // Members that have the same problem share a paragraph.
+    let mut problems: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
+    for (name, Problem { what, remedy }) in found {
+        problems.entry((what, remedy)).or_default().push(name);
+    }
+    let mut text = format!("cluster {}, members checked: {}\n", status.cluster_name, members.len());
+    for ((what, remedy), names) in &problems {
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
+    }
+    let _ = writeln!(io::stdout(), "{text}{}", if problems.is_empty() { "no problems" } else { "" });
+    if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }
+}
+
+fn of_member(target: &Target, first: &ClusterStatus, member: &MemberStatus) -> Vec<Problem> {
+    let Some(addrs) = member.addrs.for_clients(target.tls.is_some()) else {
+        return vec![problem(
+            "it has no port like the first node's".to_owned(),
+            "give all members a tls-port, or a port",
+        )];
+    };
+    let ports = [("clients", addrs.main), ("cluster clients", addrs.redirect), ("reads from replicas", addrs.replica)];
+    // A dead member is asked, too, because it may only be cut off from the others, and know why.
+    let is_dead = member.state == MemberState::Dead;
+    let ports = ports.into_iter().chain([("HTTP", member.addrs.admin)]).filter(|_| !is_dead);
+    let mut problems: Vec<Problem> = ports.filter_map(check_port).collect();
+    if first.me() == Some(member) {
+        problems.extend(first.problems.iter().cloned());
+        return problems;
+    }
+    let mut target = target.clone();
+    // The certificate need not name the member's address.
+    let first_node = std::mem::replace(&mut target.node, addrs.main.to_string());
+    if let (Some(tls), Some((host, _))) = (&mut target.tls, first_node.rsplit_once(':')) {
+        tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
+    }
+    match Client::connect(&target).and_then(|mut client| client.status()) {
+        Ok(status) if status.me().is_none_or(|me| me.id != member.id) => {
+            let what = format!("another node answers at {}, which it advertises", addrs.main);
+            problems.push(problem(what, "start it with --advertise HOST[:PORT]"));
+        }
+        Ok(status) => {
+            if status.live_members != first.live_members {
+                let what =
+                    format!("it sees {} live members, the first node {}", status.live_members, first.live_members);
+                problems.push(problem(what, "if that lasts, check the network between the members"));
+            }
+            problems.extend(status.problems);
+        }
+        Err(_) if is_dead => {}
+        Err(error) => problems.push(problem(format!("it cannot be asked: {error}"), "run this check on its machine")),
+    }
+    problems
+}
+
+fn check_port((purpose, addr): (&str, SocketAddr)) -> Option<Problem> {
+    let error = TcpStream::connect_timeout(&addr, CONNECT_PATIENCE).err()?;
+    let what = format!("its port for {purpose}, {addr}, cannot be reached from here: {error}");
+    Some(problem(what, "if it is used from here, open it, or correct the node's --advertise"))
+}

@@ -1,0 +1,337 @@
+//! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
+//! `status`, `doctor`, `advise`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
+//! `secret`, `completions` and `manual` print what their names say.
+
+pub mod advise;
+pub mod client;
+pub mod doctor;
+pub mod orders;
+pub mod render;
+pub mod secret;
+pub mod status;
+pub mod transfer;
+
+use std::{ffi::OsString, path::PathBuf};
+
+use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind, parser::ValueSource, value_parser};
+use clap_complete::Shell;
+use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings};
+use rondache_request::REDIS_VERSION;
+
+use self::{orders::Order, status::StatusOptions};
+
+/// The default port of the first node of a demo.
+pub const DEMO_PORT: u16 = 7001;
+/// The default number of nodes.
+const DEMO_NODES: u16 = 3;
+/// The largest number of nodes.
+pub const DEMO_NODES_MAX: u16 = 32;
+/// The highest port of the first node. The bus port of the last node is 10,000 above its port.
+const DEMO_PORT_MAX: u16 = u16::MAX - 10_000 - DEMO_NODES_MAX;
+
+/// Options of the demo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Demo {
+    /// The number of nodes at the start.
+    pub nodes: u16,
+    /// The first node's main port. The other nodes have the next ports.
+    pub port: u16,
+}
+
+/// A parsed command line.
+#[derive(Debug)]
+pub enum Invocation {
+    /// Run a node.
+    Serve(Box<Settings>),
+    /// Report why a node could not start with these settings.
+    Check(Box<Settings>),
+    /// Run a whole cluster in this process.
+    Demo(Demo),
+    /// Show the status of a cluster.
+    Status(StatusOptions),
+    /// Check a cluster, and print its problems.
+    Doctor(Target),
+    /// Show what other sizes would bring. `true`: as JSON.
+    Advise(Target, bool),
+    /// Tell a node to leave, or change its weight.
+    Order(Order),
+    /// Copy keys into a cluster, or out of it.
+    Transfer(Box<transfer::Transfer>),
+    /// Print a new secret for a cluster.
+    Secret,
+    /// Print this text.
+    Print(Vec<u8>),
+}
+
+/// The node that a tool connects to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// `HOST:PORT` of its main port, or the path of its Unix socket.
+    pub node: String,
+    /// Whether no node was named. Tools that change nothing then also look for a demo.
+    pub(crate) is_default: bool,
+    /// Its password, if it has one.
+    pub password: Option<String>,
+    /// The user that the password belongs to. `None`: the default user.
+    pub user: Option<String>,
+    /// `None`: the port has no TLS.
+    pub tls: Option<TargetTls>,
+}
+
+/// How a tool connects with TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TargetTls {
+    /// The file with the authorities that may have signed the node's certificate.
+    pub(crate) authorities: PathBuf,
+    /// The files with the tool's own certificate and key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// The name in the node's certificate. `None`: the host of its address.
+    pub name: Option<String>,
+}
+
+/// Parses a command line, which starts with the program's name, and the environment.
+///
+/// # Errors
+/// Wrong usage, a request for help, or settings that cannot be read.
+pub fn parse(
+    args: impl IntoIterator<Item = OsString>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Invocation, ConfigError> {
+    let args: Vec<OsString> = args.into_iter().collect();
+    let environment: Vec<_> = environment.into_iter().collect();
+    let first = args.get(1).and_then(|first| first.to_str()).unwrap_or_default();
+    let is_tool = grammar().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
+    if let Some(redis) = redis::CommandLine::of(&args, env::file_in(&environment).as_deref()).filter(|_| !is_tool) {
+        match redis.flags.first().map(String::as_str) {
+            Some("-v" | "--version") => {
+                let version = format!("Redis server v={REDIS_VERSION} rondache={}\n", env!("CARGO_PKG_VERSION"));
+                return Ok(Invocation::Print(version.into()));
+            }
+            Some("-h" | "--help") => return Ok(Invocation::Print(grammar().render_help().to_string().into())),
+            _ => {}
+        }
+        let invocation = if first == serve_cli::CHECK { Invocation::Check } else { Invocation::Serve };
+        return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
+    }
+    let matches = grammar().try_get_matches_from(&args)?;
+    Ok(match matches.subcommand() {
+        Some(("demo", matches)) => Invocation::Demo(Demo {
+            nodes: matches.get_one("nodes").copied().unwrap_or(DEMO_NODES),
+            port: matches.get_one("port").copied().unwrap_or(DEMO_PORT),
+        }),
+        Some(("status", matches)) => Invocation::Status(StatusOptions {
+            target: target(matches)?,
+            watches: matches.get_flag("watch"),
+            waits: matches.get_flag("wait"),
+            is_json: matches.get_flag("json"),
+        }),
+        Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
+        Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
+        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?)),
+        Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?)),
+        Some((name @ ("import" | "export"), matches)) => {
+            let transfer = transfer::grammar::parse(name == "export", target(matches)?, matches);
+            Invocation::Transfer(Box::new(
+                transfer.map_err(|problem| grammar().error(ErrorKind::InvalidValue, problem))?,
+            ))
+        }
+        Some(("forget", matches)) => {
+            let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
+            Invocation::Order(Order::Forget { target: target(matches)?, members, is_forced: matches.get_flag("force") })
+        }
+        Some(("weight", matches)) => {
+            let weight: Option<&String> = matches.get_one("weight");
+            Invocation::Order(Order::Weight(target(matches)?, weight.cloned()))
+        }
+        Some(("secret", _)) => Invocation::Secret,
+        Some(("completions", matches)) => {
+            let (shell, mut script) = (matches.get_one("shell").copied().unwrap_or(Shell::Bash), Vec::new());
+            clap_complete::generate(shell, &mut grammar(), "rondache", &mut script);
+            Invocation::Print(script)
+        }
+        Some(("manual", _)) => {
+            let mut page = Vec::new();
+            // Writing to a Vec cannot fail.
+            let _ = clap_mangen::Man::new(grammar()).render(&mut page);
+            Invocation::Print(page)
+        }
+        Some((serve_cli::CHECK, _)) => Invocation::Check(Box::new(Settings::from_sources(args, environment)?)),
+        _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
+    })
+}
+
+fn target(matches: &ArgMatches) -> Result<Target, ConfigError> {
+    let text = |name| matches.get_one::<String>(name).cloned();
+    let path = |name| text(name).map(PathBuf::from);
+    let tls = path("cacert").map(|authorities| TargetTls {
+        authorities,
+        identity: path("cert").zip(path("key")),
+        name: text("sni"),
+    });
+    let from_file = |path: String| match SecretFile::read(&path) {
+        Ok(file) => Ok(file.lines().next().unwrap_or_default().to_owned()),
+        Err(error) => Err(ConfigError::File { path: path.into(), source: std::io::Error::other(error) }),
+    };
+    let password = text("password").filter(|word| !word.is_empty()).map(Ok);
+    Ok(Target {
+        node: text("node").unwrap_or_default(),
+        is_default: matches.value_source("node") == Some(ValueSource::DefaultValue),
+        password: password.or_else(|| text("password-file").map(from_file)).transpose()?,
+        user: text("user"),
+        tls,
+    })
+}
+
+impl Target {
+    /// A node of a demo.
+    pub fn of_demo(port: u16) -> Self {
+        Self { node: format!("127.0.0.1:{port}"), is_default: false, password: None, user: None, tls: None }
+    }
+}
+
+fn grammar() -> Command {
+    let nodes_max = i64::from(DEMO_NODES_MAX);
+    let demo = Command::new("demo")
+        .about("Run a whole cluster in this process, for a first look")
+        .arg(
+            Arg::new("nodes")
+                .long("nodes")
+                .value_name("COUNT")
+                .value_parser(value_parser!(u16).range(1..=nodes_max))
+                .help(format!("How many nodes [default: {}]", DEMO_NODES)),
+        )
+        .arg(
+            Arg::new("port")
+                .long("port")
+                .value_name("PORT")
+                .value_parser(value_parser!(u16).range(1..=i64::from(DEMO_PORT_MAX)))
+                .help(format!("The first node's port; the others follow it [default: {}]", DEMO_PORT)),
+        );
+    let watch = Arg::new("watch").long("watch").action(ArgAction::SetTrue).help("Show it again every second");
+    let status = Command::new("status")
+        .about("Show a cluster: members, shares, hit ratio, what moves")
+        .args(target_args())
+        .arg(watch)
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON, as /cluster does"))
+        .arg(
+            Arg::new("wait")
+                .long("wait")
+                .action(ArgAction::SetTrue)
+                .help("First wait until every slot has its owner and its replicas"),
+        );
+    let doctor =
+        Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
+    let advise = Command::new("advise")
+        .about("Show what more memory or one more node would bring")
+        .args(target_args())
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON"));
+    let leave = Command::new("leave").about("Let a node give its keys to the others, and then end").args(target_args());
+    let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
+    let forget = Command::new("forget")
+        .about("Stop waiting for dead members that will not come back")
+        .args(target_args())
+        .arg(Arg::new("force").long("force").action(clap::ArgAction::SetTrue).help("Also if the node has no quorum"))
+        .arg(member);
+    let weight = Arg::new("weight")
+        .value_name("WEIGHT")
+        .help("1 is an ordinary share, 0 none, auto by maxmemory; without it, shows the weight");
+    let weight =
+        Command::new("weight").about("Change a node's share against the other nodes'").args(target_args()).arg(weight);
+    let secret = Command::new("secret").about("Print a new secret for --cluster-secret");
+    let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
+    let completions = Command::new("completions").about("Print the completions for a shell").arg(shell).hide(true);
+    let manual = Command::new("manual").about("Print the man page").hide(true);
+    let all = Arg::new("cluster").long("cluster").action(ArgAction::SetTrue).required(true);
+    let stop = Command::new("stop")
+        .about("Stop all nodes; those with --dir save their keys")
+        .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
+        .args(target_args());
+    let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
+    let tools =
+        [demo, status, doctor, advise, leave, stop, forget, weight, import, export, secret, completions, manual];
+    serve_cli::command().subcommands(tools)
+}
+
+fn target_args() -> [Arg; 9] {
+    let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").requires("tls");
+    [
+        Arg::new("node")
+            .long("node")
+            .value_name("HOST:PORT")
+            .default_value("127.0.0.1:6379")
+            .value_parser(|text: &str| match text.contains([':', '/']) && !text.contains("://") {
+                true => Ok(text.to_owned()),
+                false => {
+                    Err("expected HOST:PORT, such as 127.0.0.1:7001, or the path of a Unix socket, such as ./node.sock")
+                }
+            })
+            .help("The node to ask, by its main port, or by the path of its Unix socket"),
+        Arg::new("password")
+            .long("password")
+            .env("RONDACHE_REQUIREPASS")
+            .hide_env_values(true)
+            .value_name("PASSWORD")
+            .help("The node's password"),
+        Arg::new("password-file")
+            .long("password-file")
+            .env("RONDACHE_REQUIREPASS_FILE")
+            .value_name("FILE")
+            .help("A file whose first line is the password"),
+        Arg::new("user").long("user").value_name("NAME").help("The user of the password"),
+        Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Connect with TLS"),
+        file("cacert").help("The authority that has signed the node's certificate"),
+        file("cert").requires("key").help("A certificate, for a node that asks for one"),
+        file("key").requires("cert").help("The private key of that certificate"),
+        Arg::new("sni").long("sni").value_name("NAME").requires("tls").help("The name in the node's certificate"),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(args: &[&str]) -> Result<Invocation, ConfigError> {
+        parse(std::iter::once("rondache").chain(args.iter().copied()).map(OsString::from), [])
+    }
+
+    #[test]
+    fn command_line_definition_is_valid() {
+        grammar().debug_assert();
+    }
+
+    #[test]
+    fn short_help_fits_on_one_screen_and_long_help_has_no_markdown() {
+        let short = grammar().term_width(80).render_help().to_string();
+        assert!(short.lines().count() <= 24, "{short}");
+        let long = grammar().term_width(0).render_long_help().to_string();
+        assert!(long.contains("--ttl-jitter-min-size") && !long.contains('`') && !long.contains("]("), "{long}");
+    }
+
+    #[test]
+    fn serve_is_the_default_command() {
+        for args in [&["--ttl-jitter", "3"][..], &["serve", "--ttl-jitter", "3"]] {
+            let Ok(Invocation::Serve(settings)) = parsed(args) else { panic!("{args:?}") };
+            assert_eq!(settings.ttl_jitter_percent, 3);
+        }
+    }
+
+    #[test]
+    fn tools_read_node_and_password() {
+        let Ok(Invocation::Status(options)) = parsed(&["status", "--node", "h:1", "--watch"]) else { panic!() };
+        assert_eq!((options.target.node.as_str(), options.watches), ("h:1", true));
+        let Ok(Invocation::Order(Order::Leave(target))) = parsed(&["leave", "--node", "h:1"]) else { panic!() };
+        assert_eq!(target.node, "h:1");
+        let Ok(Invocation::Order(Order::Weight(_, weight))) = parsed(&["weight", "2.5"]) else { panic!() };
+        assert_eq!(weight.as_deref(), Some("2.5"));
+        let Ok(Invocation::Demo(demo)) = parsed(&["demo", "--nodes", "5"]) else { panic!() };
+        assert_eq!((demo.nodes, demo.port), (5, 7001));
+    }
+
+    #[test]
+    fn wrong_usage_is_refused() {
+        for args in [&["demo", "--nodes", "0"][..], &["demo", "--nodes", "99"], &["status", "--nodes", "1"], &["demi"]]
+        {
+            assert!(parsed(args).is_err(), "{args:?}");
+        }
+    }
+}

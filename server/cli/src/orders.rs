@@ -1,0 +1,126 @@
+//! `rondache leave`, `rondache stop`, `rondache forget` and `rondache weight`.
+
+use std::{
+    io::{self, Write},
+    net::TcpStream,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_node::peers::status::MemberStatus;
+
+use crate::{
+    Target,
+    client::{Client, ClientError},
+};
+
+/// Time between two status requests to a node that leaves.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// A command for a running node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Hand all slots over, then exit.
+    Leave(Target),
+    /// Stop all members.
+    Stop(Target),
+    /// Stop counting these dead members.
+    Forget {
+        /// The node that is asked.
+        target: Target,
+        /// Their names, addresses or ids.
+        members: Vec<String>,
+        /// Whether the node does it without a quorum, too.
+        is_forced: bool,
+    },
+    /// Set the node's weight. Without a value, print it.
+    Weight(Target, Option<String>),
+}
+
+/// Sends the command and prints the result.
+///
+/// # Errors
+/// The node cannot be reached, or refuses.
+pub fn run(order: &Order) -> Result<(), ClientError> {
+    match order {
+        Order::Leave(target) => leave(target),
+        Order::Stop(target) => stop(target),
+        Order::Forget { target, members, is_forced } => {
+            let words: Vec<&str> = ["RONDACHE", "FORGET"]
+                .into_iter()
+                .chain(is_forced.then_some("FORCE"))
+                .chain(members.iter().map(String::as_str))
+                .collect();
+            Client::connect(target)?.ask(&words)?;
+            say(&format!("forgotten: {}; slots that only these held begin empty", members.join(", ")));
+            Ok(())
+        }
+        Order::Weight(target, None) => {
+            let reply = Client::connect(target)?.ask(&["RONDACHE", "WEIGHT"])?;
+            say(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
+            Ok(())
+        }
+        Order::Weight(target, Some(weight)) => {
+            Client::connect(target)?.ask(&["RONDACHE", "WEIGHT", weight])?;
+            say(&format!("{} has the weight {weight} now; 'rondache status' shows what moves", target.node));
+            Ok(())
+        }
+    }
+}
+
+/// Tells the node to leave, and waits until it has exited.
+fn leave(target: &Target) -> Result<(), ClientError> {
+    let mut client = Client::connect(target)?;
+    client.ask(&["RONDACHE", "LEAVE"])?;
+    let mut told = None;
+    loop {
+        let left = match client.status() {
+            Ok(status) => status.me().map_or(0, |me| me.slots_owned + me.slots_copied),
+            // The node has exited, as intended.
+            Err(error) if error.is_unreachable() => break,
+            Err(error) => return Err(error),
+        };
+        if told != Some(left) {
+            say(&format!("{} hands its slots over: {left} left", target.node));
+            told = Some(left);
+        }
+        thread::sleep(INTERVAL);
+    }
+    say(&format!("{} has left", target.node));
+    Ok(())
+}
+
+/// Tells all members to stop, and waits until they have exited. A node closes its admin port last.
+fn stop(target: &Target) -> Result<(), ClientError> {
+    let mut client = Client::connect(target)?;
+    let mut running = client.status()?.members;
+    running.retain(|member| !member.state.is_gone());
+    let is_running = |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, INTERVAL).is_ok();
+    let (count, are_visible) = (running.len(), running.iter().all(is_running));
+    // A node that is alone may end before it replies.
+    client
+        .ask(&["RONDACHE", "STOP"])
+        .map(drop)
+        .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
+    let mut told: Option<Instant> = None;
+    while !running.is_empty() {
+        if told.is_none_or(|at| at.elapsed() >= 10 * INTERVAL) {
+            told = Some(Instant::now());
+            say(&format!("stopping: {}", Vec::from_iter(running.iter().map(|member| member.name.as_str())).join(", ")));
+        }
+        thread::sleep(INTERVAL);
+        running.retain(is_running);
+    }
+    say(&match are_visible {
+        true => format!("{count} nodes have stopped; the log of each says whether it has saved its keys"),
+        false => format!(
+            "{count} nodes were told to stop; some may still be saving, because their admin ports cannot be reached"
+        ),
+    });
+    Ok(())
+}
+
+fn say(line: &str) {
+    // If the output is closed, the command still stands.
+    let _ = writeln!(io::stdout(), "{line}");
+}

@@ -1,0 +1,430 @@
+//! Copies the keys of one source to the destination, and compares them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use rondache_node::peers::restart::SlotBits;
+use rondache_protocol::{resp::value::Value, slot::slot_of};
+use rondache_store::{
+    DATABASES,
+    rdb::{
+        self, Checks, Format,
+        file::{self, Record, shown},
+    },
+    types::limits::EncodingLimits,
+};
+use rondache_system::clock;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{
+    Result, Transfer, TransferError,
+    peer::{Dumped, Peer},
+    report::Report,
+};
+use crate::{Target, client::Requests};
+
+/// One pipeline has at most this many keys, and about this many bytes.
+pub(super) const BATCH_KEYS: usize = 512;
+const BATCH_BYTES: usize = 1024 * 1024;
+
+/// The keys by which a loss at the destination is detected.
+const SAMPLE_LEN: usize = 1000;
+/// The destination is asked whether it keeps up after this many bytes.
+const PACED_BYTES: usize = 512 * 1024;
+const PACE_PAUSE: Duration = Duration::from_millis(5);
+
+/// The state of a transfer that the copiers of all its sources share.
+pub(super) struct Job<'a> {
+    pub(super) transfer: &'a Transfer,
+    pub(super) report: Report,
+    pub(super) is_stopped: &'a AtomicBool,
+    pub(super) has_failed: AtomicBool,
+}
+
+impl Job<'_> {
+    /// Fails if a copy that is not complete has to end.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.is_stopped.load(Relaxed) { Err(TransferError::Interrupted) } else { self.check_others() }
+    }
+
+    /// Fails if the copy of another source has failed.
+    pub(super) fn check_others(&self) -> Result<()> {
+        if self.has_failed.load(Relaxed) { Err(TransferError::Interrupted) } else { Ok(()) }
+    }
+}
+
+pub(super) struct Copier<'a> {
+    pub(super) job: &'a Job<'a>,
+    /// `None`: the source is a file.
+    source: Option<Peer>,
+    pub(super) destination: Peer,
+    /// The source's slots, if it is a master of a cluster.
+    slots: Option<SlotBits>,
+    /// The format of the destination, unless it is a Rondache, which reads all.
+    format: Option<Format>,
+    /// The keys that were counted as copied.
+    counted: u64,
+    /// The bytes that were written since the destination was last asked whether it keeps up.
+    unpaced_bytes: usize,
+    /// The written keys with the lowest hashes, each with its database and deadline.
+    sample: BTreeMap<u64, (usize, Bytes, u64)>,
+    /// The names of the streams that were written.
+    pub(super) streams: BTreeSet<Bytes>,
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(job: &'a Job<'a>, from: Option<&Target>, to: &Target, slots: Option<SlotBits>) -> Result<Self> {
+        let (source, mut destination) = (from.map(Peer::connect).transpose()?, Peer::connect(to)?);
+        let format = match job.transfer.format {
+            None if job.transfer.is_export => Some(if destination.info("server", "valkey_version")?.is_some() {
+                Format::Valkey
+            } else {
+                Format::Redis
+            }),
+            format => format,
+        };
+        Ok(Self {
+            job,
+            source,
+            destination,
+            slots,
+            format,
+            counted: 0,
+            unpaced_bytes: 0,
+            sample: BTreeMap::new(),
+            streams: BTreeSet::new(),
+        })
+    }
+
+    pub(super) fn source(&mut self) -> Result<&mut Peer> {
+        self.source.as_mut().ok_or_else(|| TransferError::Other("the source is a file".to_owned()))
+    }
+
+    /// Whether the destination has a database. If not, reports the key.
+    fn has_database(&self, db: usize, key: &[u8]) -> bool {
+        if db >= DATABASES {
+            self.job.report.leave_out(&format!("they are in a database beyond {}", DATABASES - 1), key);
+        }
+        db < DATABASES
+    }
+
+    /// Pauses while the destination has to compress, because it would evict keys otherwise. One node stands for all.
+    fn pace(&mut self, bytes: usize) {
+        self.unpaced_bytes += bytes;
+        if self.unpaced_bytes >= PACED_BYTES && !self.job.transfer.is_export {
+            self.unpaced_bytes = 0;
+            // The user may lack the permission for INFO. A node is never behind for more than a few seconds.
+            while self.destination.info("memory", "compression_behind").is_ok_and(|field| field.as_deref() == Some("1"))
+            {
+                thread::sleep(PACE_PAUSE);
+            }
+        }
+    }
+
+    /// Writes keys to the destination, and deletes those without a payload. Returns how many it has written.
+    pub(super) fn store(&mut self, db: usize, mut keys: &[Dumped]) -> Result<u64> {
+        let mut written = 0;
+        while !keys.is_empty() {
+            let mut bytes = 0;
+            let fills = |key: &Dumped| {
+                bytes += key.payload.as_ref().map_or(0, Bytes::len);
+                bytes >= PACED_BYTES
+            };
+            let (some, rest) = keys.split_at(keys.iter().position(fills).map_or(keys.len(), |last| last + 1));
+            self.pace(bytes);
+            (written, keys) = (written + self.store_at_once(db, some)?, rest);
+        }
+        Ok(written)
+    }
+
+    fn store_at_once(&mut self, db: usize, keys: &[Dumped]) -> Result<u64> {
+        let (report, transfer) = (&self.job.report, self.job.transfer);
+        let (mut requests, mut sent) = (Requests::default(), Vec::new());
+        for Dumped { key, payload, deadline_ms } in keys {
+            if !self.has_database(db, key) {
+                continue;
+            }
+            match payload.as_ref().and_then(|payload| self.converted(payload)) {
+                Some(payload) => {
+                    let deadline = deadline_ms.to_string();
+                    let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
+                    requests.push(&words[..if transfer.replaces || transfer.follows { 6 } else { 5 }]);
+                }
+                None if transfer.follows => requests.push(&[b"UNLINK", key]),
+                None => continue,
+            }
+            sent.push((key, payload, *deadline_ms));
+            self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
+        }
+        let mut written = 0;
+        for ((key, payload, deadline_ms), reply) in
+            sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?)
+        {
+            match reply.as_error() {
+                None if matches!(reply, Value::Integer(_)) => {}
+                None => {
+                    written += 1;
+                    let hash = xxh3_64_with_seed(key, db as u64);
+                    let is_sampled = self.sample.len() < SAMPLE_LEN
+                        || self.sample.last_key_value().is_some_and(|(last, _)| hash < *last);
+                    // Such a hash may end before its deadline.
+                    if is_sampled && !payload.as_deref().is_some_and(rdb::has_field_deadlines) {
+                        self.sample.insert(hash, (db, key.clone(), deadline_ms));
+                    }
+                    if self.sample.len() > SAMPLE_LEN {
+                        self.sample.pop_last();
+                    }
+                }
+                Some(error) if error.starts_with(b"BUSYKEY") => report.count_existing(),
+                Some(error) if error.starts_with(b"ERR Bad data") || error.starts_with(b"ERR DUMP payload") => {
+                    report.leave_out("the destination does not know their type", key);
+                }
+                Some(error) => {
+                    return Err(self
+                        .destination
+                        .refusal(&[error, b" (for the key ", shown(key).as_bytes(), b")"].concat()));
+                }
+            }
+        }
+        Ok(written)
+    }
+
+    /// Checks by a sample that the destination still has the keys. It may have evicted them, or lost nodes.
+    pub(super) fn check_sample(&mut self) -> Result<()> {
+        let (mut by_db, mut asked, mut lost) = (BTreeMap::<usize, Vec<Bytes>>::new(), 0, Vec::new());
+        let is_lasting = |deadline_ms: u64| deadline_ms == 0 || deadline_ms > clock::unix_ms() + 1000;
+        for (db, key, _) in std::mem::take(&mut self.sample).into_values().filter(|(.., at_ms)| is_lasting(*at_ms)) {
+            by_db.entry(db).or_default().push(key);
+        }
+        for (db, keys) in by_db {
+            asked += keys.len();
+            let mut absent = self.destination.filter(db, keys, false)?;
+            if self.job.transfer.follows {
+                absent = self.source()?.dump(db, &absent)?.into_iter().filter(is_alive).map(|it| it.key).collect();
+            }
+            lost.extend(absent);
+        }
+        let Some(example) = lost.first() else { return Ok(()) };
+        Err(TransferError::Other(format!(
+            "the destination has lost {} of {asked} copied keys that were looked up again (such as {}): it has too little memory, \
+             or nodes have died, or clients have deleted keys",
+            lost.len(),
+            shown(example)
+        )))
+    }
+
+    /// Called before a copy is deleted because the link was broken. The source may have started again without its keys.
+    pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
+        if self.counted == 0 || !self.source()?.databases()?.is_empty() {
+            return Ok(());
+        }
+        let node = &self.source()?.target.node;
+        Err(TransferError::Other(format!(
+            "{node} is back without any key. The copy stays as it was when the link broke"
+        )))
+    }
+
+    /// `None`: all its fields have expired.
+    fn converted(&self, payload: &Bytes) -> Option<Bytes> {
+        let decoded = self.format.and_then(|format| Some((format, decode(payload)?)));
+        decoded.map_or(Some(payload.clone()), |(format, it)| {
+            rdb::dump_for(format, it.as_value(), clock::unix_ms()).map(Bytes::from)
+        })
+    }
+
+    fn store_counted(&mut self, db: usize, keys: &[Dumped]) -> Result<()> {
+        self.job.check()?;
+        let written = self.store(db, keys)?;
+        self.counted += written;
+        self.job.report.count_copied(written, keys.len() as u64);
+        Ok(())
+    }
+
+    fn store_library(&mut self, text: &[u8]) -> Result<()> {
+        self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", text])?;
+        self.job.report.count_library(text);
+        Ok(())
+    }
+
+    /// Copies the source's libraries.
+    pub(super) fn copy_libraries(&mut self) -> Result<()> {
+        self.source()?.libraries()?.iter().try_for_each(|text| self.store_library(text))
+    }
+
+    /// Copies the content of an RDB file. Returns the bytes that were read beyond its end.
+    pub(super) fn take_rdb(&mut self, rdb: &mut dyn Read) -> Result<Vec<u8>> {
+        let (mut libraries, job) = (Vec::new(), self.job);
+        let other = |record: Record<'_>| match record {
+            Record::Library(text) => libraries.push(text.to_vec()),
+            Record::Module { name, key: Some(key) } => {
+                job.report.leave_out(&format!("they have a module's type, '{name}'"), key)
+            }
+            Record::Module { name, key: None } => {
+                job.report.note(&format!("The module's data of the type '{name}' is left out."))
+            }
+            Record::Key { .. } => job.report.count_expired(),
+            Record::Aux { .. } | Record::Size { .. } => {}
+        };
+        let rest = in_batches(rdb, other, |db, keys| self.store_counted(db, keys))?;
+        libraries.iter().try_for_each(|text| self.store_library(text))?;
+        Ok(rest)
+    }
+
+    /// Calls `visit` with the names of all keys of the source, or of the destination's keys that belong to this source.
+    fn walk(
+        &mut self,
+        of_source: bool,
+        mut visit: impl FnMut(&mut Self, usize, Vec<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        for (db, _) in self.side(of_source)?.databases()? {
+            let mut next = Some(Bytes::from_static(b"0"));
+            while let Some(cursor) = next {
+                let mut keys;
+                (keys, next) = self.side(of_source)?.scan(db, &cursor)?;
+                keys.retain(|key| self.slots.as_ref().is_none_or(|slots| slots.contains(slot_of(key))));
+                visit(self, db, keys)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn side(&mut self, is_source: bool) -> Result<&mut Peer> {
+        if is_source { self.source() } else { Ok(&mut self.destination) }
+    }
+
+    /// Tells the report how many keys a step has.
+    pub(super) fn begin(&mut self, step: &'static str) -> Result<()> {
+        let keys = self.source()?.databases()?.iter().map(|(_, keys)| keys).sum();
+        self.job.report.begin(step, keys);
+        Ok(())
+    }
+
+    /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch.
+    pub(super) fn copy_all(&mut self, mut between: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
+        self.begin("copying")?;
+        self.walk(true, |this, db, keys| {
+            let dumped = this.source()?.dump(db, &keys)?;
+            this.store_counted(db, &dumped)?;
+            between(this)
+        })?;
+        self.copy_libraries()
+    }
+
+    /// Deletes the destination's keys that belong to this source, in one database or in all.
+    pub(super) fn clear(&mut self, only: Option<usize>) -> Result<()> {
+        if only.is_none() {
+            self.job.report.uncount_copied(std::mem::take(&mut self.counted));
+        }
+        match (only, &self.slots) {
+            (Some(DATABASES..), _) => Ok(()),
+            (Some(db), None) => self.destination.ask_in(db, &[b"FLUSHDB"]).map(drop),
+            (None, None) => self.destination.ask(&[b"FLUSHALL"]).map(drop),
+            (_, Some(_)) => self.walk(false, |this, db, keys| {
+                let keys = keys.into_iter().filter(|_| only.is_none_or(|only| only == db));
+                this.store(db, &Vec::from_iter(keys.map(|key| Dumped { key, payload: None, deadline_ms: 0 }))).map(drop)
+            }),
+        }
+    }
+
+    /// Compares the keys of an RDB file with the destination's.
+    pub(super) fn compare_rdb(&mut self, rdb: &mut dyn Read) -> Result<()> {
+        in_batches(rdb, |_| {}, |db, keys| self.job.check().and_then(|()| self.compare(db, keys))).map(drop)
+    }
+
+    /// Compares all keys of the source with the destination's. After `--follow` that may have no others.
+    pub(super) fn compare_all(&mut self) -> Result<()> {
+        self.begin("verifying")?;
+        self.walk(true, |this, db, keys| {
+            // The signal that ends `--follow` is no interruption.
+            if this.job.transfer.follows { this.job.check_others() } else { this.job.check() }?;
+            let dumped = this.source()?.dump(db, &keys)?;
+            this.compare(db, &dumped)
+        })?;
+        if !self.job.transfer.follows {
+            return Ok(());
+        }
+        self.walk(false, |this, db, keys| {
+            let absent = this.source()?.filter(db, keys, false)?;
+            // It may have expired on both sides since the SCAN.
+            let found = this.destination.dump(db, &absent)?;
+            found
+                .iter()
+                .filter(|it| is_alive(it))
+                .for_each(|it| this.job.report.differs("the source lacks them", &it.key));
+            Ok(())
+        })
+    }
+
+    fn compare(&mut self, db: usize, wanted: &[Dumped]) -> Result<()> {
+        if db >= DATABASES {
+            return Ok(());
+        }
+        let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
+        let now_ms = clock::unix_ms();
+        let digest = |dumped: &Dumped| decode(dumped.payload.as_ref()?).map(|value| value.digest(now_ms));
+        // Before Redis 7 a deadline can only be computed from the TTL.
+        let slack_ms =
+            self.source.as_ref().map_or(0, Peer::deadline_slack_ms).max(self.destination.deadline_slack_ms());
+        for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| is_alive(wanted)) {
+            let difference = match () {
+                () if found.payload.is_none() => "the destination lacks them",
+                () if digest(wanted) != digest(found) => "their values differ",
+                () if wanted.deadline_ms.abs_diff(found.deadline_ms) > slack_ms => "their deadlines differ",
+                () => continue,
+            };
+            self.job.report.differs(difference, &wanted.key);
+        }
+        self.job.report.count_compared(wanted.len() as u64);
+        Ok(())
+    }
+}
+
+/// Whether a key exists, and is not about to expire. The clocks of the servers may differ a little.
+fn is_alive(dumped: &Dumped) -> bool {
+    let soon_ms = clock::unix_ms() + 1000;
+    let has_fields = |payload: &Bytes| {
+        !rdb::has_field_deadlines(payload)
+            || decode(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon_ms).is_some())
+    };
+    dumped.payload.as_ref().is_some_and(has_fields) && (dumped.deadline_ms == 0 || dumped.deadline_ms > soon_ms)
+}
+
+pub(super) fn decode(payload: &[u8]) -> Option<rdb::Restored<'static>> {
+    rdb::restore(payload, &EncodingLimits::default(), Checks::ALL).ok()
+}
+
+/// Calls `visit` with the live keys of an RDB file, and `other` with all other records.
+fn in_batches(
+    rdb: &mut dyn Read,
+    mut other: impl FnMut(Record<'_>),
+    mut visit: impl FnMut(usize, &[Dumped]) -> Result<()>,
+) -> Result<Vec<u8>> {
+    let (mut batch, mut batch_db, mut bytes, mut now_ms) = (Vec::new(), 0, 0, clock::unix_ms());
+    let rest = file::read(rdb, &EncodingLimits::default(), |record| {
+        let Record::Key { db, key, deadline_ms, value } = &record else {
+            other(record);
+            return Ok(());
+        };
+        let is_live = deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms);
+        let Some(payload) = rdb::dump(value.as_value(), now_ms).filter(|_| is_live) else {
+            other(record);
+            return Ok(());
+        };
+        if !batch.is_empty() && (*db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES) {
+            visit(batch_db, &std::mem::take(&mut batch))?;
+            (bytes, now_ms) = (0, clock::unix_ms());
+        }
+        (batch_db, bytes) = (*db, bytes + payload.len());
+        let (key, deadline_ms) = (Bytes::copy_from_slice(key), deadline_ms.unwrap_or(0));
+        batch.push(Dumped { key, payload: Some(payload.into()), deadline_ms });
+        Ok::<_, TransferError>(())
+    })?;
+    visit(batch_db, &batch)?;
+    Ok(rest)
+}

@@ -1,0 +1,97 @@
+//! Writes all keys of a cluster to one RDB file.
+
+use std::{
+    collections::HashSet,
+    fs::{self, File},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+use bytes::Bytes;
+use rondache_request::REDIS_VERSION;
+use rondache_store::rdb::{
+    self, Format,
+    file::{Records, Writer, shown},
+};
+use rondache_system::{clock, disk::sync_folder};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{
+    Result, TransferError, about,
+    copier::{Copier, Job, decode},
+    open,
+    peer::Peer,
+};
+
+/// Replaces the file only when the new one is complete.
+pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
+    if path.metadata().is_ok_and(|file| !file.is_file()) {
+        return Err(about(path, "it is no regular file"));
+    }
+    if path.exists() && !job.transfer.replaces {
+        return Err(about(path, "it exists already; --replace writes over it"));
+    }
+    let mut source = Peer::connect(&job.transfer.node)?;
+    let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)
+        .map_err(|error| about(path, error))?;
+    let written = write(job, &mut source, &file, path).and_then(|()| {
+        let replaced = file.sync_all().and_then(|()| fs::rename(&temporary, path)).and_then(|()| sync_folder(path));
+        replaced.map_err(|error| about(path, error))
+    });
+    if written.is_err() {
+        // The first error is the more useful one.
+        let _ = fs::remove_file(&temporary);
+    }
+    written?;
+    if job.transfer.verifies {
+        Copier::new(job, None, &job.transfer.node, None)?.compare_rdb(&mut open(path, &job.report, "verifying")?)?;
+    }
+    Ok(())
+}
+
+fn write(job: &Job<'_>, source: &mut Peer, file: &File, path: &Path) -> Result<()> {
+    let (format, failed) = (job.transfer.format, |error| about(path, error));
+    let (mut writer, mut records) = (Writer::begin(file, format).map_err(failed)?, Records::default());
+    records.aux("redis-ver", REDIS_VERSION.as_bytes());
+    records.aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
+    for text in source.libraries()? {
+        job.report.count_library(&text);
+        records.library(&text);
+    }
+    let databases = source.databases()?;
+    job.report.begin("copying", databases.iter().map(|(_, keys)| keys).sum());
+    for (db, count) in databases {
+        records.size(db, count as usize);
+        // SCAN may return a key twice, and Redis refuses such a file.
+        let (mut next, mut seen) = (Some(Bytes::from_static(b"0")), HashSet::new());
+        while let Some(cursor) = next {
+            job.check()?;
+            let mut keys;
+            (keys, next) = source.scan(db, &cursor)?;
+            keys.retain(|key| seen.insert(xxh3_128(key)));
+            for dumped in source.dump(db, &keys)? {
+                let Some(payload) = &dumped.payload else { continue };
+                let value =
+                    decode(payload).ok_or_else(|| about(path, format!("{} cannot be read", shown(&dumped.key))))?;
+                if format.is_none() && rdb::has_field_deadlines(payload) {
+                    return Err(TransferError::Other(format!(
+                        "the fields of {} have TTLs, which Redis and Valkey store differently: choose --format redis or \
+                         --format valkey. Rondache reads both",
+                        shown(&dumped.key)
+                    )));
+                }
+                let how = (format.unwrap_or(Format::Redis), clock::unix_ms());
+                records.key(db, &dumped.key, Some(dumped.deadline_ms).filter(|ms| *ms > 0), value.as_value(), how);
+            }
+            let before = writer.keys();
+            writer.write(&mut records).map_err(failed)?;
+            job.report.count_copied(writer.keys() - before, keys.len() as u64);
+        }
+    }
+    writer.write(&mut records).and_then(|()| writer.finish()).map(drop).map_err(failed)
+}

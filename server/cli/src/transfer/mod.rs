@@ -1,0 +1,216 @@
+//! `rondache import` and `rondache export`: copy keys between a cluster and a file or another server. Both are ordinary
+//! clients, and copy with DUMP and RESTORE and absolute deadlines.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `grammar` | their command lines |
+//! | `peer` | a connection that is made again if it breaks |
+//! | `copier` | copies and compares the keys of one source |
+//! | `replica` | reads a Redis as its replica does (PSYNC), and follows its writes |
+//! | `tracker` | follows a server that does not allow that |
+//! | `export` | writes an RDB file |
+//! | `report` | progress, and the summary |
+
+mod copier;
+mod export;
+pub(crate) mod grammar;
+mod peer;
+mod replica;
+mod report;
+mod tracker;
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+};
+
+use rondache_node::peers::restart::SlotBits;
+use rondache_protocol::resp::value::Value;
+use rondache_store::{
+    rdb::{
+        Format,
+        file::{self, FileError},
+    },
+    types::limits::EncodingLimits,
+};
+
+use self::{
+    copier::{Copier, Job},
+    peer::Peer,
+    report::Report,
+};
+use crate::{Target, client::ClientError};
+
+/// Where keys come from, or go to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// An RDB file.
+    File(PathBuf),
+    /// A Redis, a Valkey or a Rondache.
+    Server(Target),
+}
+
+/// A parsed `import` or `export`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// A node of the cluster.
+    pub node: Target,
+    /// The other end.
+    pub other: End,
+    /// Whether the keys leave the cluster.
+    pub is_export: bool,
+    /// `--follow`
+    pub follows: bool,
+    /// `--verify`
+    pub verifies: bool,
+    /// `--replace`
+    pub replaces: bool,
+    /// `--scan`
+    pub scans: bool,
+    /// `--format`
+    pub format: Option<Format>,
+}
+
+/// Why a copy is not complete.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// A server cannot be reached, or refuses.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// An RDB file or stream cannot be read.
+    #[error(transparent)]
+    Rdb(#[from] FileError),
+    /// Any other reason, as a sentence.
+    #[error("{0}")]
+    Other(String),
+    /// A signal has come, or the copy of another source has failed.
+    #[error("interrupted: the copy is not complete")]
+    Interrupted,
+}
+
+type Result<T> = std::result::Result<T, TransferError>;
+
+fn about(path: &Path, error: impl std::fmt::Display) -> TransferError {
+    TransferError::Other(format!("{}: {error}", path.display()))
+}
+
+/// Copies, and prints a summary. `is_stopped` is set by a signal.
+///
+/// # Errors
+/// The copy has failed, has left out keys, or differs from its source.
+pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<(), TransferError> {
+    let job = Job { transfer, report: Report::new(), is_stopped, has_failed: AtomicBool::new(false) };
+    let copied = check_node(&transfer.node).and_then(|()| match (&transfer.other, transfer.is_export) {
+        (End::File(_), _) if transfer.follows => {
+            Err(TransferError::Other("--follow needs a server, not a file".into()))
+        }
+        (End::File(path), false) => import_file(&job, path),
+        (End::File(path), true) => export::to_file(&job, path),
+        (End::Server(server), false) => copy_between(&job, server, &transfer.node),
+        (End::Server(server), true) => copy_between(&job, &transfer.node, server),
+    });
+    job.report.finish(copied)
+}
+
+/// The default of `--node` is Redis's address, too. So a forgotten flag, or two swapped addresses, would write there.
+fn check_node(node: &Target) -> Result<()> {
+    let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
+    let version = Peer::connect(node)?.info("server", "rondache_version")?;
+    version.map(drop).ok_or_else(|| TransferError::Other(format!("{} {problem}", node.node)))
+}
+
+fn open(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Read> {
+    let file = File::open(path).map_err(|error| about(path, error))?;
+    Ok(report.reading(step, file.metadata().map_or(0, |file| file.len()), file))
+}
+
+fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
+    let mut copier = Copier::new(job, None, &job.transfer.node, None)?;
+    let in_file = |error| if let TransferError::Rdb(error) = error { about(path, error) } else { error };
+    // The checksum is at the end, and no damaged value may reach the cluster.
+    let mut whole = open(path, &job.report, "checking")?;
+    let rest = file::read(&mut whole, &EncodingLimits::default(), |_| job.check()).map_err(in_file)?;
+    if !rest.is_empty() || whole.read(&mut [0]).is_ok_and(|len| len > 0) {
+        return Err(about(
+            path,
+            "commands follow its keys, as in an append-only file. Start its server, and import from that",
+        ));
+    }
+    copier.take_rdb(&mut open(path, &job.report, "copying")?).map_err(in_file)?;
+    if job.transfer.verifies {
+        copier.compare_rdb(&mut open(path, &job.report, "verifying")?).map_err(in_file)?;
+    }
+    copier.check_sample()
+}
+
+fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
+    let (mut source, mut destination) = (Peer::connect(from)?, Peer::connect(to)?);
+    if source
+        .info("server", "run_id")?
+        .is_some_and(|id| destination.info("server", "run_id").ok().flatten() == Some(id))
+    {
+        return Err(TransferError::Other(format!("{} and {} are the same server", from.node, to.node)));
+    }
+    if destination.is_cluster() {
+        let problem =
+            "redirects clients, so it cannot be the destination. Use a single server, or the main port of a node";
+        return Err(TransferError::Other(format!("{} {problem}", to.node)));
+    }
+    if job.transfer.follows && !destination.databases()?.is_empty() {
+        let problem = "has keys, but --follow makes it equal to the source, also by deleting. Send it FLUSHALL first";
+        return Err(TransferError::Other(format!("{} {problem}", to.node)));
+    }
+    let masters = if source.is_cluster() { masters(&mut source, from)? } else { vec![(from.clone(), None)] };
+    job.report.expect_sources(masters.len());
+    let copy = |(master, slots): (Target, Option<SlotBits>)| {
+        let copied =
+            Copier::new(job, Some(&master), to, slots).and_then(|mut copier| copy_server(&mut copier, &master));
+        job.has_failed.fetch_or(copied.is_err(), Relaxed);
+        copied
+    };
+    let results: Vec<Result<()>> = thread::scope(|scope| {
+        let threads: Vec<_> = masters.into_iter().map(|master| scope.spawn(move || copy(master))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap_or(Err(TransferError::Interrupted))).collect()
+    });
+    let errors = results.into_iter().filter_map(std::result::Result::err);
+    errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)
+}
+
+fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
+    let transfer = copier.job.transfer;
+    if transfer.is_export || transfer.scans || !replica::copy(copier, source)? {
+        if transfer.follows { tracker::follow(copier, source)? } else { copier.copy_all(|_| Ok(()))? }
+    }
+    if transfer.verifies { copier.compare_all() } else { copier.check_sample() }
+}
+
+/// The masters of a Redis Cluster, each with its slots.
+fn masters(source: &mut Peer, target: &Target) -> Result<Vec<(Target, Option<SlotBits>)>> {
+    let mut masters: Vec<(String, Vec<std::ops::RangeInclusive<i64>>)> = Vec::new();
+    let (own_host, _) = target.node.rsplit_once(':').unwrap_or_default();
+    let Value::Array(ranges) = source.ask(&[b"CLUSTER", b"SLOTS"])? else { return Ok(Vec::new()) };
+    for range in ranges {
+        let Value::Array(range) = range else { continue };
+        let [Value::Integer(first), Value::Integer(last), Value::Array(master), ..] = &range[..] else { continue };
+        let [host, Value::Integer(port), ..] = &master[..] else { continue };
+        let node = match String::from_utf8_lossy(host.as_bytes().unwrap_or_default()) {
+            host if host.is_empty() || host == "?" => format!("{own_host}:{port}"),
+            host if host.contains(':') => format!("[{host}]:{port}"),
+            host => format!("{host}:{port}"),
+        };
+        match masters.iter_mut().find(|(known, _)| *known == node) {
+            Some((_, slots)) => slots.push(*first..=*last),
+            None => masters.push((node, vec![*first..=*last])),
+        }
+    }
+    let masters = masters.into_iter().map(|(node, ranges)| {
+        (
+            Target { node, ..target.clone() },
+            Some(SlotBits::of(|slot| ranges.iter().any(|it| it.contains(&slot.into())))),
+        )
+    });
+    Ok(masters.collect())
+}

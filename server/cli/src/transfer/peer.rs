@@ -1,0 +1,290 @@
+//! A server that keys are read from or written to. Its connection is made again if it breaks.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Write as _},
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use rondache_protocol::resp::value::Value;
+use rondache_store::rdb::libraries;
+use rondache_system::clock;
+
+use super::{Result, TransferError};
+use crate::{
+    Target,
+    client::{Client, ClientError, Requests, is_passing},
+};
+
+/// How long a server may be away.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
+/// How long it may be silent.
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+/// The time between two attempts.
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+/// The keys that one SCAN asks for.
+const SCAN_COUNT: &[u8] = b"256";
+
+/// A key as a server has it.
+#[derive(Clone, Debug)]
+pub(super) struct Dumped {
+    pub(super) key: Bytes,
+    /// Its DUMP payload. `None`: it does not exist.
+    pub(super) payload: Option<Bytes>,
+    /// Unix time in ms. 0: none.
+    pub(super) deadline_ms: u64,
+}
+
+pub(super) struct Peer {
+    pub(super) target: Target,
+    /// The connection, and the database that it has selected.
+    client: Option<(Client, usize)>,
+    /// Whether it knows PEXPIRETIME, which came with Redis 7.
+    knows_deadlines: bool,
+    is_cluster: bool,
+    /// If it is a Rondache: the addresses of all members, the next one to try first.
+    members: VecDeque<String>,
+    cluster_id: String,
+}
+
+impl Peer {
+    /// Fails at once if the server is not there.
+    pub(super) fn connect(target: &Target) -> Result<Self> {
+        let mut client = Client::connect(target).map_err(with_remedy)?;
+        // This is the first request, so it also shows whether the two sides agree on TLS.
+        let (members, cluster_id) = match client.status() {
+            Err(error) if error.is_unreachable() => return Err(with_remedy(error)),
+            status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
+        };
+        let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
+        let members = addrs.filter(|_| members.len() > 1).map(|addrs| addrs.main.to_string()).collect();
+        let client = Some((client.with_patience(PATIENCE), 0));
+        let mut peer =
+            Self { target: target.clone(), client, knows_deadlines: true, is_cluster: false, members, cluster_id };
+        let version = peer.info("server", "redis_version")?;
+        peer.knows_deadlines =
+            version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
+        peer.is_cluster = peer.info("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
+        Ok(peer)
+    }
+
+    /// Whether it follows the rules of Redis Cluster.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.is_cluster
+    }
+
+    /// How far a deadline that is read from it may be off.
+    pub(super) fn deadline_slack_ms(&self) -> u64 {
+        if self.knows_deadlines { 0 } else { 1000 }
+    }
+
+    pub(super) fn refusal(&self, text: &[u8]) -> TransferError {
+        let advice = if text.starts_with(b"MOVED") || text.starts_with(b"ASK") {
+            "; slots must not move during a copy"
+        } else {
+            ""
+        };
+        ClientError::Refused {
+            node: self.target.node.clone(),
+            refusal: format!("{}{advice}", String::from_utf8_lossy(text)),
+        }
+        .into()
+    }
+
+    /// Any member of a Rondache cluster will do.
+    fn connect_again(&mut self) -> std::result::Result<Client, ClientError> {
+        Client::connect(&self.target).or_else(|error| {
+            self.members.rotate_left(self.members.len().min(1));
+            let Some(node) = self.members.front().cloned() else { return Err(error) };
+            let mut client = Client::connect(&Target { node, ..self.target.clone() })?;
+            // The address may belong to another cluster by now.
+            if client.status()?.cluster_id == self.cluster_id { Ok(client) } else { Err(error) }
+        })
+    }
+
+    /// Sends the requests once. After an error it is unknown which of them have run.
+    pub(super) fn send_once(&mut self, db: usize, requests: &Requests) -> std::result::Result<Vec<Value>, ClientError> {
+        let (mut client, selected) = match self.client.take() {
+            Some(connected) => connected,
+            None => (self.connect_again()?.with_patience(PATIENCE), 0),
+        };
+        if selected != db {
+            client.ask(&["SELECT", &db.to_string()])?;
+        }
+        client.send(requests)?;
+        let replies = (0..requests.len()).map(|_| client.receive()).collect::<std::result::Result<_, _>>()?;
+        self.client = Some((client, db));
+        Ok(replies)
+    }
+
+    /// Sends requests that may run twice, until each has a reply that is no passing error.
+    pub(super) fn send(&mut self, db: usize, requests: &Requests) -> Result<Vec<Value>> {
+        let (began, mut is_told) = (Instant::now(), false);
+        loop {
+            let failure = match self.send_once(db, requests) {
+                Ok(replies) => match replies.iter().filter_map(Value::as_error).find(|error| is_passing(error)) {
+                    None => return Ok(replies),
+                    Some(error) => self.refusal(error),
+                },
+                Err(error) if error.is_passing() => error.into(),
+                Err(error) => return Err(error.into()),
+            };
+            if began.elapsed() > ABSENCE_MAX {
+                // No caller may take this for a break that passes.
+                return Err(TransferError::Other(failure.to_string()));
+            }
+            if !std::mem::replace(&mut is_told, true) {
+                // If the output is closed, the copy goes on.
+                let _ = writeln!(io::stderr(), "Trying again for {ABSENCE_MAX:?}: {failure}");
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// As [`Peer::send`] for one request. An error reply is an error.
+    pub(super) fn ask_in(&mut self, db: usize, words: &[&[u8]]) -> Result<Value> {
+        let reply = self.send(db, &Requests::of(words))?.pop().unwrap_or(Value::Null);
+        reply.as_error().map(|error| self.refusal(error)).map_or(Ok(reply), Err)
+    }
+
+    pub(super) fn ask(&mut self, words: &[&[u8]]) -> Result<Value> {
+        self.ask_in(self.client.as_ref().map_or(0, |(_, db)| *db), words)
+    }
+
+    fn fields(&mut self, section: &str) -> Result<Vec<(String, String)>> {
+        let reply = self.ask(&[b"INFO", section.as_bytes()])?;
+        let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
+        Ok(text
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect())
+    }
+
+    /// A field of INFO.
+    pub(super) fn info(&mut self, section: &str, field: &str) -> Result<Option<String>> {
+        Ok(self.fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
+    }
+
+    /// The databases that have keys, each with their number.
+    pub(super) fn databases(&mut self) -> Result<Vec<(usize, u64)>> {
+        let parse = |(name, value): (String, String)| {
+            Some((
+                name.strip_prefix("db")?.parse().ok()?,
+                value.strip_prefix("keys=")?.split(',').next()?.parse().ok()?,
+            ))
+        };
+        Ok(self.fields("keyspace")?.into_iter().filter_map(parse).filter(|(_, keys)| *keys > 0).collect())
+    }
+
+    /// The next names of a database, and the next cursor. 0 is the first and the last.
+    pub(super) fn scan(&mut self, db: usize, cursor: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
+        let Value::Array(reply) = self.ask_in(db, &[b"SCAN", cursor, b"COUNT", SCAN_COUNT])? else {
+            return Err(self.refusal(b"an unknown reply to SCAN"));
+        };
+        let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else {
+            return Err(self.refusal(b"an unknown reply to SCAN"));
+        };
+        let keys = keys.iter().filter_map(|key| if let Value::Bulk(key) = key { Some(key.clone()) } else { None });
+        Ok((keys.collect(), Some(next.clone()).filter(|next| next != "0")))
+    }
+
+    /// Those of the keys that exist, or those that do not.
+    pub(super) fn filter(&mut self, db: usize, keys: Vec<Bytes>, exists: bool) -> Result<Vec<Bytes>> {
+        let mut requests = Requests::default();
+        keys.iter().for_each(|key| requests.push(&[b"EXISTS", key]));
+        let replies = keys.into_iter().zip(self.send(db, &requests)?);
+        Ok(replies.filter(|(_, reply)| *reply == Value::Integer(exists.into())).map(|(key, _)| key).collect())
+    }
+
+    /// Reads keys.
+    pub(super) fn dump(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<Dumped>> {
+        let mut requests = Requests::default();
+        keys.iter().for_each(|key| self.push_dump(&mut requests, key));
+        let replies = self.send(db, &requests)?;
+        keys.iter().zip(replies.chunks(2)).map(|(key, replies)| self.dumped(key, replies)).collect()
+    }
+
+    /// Reads keys, each with the offset of the replication stream at that moment.
+    pub(super) fn dump_with_offsets(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<(Dumped, u64)>> {
+        let mut requests = Requests::default();
+        for key in keys {
+            requests.push(&[b"MULTI"]);
+            self.push_dump(&mut requests, key);
+            requests.push(&[b"ROLE"]);
+            requests.push(&[b"EXEC"]);
+        }
+        let replies = self.send(db, &requests)?;
+        let read = |(key, replies): (&Bytes, &[Value])| match replies {
+            [.., Value::Array(replies)] if replies.len() == 3 => {
+                Ok((self.dumped(key, &replies[..2])?, offset_in(&replies[2])))
+            }
+            _ => Err(self.refusal(replies.iter().find_map(Value::as_error).unwrap_or(b"an unknown reply to EXEC"))),
+        };
+        keys.iter().zip(replies.chunks(5)).map(read).collect()
+    }
+
+    /// The offset of the replication stream.
+    pub(super) fn offset(&mut self) -> Result<u64> {
+        self.ask(&[b"ROLE"]).map(|role| offset_in(&role))
+    }
+
+    fn push_dump(&self, requests: &mut Requests, key: &[u8]) {
+        requests.push(&[b"DUMP", key]);
+        requests.push(&[if self.knows_deadlines { b"PEXPIRETIME" } else { b"PTTL" }, key]);
+    }
+
+    fn dumped(&self, key: &Bytes, replies: &[Value]) -> Result<Dumped> {
+        let (payload, deadline_ms) = match replies {
+            // Valkey dumps a hash whose fields have all expired: a type that is not a string, no elements, and the footer.
+            [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => (None, 0),
+            [Value::Bulk(payload), Value::Integer(-1)] => (Some(payload.clone()), 0),
+            [Value::Bulk(payload), Value::Integer(ms @ 0..)] => {
+                (Some(payload.clone()), ms.unsigned_abs() + if self.knows_deadlines { 0 } else { clock::unix_ms() })
+            }
+            _ => match replies.iter().find_map(Value::as_error) {
+                Some(error) => return Err(self.refusal(error)),
+                None => (None, 0),
+            },
+        };
+        Ok(Dumped { key: key.clone(), payload, deadline_ms })
+    }
+
+    /// The texts of its libraries. A server that has no functions, or does not show them, has none.
+    pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
+        match self.send(0, &Requests::of(&[b"FUNCTION", b"DUMP"]))?.pop() {
+            Some(Value::Bulk(payload)) => {
+                libraries::restore(&payload).map_err(|error| self.refusal(error.to_string().as_bytes()))
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+}
+
+/// In the reply to ROLE, the offset is the second element for a master, and the last for a replica.
+fn offset_in(role: &Value) -> u64 {
+    match role {
+        Value::Array(role) => match &role[..] {
+            [_, Value::Integer(offset), ..] | [.., Value::Integer(offset)] => u64::try_from(*offset).unwrap_or(0),
+            _ => 0,
+        },
+        _ => 0,
+    }
+}
+
+fn with_remedy(error: ClientError) -> TransferError {
+    let text = error.to_string();
+    let remedy = match () {
+        () if text.contains("CaUsedAsEndEntity") => {
+            "a server's certificate must not be an authority's: issue one with CA:FALSE"
+        }
+        () if text.contains("certificate") => "see --server-cacert, --server-sni and --server-cert",
+        () if error.is_unreachable() && !text.contains("refused") => {
+            "a port with TLS needs rediss://, and any other redis://"
+        }
+        () => return error.into(),
+    };
+    TransferError::Other(format!("{text}; {remedy}"))
+}

@@ -1,0 +1,403 @@
+//! Reads a Redis or a Valkey as its replica does: a snapshot, and then its writes.
+//!
+//! The destination is no replica. It expires keys by its own clock, refuses commands over several slots, and may not know
+//! an option. So a write is passed on as it is only if it gives the same result. Otherwise its keys become *dirty*:
+//!
+//! ```text
+//!  in sync ── a write cannot be passed on ──► dirty ── DUMP at offset n, RESTORE ──► ahead ── the stream passes n ──► in sync
+//! ```
+//! Writes to keys that are dirty or ahead are skipped.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    io::Read as _,
+    sync::atomic::Ordering::Relaxed,
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use rondache_protocol::{
+    command::{self, keys_of},
+    resp::value::Value,
+};
+use rondache_store::{
+    DATABASES,
+    rdb::file::{Fault, FileError},
+};
+
+use super::{
+    Result, TransferError,
+    copier::{BATCH_KEYS, Copier},
+    peer::{PATIENCE, PAUSE},
+};
+use crate::{
+    Target,
+    client::{Client, ClientError, Requests},
+};
+
+/// The length of the mark that ends a snapshot of unknown length.
+const MARK_LEN: usize = 40;
+/// The time between two acknowledgements, which keep the link alive.
+const ACK_EVERY: Duration = Duration::from_millis(250);
+/// Dirty keys are copied again after this many times the duration of the last round, so that large ones leave the source
+/// time for its clients.
+const REST_FACTOR: u32 = 4;
+/// A key with a shorter TTL may expire between the question for it and the write.
+const TTL_MS_MIN: i64 = 1000;
+
+/// Commands of the stream that change no key.
+const IGNORED: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
+/// Commands whose result depends on more than the keys that they name, or on the server: fields may have expired early, and
+/// equal HyperLogLogs may have different bytes.
+const COPIED: [&str; 13] = [
+    "sort",
+    "move",
+    "copy",
+    "pfadd",
+    "pfmerge",
+    "pfcount",
+    "pfdebug",
+    "hpexpireat",
+    "hpersist",
+    "hsetex",
+    "hgetex",
+    "restore",
+    "hexpireat",
+];
+
+type Name = (usize, Bytes);
+
+/// Copies the source, and follows it if that was asked for. Returns `false` if it has to be read by SCAN.
+pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
+    let mut replica = Replica { copier, source, position: None, is_clean: true, keys: Keys::default() };
+    let mut heard = Instant::now();
+    loop {
+        let before = replica.position.clone();
+        let reason = match replica.run() {
+            Ok(None) => return Ok(true),
+            Ok(Some(refusal)) => return replica.give_up(&format!("it refuses PSYNC ({refusal})")),
+            Err(TransferError::Client(error)) if error.is_passing() => error.to_string(),
+            Err(TransferError::Rdb(error @ FileError { fault: Fault::Cut | Fault::Io(_), .. })) => error.to_string(),
+            Err(TransferError::Rdb(error)) => return replica.give_up(&format!("its snapshot cannot be read: {error}")),
+            Err(error) => return Err(error),
+        };
+        let job = replica.copier.job;
+        if replica.position != before {
+            heard = Instant::now();
+        }
+        job.report.note(&format!("The link to {} is broken, and is made again ({reason}).", source.node));
+        if heard.elapsed() > PATIENCE || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * PAUSE {
+            return Err(TransferError::Other(format!(
+                "the copy may lack the last writes of {}: {reason}",
+                source.node
+            )));
+        }
+        job.check_others()?;
+        thread::sleep(PAUSE);
+    }
+}
+
+/// How far the stream was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Position {
+    /// The source's replication id.
+    id: String,
+    offset: u64,
+    /// The database that the stream has selected.
+    db: usize,
+}
+
+/// The keys that are not in sync.
+#[derive(Default)]
+struct Keys {
+    /// Bound: the source's keys.
+    dirty: BTreeSet<Name>,
+    /// Each with the offset up to which it has the writes. Bound: the keys that were dirty within the stream's lag.
+    ahead: HashMap<Name, u64>,
+}
+
+/// Writes for one database that wait to be passed on.
+#[derive(Default)]
+struct Batch {
+    requests: Requests,
+    /// Each write's keys, and whether a PTTL for each of them precedes it.
+    writes: Vec<(Vec<Name>, bool)>,
+    db: usize,
+}
+
+struct Replica<'r, 'a> {
+    copier: &'r mut Copier<'a>,
+    source: &'r Target,
+    /// `None`: a snapshot is needed.
+    position: Option<Position>,
+    /// Whether the destination has nothing from an earlier snapshot.
+    is_clean: bool,
+    keys: Keys,
+}
+
+impl Replica<'_, '_> {
+    fn give_up(&mut self, reason: &str) -> Result<bool> {
+        self.copier.job.report.note(&format!("{} is read by SCAN, because {reason}.", self.source.node));
+        self.clear()?;
+        Ok(false)
+    }
+
+    /// Deletes what an earlier attempt has copied, because the source may have deleted it since.
+    fn clear(&mut self) -> Result<()> {
+        if !std::mem::replace(&mut self.is_clean, true) && self.copier.job.transfer.follows {
+            self.copier.clear(None)?;
+        }
+        self.keys = Keys::default();
+        Ok(())
+    }
+
+    /// Uses one connection until it breaks, or the copy is complete. Returns the error of a source that allows no replica.
+    fn run(&mut self) -> Result<Option<String>> {
+        let mut link = Client::connect(self.source)?.with_patience(PATIENCE / 2);
+        // Valkey sends hashes with field deadlines only to a replica that says it knows them. Other servers refuse that.
+        for words in
+            [&[&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2"][..], &[b"REPLCONF", b"version", b"9.1.0"]]
+        {
+            link.send(&Requests::of(words))?;
+            link.receive()?;
+        }
+        let (id, next) =
+            self.position.as_ref().map_or(("?", "-1".to_owned()), |at| (&at.id, (at.offset + 1).to_string()));
+        link.send(&Requests::of(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+        let reply = self.line(&mut link)?;
+        match (reply.split(' ').collect::<Vec<_>>().as_slice(), &mut self.position) {
+            (["+FULLRESYNC", id, offset], _) => {
+                self.position = None;
+                self.take_snapshot(&mut link)?;
+                self.position = Some(Position { id: (*id).to_owned(), offset: offset.parse().unwrap_or(0), db: 0 });
+            }
+            (["+CONTINUE", id @ ..], Some(position)) => id.iter().for_each(|id| (*id).clone_into(&mut position.id)),
+            _ => {
+                let refused =
+                    ClientError::Refused { node: self.source.node.clone(), refusal: reply.replacen('-', "", 1) };
+                let is_first = self.position.is_none() && !refused.is_passing();
+                return if is_first { Ok(Some(reply)) } else { Err(refused.into()) };
+            }
+        }
+        if self.copier.job.transfer.follows {
+            self.follow(&mut link)?;
+        }
+        Ok(None)
+    }
+
+    /// The next line that is not empty. A source sends empty ones while it prepares its snapshot.
+    fn line(&self, link: &mut Client) -> Result<String> {
+        loop {
+            match link.line()? {
+                line if line.is_empty() => self.copier.job.check()?,
+                line => return Ok(line),
+            }
+        }
+    }
+
+    fn take_snapshot(&mut self, link: &mut Client) -> Result<()> {
+        if !self.is_clean {
+            self.copier.check_source_has_keys()?;
+            self.copier
+                .job
+                .report
+                .note(&format!("{} cannot continue its stream, so all is copied again.", self.source.node));
+        }
+        self.clear()?;
+        self.copier.begin("copying")?;
+        let has_mark = self.line(link)?.starts_with("$EOF:");
+        self.is_clean = false;
+        let rest = self.copier.take_rdb(link)?;
+        link.put_back(&rest);
+        let mut mark = [0; MARK_LEN];
+        link.read_exact(&mut mark[..if has_mark { MARK_LEN } else { 0 }])
+            .map_err(|error| link.unreachable(error).into())
+    }
+
+    /// Passes writes on until a signal has come, and all that the source had at that moment is copied.
+    fn follow(&mut self, link: &mut Client) -> Result<()> {
+        let job = self.copier.job;
+        job.report.begin_following(&self.source.node);
+        let (mut end, mut acked, mut heard, mut rests_until) = (None, None::<Instant>, Instant::now(), Instant::now());
+        loop {
+            job.check_others()?;
+            if end.is_none() && job.is_stopped.load(Relaxed) {
+                end = Some(self.copier.source()?.offset()?);
+            }
+            let offset = self.position.as_ref().map_or(0, |position| position.offset);
+            if acked.is_none_or(|at| at.elapsed() >= ACK_EVERY) {
+                acked = Some(Instant::now());
+                link.send(&Requests::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
+                job.report.set_lag(&self.source.node, self.copier.source()?.offset()?.saturating_sub(offset));
+                self.keys.ahead.retain(|_, until| *until > offset);
+            }
+            if end.is_some_and(|end| offset >= end) {
+                return self.copy_dirty();
+            }
+            if end.is_none() && Instant::now() >= rests_until {
+                let began = Instant::now();
+                self.copy_dirty()?;
+                rests_until = Instant::now() + began.elapsed() * REST_FACTOR;
+            }
+            if self.pass_on(link)? {
+                heard = Instant::now();
+            } else if heard.elapsed() > PATIENCE / 2 {
+                // A source sends PING every ten seconds.
+                return Err(link.unreachable(std::io::ErrorKind::TimedOut.into()).into());
+            }
+        }
+    }
+
+    /// Handles the writes that have arrived. Returns whether there were any.
+    fn pass_on(&mut self, link: &mut Client) -> Result<bool> {
+        let (mut batch, mut count) = (Batch::default(), 0);
+        let waited = link.wait_briefly();
+        while let Some((Value::Array(words), len)) = link.take_value()? {
+            count += 1;
+            let words: Vec<Bytes> =
+                words.into_iter().filter_map(|it| if let Value::Bulk(it) = it { Some(it) } else { None }).collect();
+            self.take(&words, len, &mut batch)?;
+        }
+        self.flush(&mut batch)?;
+        self.copier.job.report.count_writes(count);
+        waited?;
+        Ok(count > 0)
+    }
+
+    fn take(&mut self, words: &[Bytes], len: u64, batch: &mut Batch) -> Result<()> {
+        let (Some(position), Some(name)) = (&mut self.position, words.first()) else { return Ok(()) };
+        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        let number = |at: usize| words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<usize>().ok());
+        position.offset += len;
+        let (db, offset) = (position.db, position.offset);
+        match name.as_str() {
+            "select" => position.db = number(1).unwrap_or(db),
+            name if IGNORED.contains(&name) => {}
+            "flushall" | "flushdb" => {
+                self.flush(batch)?;
+                self.copier.clear((name == "flushdb").then_some(db))?;
+                self.keys.dirty.extend(self.keys.ahead.drain().map(|(key, _)| key));
+            }
+            "function" => {
+                self.copier.destination.ask(&[b"FUNCTION", b"FLUSH"])?;
+                self.copier.copy_libraries()?;
+            }
+            // Queues use these, and may be long. So only the key that gets the element is copied again.
+            "lmove" | "rpoplpush" | "smove" if words.len() >= 3 && words[1] != words[2] => {
+                let is_left = words.get(3).is_some_and(|side| side.eq_ignore_ascii_case(b"left"));
+                let removal = if name == "smove" {
+                    "srem"
+                } else if is_left {
+                    "lpop"
+                } else {
+                    "rpop"
+                };
+                let member = words.get(3).filter(|_| name == "smove");
+                let removing = Vec::from_iter([&Bytes::from(removal), &words[1]].into_iter().chain(member).cloned());
+                self.take_write((removal, &removing), vec![(db, words[1].clone())], db < DATABASES, offset, batch)?;
+                self.take_write((&name, words), vec![(db, words[2].clone())], false, offset, batch)?;
+            }
+            "restore-asking" | "trimslots" => return Err(self.copier.source()?.refusal(b"MOVED")),
+            // Before Redis 7 the stream may have scripts, whose keys are unknown.
+            "swapdb" | "eval" | "evalsha" => {
+                self.position = None;
+                return Err(ClientError::Unreachable {
+                    node: self.source.node.clone(),
+                    source: std::io::Error::other(format!("{name} cannot be followed")),
+                }
+                .into());
+            }
+            _ => {
+                let (mut keys, is_known) = self.keys_of(db, words)?;
+                let has_db = |at: &usize| words[*at].eq_ignore_ascii_case(b"db") && name == "copy";
+                let other = if name == "move" {
+                    number(2)
+                } else {
+                    (3..words.len()).find(has_db).and_then(|at| number(at + 1))
+                };
+                keys.extend(other.zip(keys.last().map(|(_, key)| key.clone())));
+                self.take_write((&name, words), keys, is_known && db < DATABASES, offset, batch)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Also returns whether the destination knows the command.
+    fn keys_of(&mut self, db: usize, words: &[Bytes]) -> Result<(Vec<Name>, bool)> {
+        let spec = command::lookup(&words[0]).map(command::spec);
+        let word = |at: usize| words.get(at).map_or(&[][..], |word| word);
+        if let Some(found) = spec.and_then(|spec| keys_of(spec, words.len(), word).ok()) {
+            return Ok((found.iter().filter_map(|key| Some((db, words.get(key.index)?.clone()))).collect(), true));
+        }
+        let question: Vec<&[u8]> =
+            [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(words.iter().map(|it| &it[..])).collect();
+        let Some(Value::Array(keys)) = self.copier.source()?.send(0, &Requests::of(&question))?.pop() else {
+            return Ok((Vec::new(), false));
+        };
+        Ok((keys.iter().filter_map(|key| Some((db, Bytes::copy_from_slice(key.as_bytes()?)))).collect(), false))
+    }
+
+    fn take_write(
+        &mut self,
+        (name, words): (&str, &[Bytes]),
+        keys: Vec<Name>,
+        is_known: bool,
+        offset: u64,
+        batch: &mut Batch,
+    ) -> Result<()> {
+        let is_ahead = |key: &Name| self.keys.ahead.get(key).is_some_and(|until| offset <= *until);
+        if keys.iter().all(is_ahead) {
+            return Ok(());
+        }
+        if !is_known || COPIED.contains(&name) || keys.iter().any(|key| is_ahead(key) || self.keys.dirty.contains(key))
+        {
+            self.keys.dirty.extend(keys);
+            return Ok(());
+        }
+        if batch.db != keys[0].0 {
+            self.flush(batch)?;
+            batch.db = keys[0].0;
+        }
+        let is_plain_set =
+            name == "set" && (words.len() == 3 || words.len() == 5 && words[3].eq_ignore_ascii_case(b"pxat"));
+        let needs_old = !is_plain_set && !["del", "unlink", "mset"].contains(&name);
+        keys.iter().filter(|_| needs_old).for_each(|(_, key)| batch.requests.push(&[b"PTTL", key]));
+        batch.requests.push(&Vec::from_iter(words.iter().map(|word| &word[..])));
+        batch.writes.push((keys, needs_old));
+        Ok(())
+    }
+
+    /// Sends the batch. A key that the destination lacks may be new, or may have expired or been evicted there.
+    fn flush(&mut self, batch: &mut Batch) -> Result<()> {
+        let Batch { requests, writes, db } = std::mem::take(batch);
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let mut replies = self.copier.destination.send_once(db, &requests).unwrap_or_default().into_iter();
+        for (keys, needs_old) in writes {
+            let ttls = replies.by_ref().take(if needs_old { keys.len() } else { 0 });
+            let unsure = ttls.filter(|ttl| !matches!(ttl, Value::Integer(-1 | TTL_MS_MIN..))).count();
+            let has_failed = replies.next().is_none_or(|reply| reply.as_error().is_some());
+            if has_failed || unsure > 0 || keys.iter().any(|key| self.keys.dirty.contains(key)) {
+                self.keys.dirty.extend(keys);
+            }
+        }
+        self.copier.job.check_others()
+    }
+
+    fn copy_dirty(&mut self) -> Result<()> {
+        while let Some((db, _)) = self.keys.dirty.first().cloned() {
+            let of_db = self.keys.dirty.iter().take_while(|(of, _)| *of == db).take(BATCH_KEYS);
+            let keys: Vec<Bytes> = of_db.map(|(_, key)| key.clone()).collect();
+            let (dumped, offsets): (Vec<_>, Vec<_>) =
+                self.copier.source()?.dump_with_offsets(db, &keys)?.into_iter().unzip();
+            self.copier.store(db, &dumped)?;
+            for (key, offset) in keys.into_iter().zip(offsets) {
+                self.keys.dirty.remove(&(db, key.clone()));
+                self.keys.ahead.insert((db, key), offset);
+            }
+        }
+        Ok(())
+    }
+}

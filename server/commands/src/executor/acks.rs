@@ -1,0 +1,199 @@
+//! Conditions for a write: a quorum (`partition-policy`), and replicas that acknowledge it (`write-acks`).
+
+use std::ops::Range;
+
+use rondache_config::settings::Settings;
+use rondache_node::{Node, session::Session, state::unacked::UnackedWrite};
+use rondache_protocol::{
+    command::{CommandSpec, Flags},
+    slot::Database,
+};
+use rondache_request::{
+    args::Args,
+    error::CommandError,
+    keys::{SlotSet, Slots, slot_of_database, slots_of, split_of},
+};
+use rondache_store::keyspace::Written;
+
+use super::{execute::Executor, place::Place};
+
+/// Starts with the text of Redis Cluster.
+const NO_MAJORITY: CommandError = CommandError::coded(
+    "CLUSTERDOWN The cluster is down and only accepts read commands: this node sees no majority of the members, and \
+     partition-policy is 'majority'; nothing was executed",
+);
+
+fn too_few(in_sync: usize, wanted: usize) -> CommandError {
+    CommandError::Other(
+        format!(
+            "NOREPLICAS Not enough good replicas to write: {in_sync} in sync, and write-acks is {wanted}; nothing was executed. \
+             Start more nodes, or lower write-acks"
+        )
+        .into(),
+    )
+}
+
+/// Whether a write may be refused, or may have to wait for replicas.
+pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
+    settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_full_replica()
+}
+
+impl Executor<'_, '_> {
+    /// Whether a write may be executed. Its shards must be locked. `Some`: it must wait, because one of its slots has
+    /// too few replicas and a new one is being made.
+    #[cold]
+    pub(super) fn check_write(
+        &mut self,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<Option<Place>, CommandError> {
+        if !self.node.cluster.may_write() {
+            return Err(NO_MAJORITY);
+        }
+        let awaited = &self.node.cluster.awaited;
+        let wanted = self.settings.cluster.write_acks;
+        if spec.is_flush() && slot_of_database(db, spec).is_none() {
+            return self.check_flush(wanted);
+        }
+        let (mut fewest, mut is_full) = (wanted, false);
+        let slots = slots_of(db, spec, args, |slot| {
+            if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
+                let replicas = self.ks.listed_replicas(slot);
+                if replicas < wanted {
+                    awaited.insert(slot);
+                }
+                fewest = fewest.min(replicas);
+                is_full |= self.ks.has_full_replica(slot);
+            }
+        });
+        if is_full && spec.flags.contains(Flags::DENYOOM) {
+            return Err(CommandError::OutOfMemory);
+        }
+        if slots == Slots::None || fewest >= wanted {
+            return Ok(None);
+        }
+        let place = match slots {
+            Slots::One(slot) => Some(Place::Owner(slot)),
+            _ => split_of(spec, args).map(Place::Split),
+        };
+        match place {
+            Some(place) if self.terms.is_clustered && awaited.possible() >= wanted => Ok(Some(place)),
+            _ => Err(too_few(fewest, wanted)),
+        }
+    }
+
+    /// As [`Executor::check_write`], for a command that empties all slots of this node.
+    fn check_flush(&mut self, wanted: usize) -> Result<Option<Place>, CommandError> {
+        let awaited = &self.node.cluster.awaited;
+        let (mut lacking, mut fewest) = (Vec::new(), wanted);
+        self.ks.for_each_slot(|shard, slot| {
+            let replicas = shard.listed_replicas(slot);
+            if replicas < wanted {
+                lacking.push(slot);
+            }
+            fewest = fewest.min(replicas);
+        });
+        lacking.iter().for_each(|slot| awaited.insert(*slot));
+        match lacking.is_empty() {
+            true => Ok(None),
+            // The entry node has sent the command to every owner, and will retry it.
+            false if self.terms.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
+            false => Err(too_few(fewest, wanted)),
+        }
+    }
+
+    /// Whether the running command empties all slots of this node.
+    pub(super) fn empties_all_slots(&self, spec: &CommandSpec) -> bool {
+        spec.is_flush() && slot_of_database(self.ks.database(), spec).is_none()
+    }
+
+    /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. `invalidates`: also
+    /// with `write-acks 0`, for the slots that have a replica.
+    #[cold]
+    pub(super) fn await_acks_of_flush(&mut self, reply: Range<usize>, invalidates: bool) {
+        let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
+        if wanted == 0 && !invalidates {
+            return;
+        }
+        let mut slots = Vec::new();
+        self.ks.for_each_slot(|shard, slot| {
+            slots.push((Written { slot, at: shard.position(slot) }, shard.replica_places(slot)));
+        });
+        let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
+        self.scratch.unacked.append(&mut UnackedWrite::grouped(slots, wanted.max(1), &reply, nth));
+    }
+
+    /// Whether the last command has deleted or replaced a key that the shield protects. Its reply waits for a replica
+    /// then, if there is one, or a failover could revive the old value.
+    #[inline]
+    pub(super) fn invalidates(&mut self, out: &mut Vec<u8>) -> bool {
+        if !self.ks.take_invalidating() || !self.terms.is_clustered {
+            return false;
+        }
+        // The batch's replies wait together, apart from the strings that they refer to.
+        if let Some(long) = self.long.take().filter(|long| !long.is_empty()) {
+            long.copy_into(out);
+        }
+        true
+    }
+
+    /// Gives each slot that the last writes left unchanged an effect for [`Executor::await_acks`] to wait for. A DEL may find
+    /// nothing because of a write that no replica has yet, or because this node has lost the slot without knowing it.
+    #[cold]
+    pub(super) fn confirm_unchanged<'a>(
+        &mut self,
+        writes: impl IntoIterator<Item = (Database, &'static CommandSpec, &'a Args<'a>)>,
+        invalidates: bool,
+    ) {
+        if self.settings.cluster.write_acks == 0 && !invalidates {
+            return;
+        }
+        let mut written = SlotSet::default();
+        self.ks.written().iter().for_each(|write| written.insert(write.slot));
+        for (db, spec, args) in writes {
+            slots_of(db, spec, args, |slot| {
+                if !written.contains(slot) {
+                    written.insert(slot);
+                    self.ks.append_empty_effect(slot);
+                }
+            });
+        }
+    }
+
+    /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. `invalidates`: see
+    /// [`Executor::invalidates`].
+    #[cold]
+    pub(super) fn await_acks(&mut self, reply: Range<usize>, invalidates: bool) {
+        let wanted = self.settings.cluster.write_acks;
+        let nth = self.served.map(|served| served.nth);
+        let unacked = &mut self.scratch.unacked;
+        self.ks.take_written_to(|written, replicas| {
+            if wanted > 0 || invalidates && !replicas.is_empty() {
+                unacked.push(UnackedWrite {
+                    written,
+                    others: Vec::new(),
+                    replicas,
+                    wanted: wanted.max(1),
+                    reply: reply.clone(),
+                    nth,
+                    is_lost: false,
+                    is_optional: wanted == 0,
+                });
+            }
+        });
+    }
+
+    /// Answers a retry with the reply of the first attempt. It waits for the same acknowledgements.
+    #[cold]
+    pub(super) fn recalled(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
+        let from = out.len();
+        out.extend_from_slice(reply);
+        self.ks.forget_written();
+        self.ks.note_rewritten(slot);
+        self.note_written(session);
+        if self.terms.guards_writes {
+            self.await_acks(from..out.len(), false);
+        }
+    }
+}

@@ -1,0 +1,635 @@
+//! Batches: parses all complete requests of a read, hashes and prefetches their keys, and then executes them in order.
+//!
+//! A cache spends most of its time waiting for memory. If requests run one at a time, each lookup waits for its bucket
+//! and then for its entry. In a batch, the loads of up to [`BATCH_LEN_MAX`] requests overlap.
+//!
+//! A bug in a command does not stop the node: a batch runs under `catch_unwind`, so a panic only closes the client's
+//! connection.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use rondache_config::{cluster::ReadFrom, settings::SettingsView};
+use rondache_node::{
+    Node,
+    session::{ReadWait, Session},
+    state::blocked::Blocked,
+};
+use rondache_protocol::{
+    bus::forward::{Patience, Status},
+    command::{CommandSpec, Flags},
+    resp::request::{ArgRange, ProtocolError, RequestLimits, RequestParser, Step},
+};
+use rondache_request::{
+    args::{Args, LongArg, OwnedArgs},
+    error::CommandError,
+    failure::ForwardFailure,
+    keys::{HashedKey, HashedKeys},
+    table::LastCommand,
+};
+use rondache_store::{
+    SHARDS,
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
+    replicate::recent::Retention,
+};
+use rondache_system::{clock, secret::secret_u64};
+
+use super::{
+    execute::{Detour, Executor, Outcome, Planned, Served, ServedRequest, Tools},
+    foreign,
+};
+use crate::handlers::{ctx::Command, long_replies::LongReplies, registry};
+
+/// The largest number of requests in a batch.
+pub(crate) const BATCH_LEN_MAX: usize = 64;
+
+/// The largest number of keys that are prefetched for commands with several keys. More would evict each other from the
+/// processor's cache.
+const PREFETCHED_KEYS_MAX: usize = 1024;
+
+/// The keys of a command with more arguments are not prefetched, which limits the memory for keys.
+const PLANNED_ARGS_MAX: usize = 4096;
+
+/// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
+pub const REPLY_BYTES_MAX: usize = 256 * 1024;
+
+/// Why a batch ended.
+#[derive(Debug)]
+pub enum BatchEnd {
+    /// All complete requests were executed. More bytes are needed.
+    Drained,
+    /// The replies, also those of other nodes, must be sent before the next requests.
+    Flush,
+    /// A command is blocked.
+    Blocked(Blocked),
+    /// The connection must be closed after the replies.
+    Close,
+    /// The next command was not executed, and runs again after a wait.
+    Before(Delay),
+}
+
+/// What the next command of a connection waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delay {
+    /// The replies of the earlier requests: it must be alone in its batch.
+    Replies,
+    /// The end of CLIENT PAUSE.
+    Pause,
+    /// This time: it has no reply yet.
+    Pending(Duration),
+    /// The process was frozen. The node must first find out whether it still owns its slots.
+    Thaw,
+}
+
+/// The pause before a pending request runs again, if it has waited for this time. A read is late by a quarter at most.
+pub fn pause_after(waited_ms: u32) -> Duration {
+    Duration::from_millis((waited_ms / 4).clamp(1, 100).into())
+}
+
+/// Received requests, and how far they are executed.
+pub struct Input<'i> {
+    /// The connection's parser, which may be in the middle of a request.
+    pub parser: &'i mut RequestParser,
+    /// The received bytes.
+    pub buf: &'i [u8],
+    /// The offset of the first request that was not executed.
+    pub from: &'i mut usize,
+}
+
+/// A parsed request.
+#[derive(Clone, Copy)]
+struct Parsed {
+    args_from: u32,
+    args_to: u32,
+    /// Offset after the request.
+    end: u32,
+    /// Index in the command table, or [`UNKNOWN`].
+    command: u16,
+    slot: u16,
+    /// The first key's argument index. 0 if there is no key.
+    key_index: u16,
+    hash: u64,
+    /// The range of its keys, if there are several. Otherwise empty.
+    keys_from: u32,
+    keys_to: u32,
+}
+
+const UNKNOWN: u16 = u16::MAX;
+
+/// The buffers of a batch, which all connections of a worker share.
+#[derive(Default)]
+pub struct Batch {
+    args: Vec<ArgRange>,
+    requests: Vec<Parsed>,
+    /// The keys of requests with several keys.
+    keys: Vec<HashedKey>,
+    /// A long argument of the first request in the buffer. The buffer contains an empty string in its place.
+    pub long: Option<LongArg>,
+    /// The offset in the buffer from which there are only reads. `None`: not determined yet.
+    reads_from: Option<usize>,
+}
+
+impl Batch {
+    /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. Moves `*from` after the last
+    /// executed request.
+    pub(crate) fn run(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        input: Input<'_>,
+        out: &mut Vec<u8>,
+        mode: &mut BatchMode<'_>,
+    ) -> BatchEnd {
+        if !session.read_wait.continues {
+            session.read_wait = ReadWait::default();
+        }
+        let end = self.run_all(executor, session, input, out, mode);
+        session.read_wait.continues = !matches!(end, BatchEnd::Drained);
+        end
+    }
+
+    fn run_all(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        Input { parser, buf, from }: Input<'_>,
+        out: &mut Vec<u8>,
+        mode: &mut BatchMode<'_>,
+    ) -> BatchEnd {
+        self.reads_from = None;
+        loop {
+            executor.ks.select(session.db);
+            let stop = self.parse(executor, parser, buf, *from);
+            if executor.ks.is_shielding() && !executor.terms.caller.is_node() && self.reads_from.is_none() {
+                self.reads_from = self.find_last_reads(buf, *from, stop.is_none());
+            }
+            self.prefetch_entries(executor);
+            if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
+                return end;
+            }
+            match stop {
+                None | Some(Ok(Step::Request { .. })) => {}
+                Some(Ok(Step::Incomplete)) => return BatchEnd::Drained,
+                Some(Ok(Step::Inline { args, end })) => {
+                    match run_inline(executor, session, &OwnedArgs::from_parts(args), end == buf.len(), out, mode) {
+                        Some(held @ BatchEnd::Before(_)) => {
+                            parser.restart();
+                            return held;
+                        }
+                        batch_end => {
+                            *from = end;
+                            if let Some(batch_end) = batch_end {
+                                return batch_end;
+                            }
+                        }
+                    }
+                }
+                Some(Err(error)) if error.needs_authentication() && session.login.is_authenticated => {
+                    // The client has authenticated in this batch, after the request was parsed.
+                    parser.set_limits(session.request_limits(executor.settings));
+                    parser.restart();
+                }
+                Some(Err(error)) => {
+                    executor.reply(session, out).error(CommandError::from(error).to_string());
+                    return BatchEnd::Close;
+                }
+            }
+            if executor.reply_bytes(out) >= mode.full_at() {
+                return BatchEnd::Flush;
+            }
+        }
+    }
+
+    /// Finds the reads at the end of the buffer, which may wait for other clients' loads: they hold up nothing else.
+    /// `None`: none of the parsed requests is among them.
+    fn find_last_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
+        let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
+        let other = self.requests.iter().rfind(|request| !is_read(request.command));
+        let mut reads_from = other.map_or(from, |other| other.end as usize);
+        if is_full {
+            let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
+            while let Ok(Step::Request { end, .. }) = parser.next(buf, at, &mut args) {
+                let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
+                if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {
+                    reads_from = end;
+                }
+                at = end;
+                args.clear();
+            }
+        }
+        Some(if at == buf.len() { reads_from } else { buf.len() })
+    }
+
+    /// How a request that has these bytes of the buffer can wait.
+    fn patience(&self, request: &Parsed, begin: usize, buf_len: usize) -> Patience {
+        let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else { return Patience::None };
+        let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
+        let is_alone = begin == reads_from && request.end as usize == buf_len;
+        if is_alone && registry::by_index(request.command).is_some_and(blocks) {
+            Patience::Blocks
+        } else {
+            Patience::Retries
+        }
+    }
+
+    /// Whether the last parsed batch was a single request with an argument of at least `len` bytes.
+    pub fn is_one_long(&self, len: usize) -> bool {
+        self.requests.len() == 1 && self.args.iter().any(|arg| arg.end.saturating_sub(arg.start) as usize >= len)
+    }
+
+    /// Parses the requests, and starts to load the buckets of their keys. Returns what follows them. `None`: the batch is
+    /// full.
+    fn parse(
+        &mut self,
+        executor: &Executor<'_, '_>,
+        parser: &mut RequestParser,
+        buf: &[u8],
+        from: usize,
+    ) -> Option<Result<Step, ProtocolError>> {
+        self.args.clear();
+        self.requests.clear();
+        self.keys.clear();
+        let mut at = from;
+        while self.requests.len() < BATCH_LEN_MAX {
+            let args_from = self.args.len();
+            match parser.next(buf, at, &mut self.args) {
+                Ok(Step::Request { end, .. }) => {
+                    let long = self.long.as_ref().filter(|_| at == 0);
+                    if let Some(place) = long.and_then(|long| self.args.get_mut(args_from + long.index)) {
+                        *place = LongArg::RANGE;
+                    }
+                    at = end;
+                    let args = Args::new(buf, &self.args[args_from..]).with_long(long);
+                    let mut parsed = Parsed {
+                        args_from: args_from as u32,
+                        args_to: self.args.len() as u32,
+                        end: end as u32,
+                        command: UNKNOWN,
+                        slot: 0,
+                        key_index: 0,
+                        hash: 0,
+                        keys_from: 0,
+                        keys_to: 0,
+                    };
+                    plan(executor, &mut parsed, &args, &mut self.keys);
+                    self.requests.push(parsed);
+                }
+                other => return Some(other),
+            }
+        }
+        None
+    }
+
+    fn prefetch_entries(&self, executor: &Executor<'_, '_>) {
+        if self.requests.len() < 2 && self.keys.len() < 2 {
+            return;
+        }
+        let pinned = crossbeam_epoch::pin();
+        for request in &self.requests {
+            if request.key_index != 0 {
+                executor.node.store.prefetch_entry(request.hash, usize::from(request.slot) % SHARDS, &pinned);
+            }
+        }
+        for key in self.keys.iter().take(PREFETCHED_KEYS_MAX) {
+            executor.node.store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
+        }
+    }
+
+    fn execute(
+        &self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        Input { parser, buf, from }: Input<'_>,
+        out: &mut Vec<u8>,
+        mode: &mut BatchMode<'_>,
+    ) -> Option<BatchEnd> {
+        let full_at = mode.full_at();
+        let hashed_in = session.db;
+        let mut ran = Ran::default();
+        for request in &self.requests {
+            let begin = std::mem::replace(from, request.end as usize);
+            if request.args_from == request.args_to {
+                continue;
+            }
+            let long = self.long.as_ref().filter(|_| begin == 0);
+            let mut planned = Planned {
+                args: Args::new(buf, &self.args[request.args_from as usize..request.args_to as usize]).with_long(long),
+                index: (request.command != UNKNOWN).then_some(request.command),
+                hashed: HashedKeys {
+                    first: (request.key_index != 0).then_some(HashedKey {
+                        index: usize::from(request.key_index),
+                        hash: request.hash,
+                        slot: request.slot,
+                    }),
+                    all: &self.keys[request.keys_from as usize..request.keys_to as usize],
+                },
+            };
+            if session.db != hashed_in {
+                // The slots of the keys may differ after a SELECT.
+                planned.hashed = HashedKeys::default();
+            }
+            let patience = self.patience(request, begin, buf.len());
+            let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
+            let end = run_one(executor, session, &planned, (raw, patience), out, mode);
+            if matches!(end, Some(BatchEnd::Before(_))) {
+                *from = begin;
+            } else {
+                ran.add(&planned, &end);
+                executor.audit(session, &planned);
+            }
+            if let Some(end) = end.or_else(|| (executor.reply_bytes(out) >= full_at).then_some(BatchEnd::Flush)) {
+                ran.note(session);
+                // The remaining requests will be parsed again, so the parser must forget its position.
+                parser.restart();
+                return Some(end);
+            }
+        }
+        ran.note(session);
+        None
+    }
+}
+
+fn is_read(command: u16) -> bool {
+    registry::by_index(command).is_some_and(|command| {
+        let flags = command.spec.flags;
+        flags.intersects(Flags::READONLY | Flags::SHIELDED) && !flags.intersects(Flags::BLOCKING | Flags::RUNS_COMMANDS)
+    })
+}
+
+/// Executes a request, or adds it to those for other nodes. `raw` contains its bytes if it came as an array. `None`: the
+/// batch goes on.
+#[inline(always)]
+fn run_one(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    planned: &Planned<'_>,
+    (raw, patience): (Option<&[u8]>, Patience),
+    out: &mut Vec<u8>,
+    mode: &mut BatchMode<'_>,
+) -> Option<BatchEnd> {
+    let mut circumstances = executor.circumstances_of(session);
+    if let BatchMode::Serve(served) = mode {
+        (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
+        executor.served =
+            Some(ServedRequest { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
+    } else if executor.ks.is_shielding() {
+        circumstances.reader = session.reader(patience, circumstances.now_ms);
+    }
+    executor.ks.begin(circumstances);
+    match (executor.run(session, planned, out), mode) {
+        (Outcome::Blocked(blocked), _) => return Some(BatchEnd::Blocked(blocked)),
+        (Outcome::Paused, _) => return Some(BatchEnd::Before(Delay::Pause)),
+        (outcome, BatchMode::Serve(served)) => {
+            let has_lease = std::mem::take(&mut session.read_wait.is_over);
+            let status = match outcome {
+                Outcome::Remote(detour) => {
+                    executor.refuse(detour.place);
+                    if detour.lacks_replicas { Status::TooFewReplicas } else { Status::NotMine }
+                }
+                Outcome::Pending => Status::Pending,
+                Outcome::Unknown => Status::Unknown,
+                _ if has_lease && served.reader.patience == Patience::Retries => Status::Leased,
+                _ => Status::Done,
+            };
+            served.ends.push((status, out.len()));
+        }
+        (Outcome::Pending, _) => {
+            if planned.index.is_some_and(is_read) {
+                session.read_wait.since_ms.get_or_insert(circumstances.now_ms);
+            }
+            return Some(BatchEnd::Before(Delay::Pending(pause_after(circumstances.reader.waited_ms))));
+        }
+        (Outcome::Remote(detour), BatchMode::Collect(remote)) => {
+            // The replies of all nodes are later combined by their offsets in `out`.
+            if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
+                long.copy_into(out);
+            }
+            if let end @ Some(_) = remote.join(executor, session, planned, detour, raw, out.len()) {
+                return end;
+            }
+        }
+        // A single node owns every slot. This happens only at the moment when another node joins.
+        (Outcome::Remote(_), BatchMode::Alone) => {
+            executor.reply(session, out).error(CommandError::from(ForwardFailure::BetweenOwners).to_string());
+        }
+        (Outcome::Done | Outcome::Unknown, _) => {}
+    }
+    session.modes.closes.then_some(BatchEnd::Close)
+}
+
+/// The executed requests of a batch, for CLIENT LIST.
+#[derive(Default)]
+struct Ran<'a> {
+    count: u64,
+    last: Option<(u16, Args<'a>)>,
+}
+
+impl<'a> Ran<'a> {
+    #[inline]
+    fn add(&mut self, planned: &Planned<'a>, end: &Option<BatchEnd>) {
+        // A blocked command is counted when its reply is sent.
+        self.count += u64::from(!matches!(end, Some(BatchEnd::Blocked(_))));
+        self.last = planned.index.map(|index| (index, planned.args)).or(self.last);
+    }
+
+    fn note(&self, session: &Session) {
+        if let Some((index, args)) = &self.last {
+            session.client.note_commands(self.count, LastCommand::of(*index, args));
+        }
+    }
+}
+
+#[inline]
+fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
+    let Some(index) = executor.settings.command(args.get(0)) else { return };
+    parsed.command = index;
+    let Some(command) = registry::by_index(index) else { return };
+    let key_index = command.spec.first_key;
+    if key_index > 0 && args.len() > key_index as usize {
+        let key = executor.ks.key(args.get(key_index as usize));
+        (parsed.key_index, parsed.hash, parsed.slot) = (key_index as u16, key.hash, key.slot);
+        executor.node.store.prefetch_bucket(&key);
+        if command.spec.flags.contains(Flags::WRITE) {
+            executor.node.store.prefetch_slot(key.slot);
+        }
+        if !command.spec.single_key && command.spec.has_plain_keys() && args.len() <= PLANNED_ARGS_MAX {
+            parsed.keys_from = keys.len() as u32;
+            plan_keys(executor, command.spec, args, keys);
+            parsed.keys_to = keys.len() as u32;
+        }
+    }
+}
+
+/// Hashes all keys of a command with several consecutive keys, and starts to load their buckets.
+fn plan_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
+    let store = &executor.node.store;
+    for index in spec.legacy_keys.indexes(args.len()) {
+        let key = executor.ks.key(args.get(index));
+        if keys.len() < PREFETCHED_KEYS_MAX {
+            store.prefetch_bucket(&key);
+        }
+        keys.push(HashedKey { index, hash: key.hash, slot: key.slot });
+    }
+}
+
+fn run_inline(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    args: &OwnedArgs,
+    is_last: bool,
+    out: &mut Vec<u8>,
+    mode: &mut BatchMode<'_>,
+) -> Option<BatchEnd> {
+    let args = args.as_args();
+    if args.len() == 0 {
+        return None;
+    }
+    if foreign::is_foreign_line(&args) {
+        executor.end_foreign(session);
+        if foreign::is_binary(&args) {
+            out.extend_from_slice(foreign::NO_TLS);
+        }
+        return Some(BatchEnd::Close);
+    }
+    let index = executor.settings.command(args.get(0));
+    let planned = Planned { args, index, hashed: HashedKeys::default() };
+    let patience = if is_last && index.is_some_and(is_read) { Patience::Retries } else { Patience::None };
+    let end = run_one(executor, session, &planned, (None, patience), out, mode);
+    if !matches!(end, Some(BatchEnd::Before(_))) {
+        let mut ran = Ran::default();
+        ran.add(&planned, &end);
+        ran.note(session);
+        executor.audit(session, &planned);
+    }
+    end
+}
+
+/// Runs the batches of one thread, and keeps the buffers that they share.
+pub struct Runner {
+    /// The long strings that the replies refer to. `None` if the replies are not sent by a client's connection.
+    pub long: Option<LongReplies>,
+    /// The parsed requests.
+    pub batch: Batch,
+    /// The settings, as this thread last saw them.
+    pub settings: SettingsView,
+    /// Counters and buffers.
+    pub tools: Tools,
+}
+
+impl Runner {
+    /// Registers its counters with the node.
+    pub fn new(node: &Node) -> Self {
+        let tools = Tools::counting(secret_u64(), node.stats.register());
+        Self { long: None, batch: Batch::default(), settings: node.settings.view(), tools }
+    }
+
+    /// Executes the requests in `buf` from `*from` on, and appends the replies to `out`. If a command
+    /// panics, the connection must be closed.
+    pub fn run(
+        &mut self,
+        node: &Node,
+        session: &mut Session,
+        input: Input<'_>,
+        out: &mut Vec<u8>,
+        mut mode: BatchMode<'_>,
+    ) -> BatchEnd {
+        let now_ms = clock::unix_ms();
+        let (settings, caller) = (&*self.settings, session.caller);
+        let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
+        let options = Options {
+            access_policy: settings.access_policy(),
+            retention: if keeps_replies { settings.cluster.retention(clock::boot_ms()) } else { Retention::default() },
+            rules: Some(&settings.shield),
+            random: self.tools.scratch.rng.u64(..),
+            ..Options::default()
+        };
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, Circumstances::at(now_ms), options);
+        let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
+        let terms = &mut executor.terms;
+        (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
+        terms.guards_writes = super::acks::must_guard_writes(node, settings);
+        terms.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
+        if node.pause.holds_writes(now_ms) {
+            // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
+            terms.role = ExpiryRole::Replica;
+        }
+        executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
+        let batch = &mut self.batch;
+        // A bug in a command must affect only its own client.
+        let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
+        executor.timer.finish(executor.stats);
+        ks.release();
+        node.store.age_newcomers();
+        node.memory.count_reply_buffer(out.capacity());
+        node.memory.publish();
+        self.tools.stats.add_keyspace(&ks.take_counts());
+        if end.is_err() {
+            tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
+            out.extend_from_slice(b"-ERR internal error, the connection is closed\r\n");
+        }
+        end.unwrap_or(BatchEnd::Close)
+    }
+}
+
+/// Keeps only the last of a transaction's replies after `from`: that of EXEC.
+pub fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>) {
+    let Some((status, end)) = ends.pop() else { return };
+    let begin = ends.last().map_or(from, |(_, end)| *end);
+    out.drain(from..begin);
+    ends.clear();
+    ends.push((status, from + end - begin));
+}
+
+/// Collects the remote requests of a batch.
+pub trait Collector {
+    /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
+    /// batch's local replies. `None`: the batch goes on.
+    fn join(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        planned: &Planned<'_>,
+        detour: Detour,
+        raw: Option<&[u8]>,
+        at: usize,
+    ) -> Option<BatchEnd>;
+}
+
+/// The treatment of a batch's requests for other nodes.
+pub enum BatchMode<'a> {
+    /// A client's, on a single node: it executes all of them.
+    Alone,
+    /// A client's: requests for other nodes are collected.
+    Collect(&'a mut dyn Collector),
+    /// Another node's: requests for a third node are refused. The end of each reply is recorded.
+    Serve(&'a mut Served),
+}
+
+impl BatchMode<'_> {
+    /// Whether the node has ever had other members, so that slots have owners.
+    #[inline]
+    pub(crate) fn is_clustered(&self) -> bool {
+        !matches!(self, Self::Alone)
+    }
+
+    /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, for another
+    /// node its request.
+    pub(crate) fn reads_replicas(&self, read_from: ReadFrom) -> bool {
+        match self {
+            Self::Alone => false,
+            Self::Collect(_) => read_from != ReadFrom::Owner,
+            Self::Serve(served) => served.reads_replica,
+        }
+    }
+
+    /// The length of replies at which the batch stops.
+    #[inline]
+    pub(crate) fn full_at(&self) -> usize {
+        match self {
+            Self::Serve(served) => served.full_at,
+            _ => super::batch::REPLY_BYTES_MAX,
+        }
+    }
+}

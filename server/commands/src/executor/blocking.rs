@@ -1,0 +1,223 @@
+//! Blocking commands, such as BLPOP.
+//!
+//! 1. A command that finds nothing joins the queue of each of its keys while their shards are still locked, so that no
+//!    change can be missed.
+//! 2. When a later command changes such a key, the thread that executed it runs the waiting commands again, in order of
+//!    arrival. It does so before its client's next command.
+//! 3. Before a waiting command is run or ended, its state must be locked. So a timeout and a change can never both send
+//!    a reply.
+//! 4. After the reply, the blocked client's own task leaves the queues. So the thread that sends the reply needs no
+//!    shard for that.
+//!
+//! A read that waits for another client's load (`store::shield`) is blocked in the same way, but only as long as its
+//! client sends nothing more.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    clients::hub::tracking::OWN_ORIGIN,
+    session::{ReplyMode, Session, caller::Caller},
+    state::blocked::{Answer, Blocked, BlockedCommand},
+};
+use rondache_protocol::{command::Group, resp::writer::ReplyWriter};
+use rondache_request::{args::Args, keys::HashedKeys};
+use rondache_store::{
+    keyspace::{Circumstances, Keyspace},
+    object::Kind,
+};
+use rondache_system::clock;
+
+use super::execute::{Executor, Tools};
+use crate::handlers::{
+    ctx,
+    ctx::{BlockSpec, Command},
+    registry,
+};
+
+/// Adds a command that found nothing to the queues of its keys. Their shards are still locked.
+pub(super) fn enroll(
+    executor: &mut Executor<'_, '_>,
+    session: &Session,
+    args: &Args<'_>,
+    command: u16,
+    spec: BlockSpec,
+) -> Blocked {
+    let client = match executor.terms.caller == Caller::Link {
+        // The reader needs a client of its own, by which its wait can be ended.
+        true => executor.node.clients.standing_in(executor.ks.circumstances().reader.id, &session.client),
+        false => session.client.clone(),
+    };
+    let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.remembers());
+    let waiting = BlockedCommand {
+        circumstances: Circumstances { client_id: client.id, ..*executor.ks.circumstances() },
+        client,
+        resp: session.resp,
+        tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
+        command,
+        is_resolved: spec.resolved.is_some(),
+        args: spec.resolved.unwrap_or_else(|| args.to_owned_args()),
+        keys: spec.keys,
+        needs_keys: spec.needs_keys,
+        on_timeout: spec.on_timeout,
+        load: spec.load,
+        until: spec.until,
+        is_replaced: false.into(),
+        answer: Mutex::default(),
+    };
+    if executor.retry().is_some() {
+        executor.node.blocked.replace(executor.ks, &waiting);
+    }
+    let is_silent = matches!(session.modes.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
+    executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
+}
+
+/// Answers the commands that wait for keys which the node has removed by itself: they had expired, or were evicted.
+pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
+    if !ks.has_ready() {
+        return;
+    }
+    let settings = node.settings.load();
+    let mut tools = Tools::new(fastrand::u64(..));
+    let mut executor = Executor::new(node, &settings, ks, &mut tools);
+    // The key may exist again, and then the commands do what they always do.
+    executor.terms.is_clustered = node.cluster.routing.is_clustered();
+    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
+    serve_ready(&mut executor);
+}
+
+/// Runs the commands that wait for keys which the last command has changed. They may change further keys.
+pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
+    executor.ks.release();
+    // The previous commands may have taken long. Keys that they have written may have expired since.
+    executor.ks.begin(Circumstances::at(executor.ks.now_ms() + executor.timer.lap_ms()));
+    while executor.ks.has_ready() {
+        for (db, bytes) in executor.ks.take_ready() {
+            serve_key(executor, db, &bytes);
+        }
+        executor.ks.offer_free_lease();
+    }
+}
+
+fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
+    let shard = executor.node.store.key(db, bytes).shard();
+    let line = executor
+        .ks
+        .with_shard(shard, |shard| shard.waiters.as_ref().map(|waiters| waiters.line(db, bytes)))
+        .unwrap_or_default();
+    let blocked = &executor.node.blocked;
+    let mut is_gone = false;
+    for ticket in line {
+        let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.needs_keys) else { continue };
+        let mut answer = waiting.answer.lock();
+        // A client that was killed takes nothing, although its task may not have ended the wait yet.
+        if answer.is_none() || waiting.client.mailbox.is_closing() {
+            continue;
+        }
+        match run_again(executor, &waiting, bytes) {
+            Served::Answered(answered) => {
+                executor.stats.count_call(waiting.command);
+                if let Some(sender) = answer.take() {
+                    blocked.answer(ticket, &waiting, sender, answered, |_| {});
+                }
+            }
+            Served::WaitsOn => {}
+            Served::NothingLeft => is_gone = true,
+        }
+    }
+}
+
+/// The result of running a waiting command again.
+enum Served {
+    /// Its reply.
+    Answered(Answer),
+    /// It still finds nothing.
+    WaitsOn,
+    /// The key does not exist any more, so most of the following clients in the queue would find nothing either.
+    NothingLeft,
+}
+
+/// Runs a waiting command again, because the key `bytes` has changed.
+fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &[u8]) -> Served {
+    let Some(command) = registry::by_index(waiting.command) else { return Served::WaitsOn };
+    let args = waiting.args.as_args();
+    let mut shards = Vec::new();
+    let db = executor.node.store.database(waiting.circumstances.db);
+    rondache_request::keys::add_shards(db, command.spec, &args, &mut shards);
+    executor.ks.hold_many(&mut shards);
+    executor.ks.begin(Circumstances {
+        now_ms: executor.ks.now_ms(),
+        role: executor.terms.role,
+        ..waiting.circumstances
+    });
+    // The slot may have moved to another owner since the change.
+    let is_here = !executor.terms.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
+    let served = match executor.ks.kind(&executor.ks.key(bytes)) {
+        _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::WaitsOn,
+        _ if waiting.needs_keys => call_again(executor, waiting, command, &args),
+        None => Served::NothingLeft,
+        // A value of another type does not end the wait.
+        Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => Served::WaitsOn,
+        Some(_) => call_again(executor, waiting, command, &args),
+    };
+    executor.ks.release();
+    served
+}
+
+/// The type of value that the blocking commands of a group wait for.
+const fn awaited_kind(group: Group) -> Option<Kind> {
+    match group {
+        Group::List => Some(Kind::List),
+        Group::SortedSet => Some(Kind::ZSet),
+        Group::Stream => Some(Kind::Stream),
+        _ => None,
+    }
+}
+
+fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command: &Command, args: &Args<'_>) -> Served {
+    let mut session = Session::new(waiting.client.clone(), Caller::Node);
+    (session.db, session.resp, session.pushes.tracked_by) =
+        (waiting.circumstances.db, waiting.resp, waiting.tracked_by);
+    session.refresh_mode();
+    let mut reply = Vec::new();
+    executor.ks.forget_written();
+    let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
+    match called {
+        (Ok(()), Some(_)) => Served::WaitsOn,
+        (Ok(()), None) => {
+            // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does
+            // not.
+            let own = executor.scratch.unacked.len();
+            let written = executor.ks.written().to_vec();
+            if executor.terms.guards_writes {
+                executor.await_acks(0..reply.len(), false);
+            }
+            Served::Answered(Answer { reply, unacked: executor.scratch.unacked.split_off(own), written })
+        }
+        (Err(error), _) => {
+            executor.stats.count_failure(command.index, &error);
+            reply.clear();
+            ReplyWriter::new(&mut reply, waiting.resp).error(error.to_string());
+            Served::Answered(Answer { reply, ..Answer::default() })
+        }
+    }
+}
+
+/// Runs evictions that belong to no command. Returns `None` during CLIENT PAUSE, when no key may change.
+pub fn with_keyspace<R>(
+    node: &Node,
+    evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
+) -> Option<R> {
+    let now_ms = clock::unix_ms();
+    if node.pause.holds_writes(now_ms) {
+        return None;
+    }
+    let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances::at(now_ms));
+    let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
+    serve_removed(node, &mut ks);
+    node.stats.in_background(|stats| stats.add_keyspace(&ks.take_counts()));
+    node.hub.tracking.flush();
+    Some(result)
+}

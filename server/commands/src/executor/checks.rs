@@ -1,0 +1,246 @@
+//! The checks before a command: the connection's state, the login and the user's permissions. Only the entry node
+//! checks permissions.
+
+use rondache_acl::{call::Call, log::Context};
+use rondache_node::{
+    report::audit::Event,
+    session::{
+        Session,
+        transaction::{Transaction, end},
+    },
+};
+use rondache_protocol::{
+    command::{CommandSpec, ConnectionEffect, Flags},
+    slot::Database,
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::{Slots, named_subcommand, slots_of},
+    table::LastCommand,
+};
+
+use super::{
+    blocking,
+    execute::{Executor, Outcome, Planned},
+    place::changes_session,
+};
+use crate::handlers::{ctx::Command, scripting, server::debug, subcommand};
+
+/// Commands that CLIENT PAUSE … WRITE delays.
+const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
+
+impl Executor<'_, '_> {
+    /// Decides whether a command runs, waits, or joins the open transaction. `None`: it runs.
+    #[cold]
+    pub(crate) fn check_mode(
+        &mut self,
+        session: &mut Session,
+        command: &Command,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Outcome>, CommandError> {
+        let spec = command.spec;
+        self.check_login(session, spec)?;
+        if let Some(refusal) = self.node.scripts.busy.refusal(spec.flags | named_subcommand(spec, args).flags) {
+            if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
+                // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
+                end(session, self.ks);
+                return Err(CommandError::Other(
+                    format!("EXECABORT Transaction discarded because of: {refusal}").into(),
+                ));
+            }
+            return Err(refusal);
+        }
+        // In a cluster the requests for the slots that are being loaded wait instead.
+        let is_loading = self.node.snapshots.is_loading() && !self.terms.is_clustered;
+        if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
+            return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
+        }
+        if session.is_listening_only() && !spec.connection.suits_subscribers() {
+            let prefix = match spec.connection {
+                ConnectionEffect::Executes => "EXECABORT Transaction discarded because of:",
+                _ => "ERR",
+            };
+            let name = LastCommand::of(index, args).name();
+            let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
+            let text = format!("{prefix} Can't execute '{name}': only {allowed} are allowed in this context");
+            return Err(CommandError::Other(text.into()));
+        }
+        if self.is_held_back(session, spec, args) {
+            return Ok(Some(Outcome::Paused));
+        }
+        if session.transaction.is_none() {
+            self.node.observe_command(session, spec, args);
+            return Ok(None);
+        }
+        if named_subcommand(spec, args).flags.contains(Flags::NO_MULTI) {
+            let name = LastCommand::of(index, args).name();
+            return Err(CommandError::err(format_args!("Command '{name}' not allowed inside a transaction")));
+        }
+        match spec.connection {
+            ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
+            effect if !effect.is_queued() => {
+                self.node.observe_command(session, spec, args);
+                Ok(None)
+            }
+            _ => self.queue(session, spec, index, args, out),
+        }
+    }
+
+    fn run_exec(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Outcome>, CommandError> {
+        self.stats.count_call(index);
+        let reply_from = out.len();
+        let result = self.exec(session, out);
+        // MONITOR shows EXEC after the commands of the transaction.
+        self.node.observe_command(session, spec, args);
+        let outcome = result?;
+        if !matches!(outcome, Outcome::Done) {
+            return Ok(Some(outcome));
+        }
+        self.apply_reply_mode(session, reply_from, out);
+        if self.ks.has_ready() {
+            blocking::serve_ready(self);
+        }
+        Ok(Some(Outcome::Done))
+    }
+
+    /// Adds a command to the open transaction.
+    fn queue(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Outcome>, CommandError> {
+        if spec.flags.contains(Flags::PROTECTED) {
+            // Checked here, because another node that runs the transaction would not know the client's address.
+            debug::check_allowed(self.settings, &session.client)?;
+        }
+        if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
+            return Err(CommandError::OutOfMemory);
+        }
+        let db = self.node.store.database(session.queueing_db());
+        if self.terms.is_clustered && !session.is_redirected(&self.node.store) {
+            self.check_queued(db, spec, args)?;
+            self.check_mixed(session, db, spec, args)?;
+        }
+        if session.is_redirected(&self.node.store) {
+            self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
+        }
+        let Some(transaction) = &mut session.transaction else { return Ok(None) };
+        Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
+        {
+            let mut facts = session.client.facts.lock();
+            (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
+        }
+        let reply_from = out.len();
+        self.reply(session, out).simple("QUEUED");
+        self.apply_reply_mode(session, reply_from, out);
+        Ok(Some(Outcome::Done))
+    }
+
+    /// Refuses a transaction that has keys and also changes the session: the keys' owner does not have the session.
+    fn check_mixed(
+        &self,
+        session: &mut Session,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> CommandResult {
+        let is_watching = session.watch.is_some() || session.remote.watched != Slots::None;
+        let Some(transaction) = &mut session.transaction else { return Ok(()) };
+        let changes_session = changes_session(named_subcommand(spec, args));
+        transaction.changes_session |= changes_session;
+        transaction.has_keys |= is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
+        if transaction.has_keys && transaction.changes_session {
+            return Err(CommandError::err(
+                "a transaction with keys cannot change the state of its connection in a cluster: send HELLO, SUBSCRIBE, \
+                 CLIENT TRACKING and their like before MULTI",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether CLIENT PAUSE delays the command.
+    fn is_held_back(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
+        let pause = &self.node.pause;
+        let may_write = |spec, args: &Args<'_>| {
+            named_subcommand(spec, args).flags.intersects(REPLICATED)
+                && !scripting::declares_no_writes(self.node, spec, args)
+        };
+        let queued =
+            || session.transaction.iter().flat_map(|open| open.specs()).any(|(spec, args)| may_write(spec, &args));
+        let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
+        pause.is_set() && pause.holds(writes(), self.ks.now_ms())
+    }
+
+    /// Refuses a command of a client that must log in first.
+    #[inline]
+    pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {
+        let must_log_in = !session.login.is_authenticated && !self.settings.users.default_user().is_open();
+        match must_log_in && !spec.flags.contains(Flags::NO_AUTH) {
+            true => Err(CommandError::NoAuth),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks a command of a user with restrictions, and any command that the audit log lists. Returns whether it does.
+    pub(crate) fn check_access(
+        &mut self,
+        session: &Session,
+        command: &'static Command,
+        args: &Args<'_>,
+    ) -> Result<bool, CommandError> {
+        self.check_login(session, command.spec)?;
+        if !command.spec.subcommands.is_empty() && args.len() > 1 {
+            // Libraries probe for newer subcommands. That is no matter for ACL LOG.
+            subcommand(command.spec, args)?;
+        }
+        let call = Call::new(command.index, args, session.queueing_db());
+        if !call.spec().accepts(args.len()) {
+            // The permissions would look for keys that are missing.
+            return Err(CommandError::Arity(call.name()));
+        }
+        if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted)
+            && let Err(denial) = user.check(&call)
+        {
+            let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
+            return Err(self.node.deny(&session.client, user, &call, denial, context));
+        }
+        Ok(call.spec().flags.contains(Flags::AUDITED) && !self.terms.caller.is_node())
+    }
+
+    /// Adds a command for operators to the audit log, after it has run or was sent to other nodes.
+    #[inline]
+    pub(crate) fn audit(&self, session: &mut Session, planned: &Planned<'_>) {
+        if std::mem::take(&mut session.login.is_audited) {
+            self.add_to_audit(session, planned);
+        }
+    }
+
+    #[cold]
+    fn add_to_audit(&self, session: &Session, planned: &Planned<'_>) {
+        let audit = &self.node.records.audit;
+        if let Some(index) = planned.index.filter(|_| audit.is_on()) {
+            let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, &planned.args).name());
+            audit.add(&Event::Command { user: session.user_name(), client, command: &command });
+        }
+    }
+}
+
+/// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
+#[inline(never)]
+pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
+    session.login.is_authenticated
+        && session.login.user.as_ref().is_some_and(|user| user.allows_plainly(command.index, command.spec, args))
+}

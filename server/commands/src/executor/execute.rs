@@ -1,0 +1,763 @@
+//! Executes one command: checks, locks, the handler, and the steps after it.
+//!
+//! The steps of every command are always inlined, because each call would cost about 1 % of a GET.
+
+use std::sync::Arc;
+
+use crossbeam_utils::CachePadded;
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    report::stats::WorkerStats,
+    session::{ReplyMode, Session, caller::Caller, take_silence},
+    state::{blocked::Blocked, unacked::UnackedWrite},
+};
+use rondache_protocol::{
+    bus::{
+        forward::{Group, Status},
+        identity::WriteId,
+    },
+    command,
+    command::{CommandSpec, ConnectionEffect, Flags},
+    resp::writer::ReplyWriter,
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::{HashedKeys, SlotSet, Slots, add_shards, first_slot_of, named_subcommand, uses_all_slots},
+    table,
+};
+use rondache_store::{
+    SHARDS,
+    keyspace::{Busy, Circumstances, ExpiryRole, Keyspace, Shards, Written, shielded::ReadingClient},
+    replicate::recent::Retried,
+};
+
+use super::{blocking, checks, foreign, place::Place};
+use crate::handlers::{
+    ctx::{BlockSpec, Command, Ctx, Waiting, remember_keys},
+    long_replies::{LongReplies, StringReplies},
+    registry, timing,
+    timing::{BatchTimer, SharedRuns},
+    unknown_command,
+};
+
+/// The result of a command.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    /// Its reply is written. The next command may run.
+    Done,
+    /// It is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
+    Blocked(Blocked),
+    /// It was not executed, because CLIENT PAUSE delays it.
+    Paused,
+    /// It has no reply yet, and must run again a little later: another client is loading its value, or it has further
+    /// steps.
+    Pending,
+    /// It was not executed, because it belongs to other nodes.
+    Remote(Detour),
+    /// It is a retry of a write, and it is unknown whether the first attempt was executed.
+    Unknown,
+}
+
+/// Why a command does not run here and now, and where it runs instead.
+#[derive(Clone, Copy, Debug)]
+pub struct Detour {
+    /// Where the request has to run.
+    pub place: Place,
+    /// Whether it is a read that a replica may serve.
+    pub reads_replica: bool,
+    /// Whether it could run here, except that its slot has too few replicas.
+    pub lacks_replicas: bool,
+}
+
+impl Outcome {
+    /// The command belongs to the owners of other slots.
+    pub(super) fn remote(place: Place) -> Self {
+        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: false })
+    }
+
+    /// The write waits for new replicas.
+    pub(super) fn lacking_replicas(place: Place) -> Self {
+        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: true })
+    }
+}
+
+/// Executes the commands of one batch.
+pub struct Executor<'e, 's> {
+    /// The node that executes the commands.
+    pub node: &'s Node,
+    /// The settings of this batch.
+    pub settings: &'e Settings,
+    /// The keys, with the locks that are held.
+    pub ks: &'e mut Keyspace<'s>,
+    pub(crate) stats: &'e WorkerStats,
+    pub(crate) timer: BatchTimer<'e>,
+    /// Buffers that commands reuse.
+    pub scratch: &'e mut Scratch,
+    /// Long strings in the replies. `None`: they are copied into the buffer, because its bytes are processed further.
+    pub(crate) long: Option<&'e mut LongReplies>,
+    pub(crate) terms: Terms,
+    /// Set if the running command is another node's request.
+    pub(crate) served: Option<ServedRequest>,
+}
+
+/// What holds for all commands of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    /// Where the requests come from.
+    pub(crate) caller: Caller,
+    /// Whether the node has ever had other members, so that each slot has an owner.
+    pub(crate) is_clustered: bool,
+    /// Whether writes have further conditions: replicas in sync (`write-acks`), or a quorum.
+    pub(crate) guards_writes: bool,
+    /// Whether reads may run on this node's replicas (`read-from`).
+    pub(crate) reads_replicas: bool,
+    /// Whether commands delete the expired keys that they find.
+    pub(crate) role: ExpiryRole,
+    /// The size of request or reply from which [`Executor::log_large`] must be called.
+    logged_bytes_min: u64,
+}
+
+/// A request of another node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ServedRequest {
+    /// Its index among the requests of its group.
+    pub(crate) nth: usize,
+    /// Set if an owner may have executed it before: its age in ms.
+    pub(crate) retry: Option<u32>,
+}
+
+/// The buffers of a thread's batches, and what a batch leaves in them for its caller.
+#[derive(Default)]
+pub struct Scratch {
+    pub(super) rng: fastrand::Rng,
+    /// The shards of a command with several keys.
+    shards: Vec<usize>,
+    /// Slots for which an earlier request of the batch waits for another node. Later requests for them must wait, too.
+    pub refused: SlotSet,
+    /// Writes that replicas must acknowledge before the replies are sent.
+    pub unacked: Vec<UnackedWrite>,
+    /// The slots that another node's requests have written to, with their positions.
+    pub written: Vec<Written>,
+}
+
+impl Scratch {
+    /// Removes what the last batch has left.
+    pub fn clear(&mut self) {
+        self.refused.clear();
+        self.unacked.clear();
+        self.written.clear();
+    }
+}
+
+/// A command that was looked up, with its hashed keys.
+#[derive(Clone, Copy)]
+pub struct Planned<'a> {
+    /// The request's words.
+    pub args: Args<'a>,
+    /// The command's index in the table. `None`: its name is unknown.
+    pub index: Option<u16>,
+    pub(crate) hashed: HashedKeys<'a>,
+}
+
+impl<'e, 's> Executor<'e, 's> {
+    /// An executor that runs every command here, and does not wait for replicas. Its [`Terms`] may be changed before the
+    /// first command.
+    pub fn new(node: &'s Node, settings: &'e Settings, ks: &'e mut Keyspace<'s>, tools: &'e mut Tools) -> Self {
+        let logged_bytes_min = settings.request_log.amount_min().min(settings.reply_log.amount_min());
+        let terms = Terms {
+            caller: Caller::Replication,
+            is_clustered: false,
+            guards_writes: false,
+            reads_replicas: false,
+            role: ks.circumstances().role,
+            logged_bytes_min,
+        };
+        let Tools { stats, shared_runs, scratch } = tools;
+        let timer = BatchTimer::start(settings, shared_runs);
+        Self { node, settings, ks, stats, timer, scratch, long: None, terms, served: None }
+    }
+
+    /// The circumstances of a session's next command.
+    #[inline(always)]
+    pub(super) fn circumstances_of(&self, session: &Session) -> Circumstances {
+        let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
+        Circumstances { db, client_id, touch, role: self.terms.role, ..Circumstances::at(self.ks.now_ms()) }
+    }
+
+    /// The age in ms of the running request, if an owner may have executed it before.
+    #[inline]
+    pub(super) fn retry(&self) -> Option<u32> {
+        self.served?.retry
+    }
+
+    /// Executes a command that [`Keyspace::begin`] has begun, and appends its reply to `out`. Messages for the client may
+    /// precede and follow it.
+    #[inline(always)]
+    pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
+        let outcome = self.run_command(session, planned, out);
+        if !session.is_plain && !matches!(outcome, Outcome::Paused | Outcome::Pending) {
+            let is_remote = matches!(outcome, Outcome::Remote(_));
+            if is_remote {
+                self.remember_remote_reads(session, planned);
+            }
+            settle(session, planned, is_remote, out);
+        }
+        outcome
+    }
+
+    #[inline(always)]
+    fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
+        let args = &planned.args;
+        let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
+            if foreign::is_http_command(args) {
+                return self.end_foreign(session);
+            }
+            return self.fail(session, None, unknown_command(args), out);
+        };
+        let spec = command.spec;
+        if !spec.accepts(args.len()) {
+            return self.fail(session, Some(index), CommandError::Arity(spec.name.into()), out);
+        }
+        if session.login.is_restricted && !checks::is_plainly_allowed(session, command, args)
+            || spec.flags.contains(Flags::AUDITED)
+        {
+            match self.check_access(session, command, args) {
+                Ok(is_audited) => session.login.is_audited = is_audited,
+                Err(error) => return self.fail(session, Some(index), error, out),
+            }
+        }
+        if !session.is_plain || self.node.watches_commands() {
+            match self.check_mode(session, command, index, args, out) {
+                Ok(None) => {}
+                Ok(Some(outcome)) => return outcome,
+                Err(error) => return self.fail(session, Some(index), error, out),
+            }
+        }
+        match self.admit(session, spec, planned, out) {
+            Ok(None) => {}
+            Ok(Some(outcome)) => return outcome,
+            // The error would mean that nothing was executed. But the first attempt may have been, by this node or
+            // another.
+            Err(_) if self.retry().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
+            Err(error) => return self.fail(session, Some(index), error, out),
+        }
+        let reply_from = out.len();
+        self.ks.forget_written();
+        let (result, blocked) = self.call(session, command, args, planned.hashed, Waiting::Arriving, out);
+        match result {
+            Err(CommandError::NeedsOwner) => return self.send_to_owner(session, command, planned, reply_from, out),
+            Err(CommandError::Pending) => return self.put_off(spec, planned, reply_from, out),
+            _ => {}
+        }
+        // A blocked command is counted when its wait ends.
+        if blocked.is_none() {
+            self.stats.count_call(table::counter_of(index, spec, args));
+        }
+        let outcome = match (result, blocked) {
+            (Err(error), _) => {
+                self.take_back(reply_from, out);
+                let outcome = self.fail_executed(session, index, error, out);
+                self.remember_if_unchanged(spec, planned, reply_from, out);
+                return outcome;
+            }
+            (Ok(()), Some(spec)) => Outcome::Blocked(blocking::enroll(self, session, args, index, spec)),
+            (Ok(()), None) => {
+                self.remember_if_unchanged(spec, planned, reply_from, out);
+                Outcome::Done
+            }
+        };
+        let answered = matches!(outcome, Outcome::Done).then_some(args);
+        self.follow_up(session, spec, answered, reply_from, out);
+        outcome
+    }
+
+    /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not.
+    #[inline(always)]
+    fn admit(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Outcome>, CommandError> {
+        let is_redirected = session.is_redirected(&self.node.store);
+        let reads_replica =
+            self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_replicas(session);
+        let remote = |place| Ok(Some(Outcome::Remote(Detour { place, reads_replica, lacks_replicas: false })));
+        // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
+        let is_routed = !is_redirected || spec.waits_for_replicas();
+        if self.terms.is_clustered && is_routed && session.transaction.is_none() {
+            match self.place(spec, planned, reads_replica)? {
+                Place::Here => {}
+                place => return remote(place),
+            }
+        }
+        // For a script, only make room here. Each of its commands is checked when the script calls it.
+        if spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS)
+            && self.node.memory.is_limited()
+            && !self.make_room()
+            && spec.flags.contains(Flags::DENYOOM)
+        {
+            return Err(CommandError::OutOfMemory);
+        }
+        if !session.is_plain && !session.caller.is_node() && session.client.mailbox.is_filled() {
+            // Invalidations of keys that were evicted for this command must precede its reply.
+            session.client.mailbox.take(out);
+        }
+        self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
+        if is_redirected {
+            if let Some(slot) = self.check_redirect(session, spec, planned)? {
+                return remote(Place::Owner(slot));
+            }
+        } else if self.terms.is_clustered && session.transaction.is_none() {
+            // Routes change only while their shards are locked, so the result stays valid from here on.
+            match self.place(spec, planned, reads_replica)? {
+                Place::Here if reads_replica => self.read_as_replica(),
+                Place::Here => {}
+                place => return remote(place),
+            }
+            if self.retry().is_some()
+                && spec.flags.contains(Flags::WRITE)
+                && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
+                && let Some(outcome) = self.recall(session, slot, out)
+            {
+                return Ok(Some(outcome));
+            }
+        }
+        if self.terms.guards_writes && spec.flags.contains(Flags::WRITE) {
+            return Ok(self.check_write(self.ks.database(), spec, &planned.args)?.map(Outcome::lacking_replicas));
+        }
+        Ok(None)
+    }
+
+    /// Lets the running command hide expired keys instead of deleting them.
+    pub(super) fn read_as_replica(&mut self) {
+        self.ks.begin(Circumstances { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
+    }
+
+    /// See [`Keyspace::remember_unchanged`].
+    #[inline(always)]
+    fn remember_if_unchanged(
+        &mut self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reply_from: usize,
+        out: &[u8],
+    ) {
+        if self.terms.caller.is_node()
+            && spec.flags.contains(Flags::WRITE)
+            && self.ks.written().is_empty()
+            && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
+        {
+            self.ks.remember_unchanged(slot, &out[reply_from..]);
+        }
+    }
+
+    /// Discards the beginning of the reply of a command that will run again.
+    #[cold]
+    fn put_off(
+        &mut self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        from: usize,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        self.take_back(from, out);
+        if self.terms.caller.is_node()
+            && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
+        {
+            self.refuse(Place::Owner(slot));
+        }
+        if self.ks.has_ready() {
+            blocking::serve_ready(self);
+        }
+        Outcome::Pending
+    }
+
+    /// Discards what a read has found at this node's replica, and lets the owner execute it.
+    #[cold]
+    fn send_to_owner(
+        &mut self,
+        session: &mut Session,
+        command: &Command,
+        planned: &Planned<'_>,
+        reply_from: usize,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        self.take_back(reply_from, out);
+        match self.place(command.spec, planned, false) {
+            Ok(place) => Outcome::remote(place),
+            Err(error) => self.fail(session, Some(command.index), error, out),
+        }
+    }
+
+    /// The steps after a command that was executed. Its reply starts at `reply_from`. `answered`: its arguments, unless it
+    /// is blocked.
+    #[inline(always)]
+    fn follow_up(
+        &mut self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        answered: Option<&Args<'_>>,
+        reply_from: usize,
+        out: &mut Vec<u8>,
+    ) {
+        if session.modes.reply_mode != ReplyMode::On {
+            self.apply_reply_mode(session, reply_from, out);
+        }
+        if spec.flags.contains(Flags::WRITE) {
+            if self.terms.is_clustered {
+                self.note_written(session);
+            }
+            let invalidates = self.invalidates(out);
+            if self.terms.guards_writes || invalidates {
+                if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written().is_empty()) {
+                    self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
+                }
+                match self.empties_all_slots(spec) {
+                    true => self.await_acks_of_flush(reply_from..out.len(), invalidates),
+                    false => self.await_acks(reply_from..out.len(), invalidates),
+                }
+            }
+        }
+        if self.ks.has_ready() {
+            blocking::serve_ready(self);
+        }
+    }
+
+    /// Calls the handler, and records what it has changed.
+    #[inline(always)]
+    pub fn call(
+        &mut self,
+        session: &mut Session,
+        command: &Command,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        waiting: Waiting,
+        out: &mut Vec<u8>,
+    ) -> (CommandResult, Option<BlockSpec>) {
+        self.ks.select(session.db);
+        let bytes_before = self.reply_bytes(out);
+        let mut ctx = Ctx {
+            reply: self.node.memory.reply_writer(out, session.resp),
+            strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
+            ks: self.ks,
+            session,
+            node: self.node,
+            settings: self.settings,
+            rng: &mut self.scratch.rng,
+            stats: self.stats,
+            spec: command.spec,
+            hashed,
+            blocked: None,
+            waiting,
+        };
+        let began = self.timer.begin(command.spec);
+        let result = ctx.run(command.handler, args, |ctx| {
+            let counter = table::counter_of(command.index, command.spec, args);
+            match began {
+                // A blocked command has not been executed yet. It is reported when it is served.
+                _ if ctx.blocked.is_some() => {}
+                Some(began) => {
+                    let ns = self.timer.end(ctx.stats, counter, began);
+                    timing::tell(ctx.node, ctx.settings, ctx.session, command.spec, args, ns);
+                }
+                None => self.timer.share(counter),
+            }
+        });
+        let blocked = ctx.blocked;
+        let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
+        if reply_len.max(args.encoded_len_bound()) as u64 >= self.terms.logged_bytes_min && blocked.is_none() {
+            self.log_large(session, command.spec, args, reply_len);
+        }
+        (result, blocked)
+    }
+
+    /// Remembers the positions of the slots that were just written to, for WAIT. For another node's request, that
+    /// node's connection remembers them.
+    #[inline]
+    pub(super) fn note_written(&mut self, session: &mut Session) {
+        match self.terms.caller.is_node() {
+            true => self.scratch.written.extend_from_slice(self.ks.written()),
+            false => session.note_written(self.ks.written()),
+        }
+    }
+
+    /// Records that a request belongs to another node. Later requests for its slots must wait, too.
+    #[cold]
+    pub(super) fn refuse(&mut self, place: Place) {
+        if let Place::Owner(slot) | Place::Unit(slot) = place {
+            self.scratch.refused.insert(slot);
+        }
+    }
+
+    /// Executes a queued command of a transaction. Its shards are already locked.
+    pub(super) fn run_queued(
+        &mut self,
+        session: &mut Session,
+        command: &Command,
+        index: u16,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let reply_from = out.len();
+        if self.node.watches_commands() {
+            self.node.observe_command(session, command.spec, args);
+        }
+        // The transaction may contain CLIENT NO-TOUCH.
+        self.ks.begin(Circumstances { touch: !session.modes.no_touch, ..*self.ks.circumstances() });
+        let result = self.node.check_growth(self.ks, command.spec.flags);
+        let result =
+            result.and_then(|()| self.call(session, command, args, HashedKeys::default(), Waiting::Never, out).0);
+        self.stats.count_call(table::counter_of(index, command.spec, args));
+        if let Err(error) = result {
+            out.truncate(reply_from);
+            self.stats.count_failure(index, &error);
+            self.reply(session, out).error(error.to_string());
+        }
+    }
+
+    pub(super) fn reply<'o>(&self, session: &Session, out: &'o mut Vec<u8>) -> ReplyWriter<'o> {
+        ReplyWriter::new(out, session.resp)
+    }
+
+    /// Evicts keys until there is room. Returns `false` if that is impossible.
+    pub(super) fn make_room(&mut self) -> bool {
+        if self.node.memory.has_room() {
+            return true;
+        }
+        self.ks.release();
+        self.node.memory.make_room(self.ks, self.settings, &mut self.scratch.rng)
+    }
+
+    /// Closes the connection of a client that uses another protocol, without a reply: see
+    /// [`foreign`](super::foreign).
+    #[cold]
+    pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Outcome {
+        self.node.incidents.foreign_request(session.client.addr);
+        session.modes.closes = true;
+        Outcome::Done
+    }
+
+    /// Writes an error from before the handler ran.
+    #[cold]
+    fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Outcome {
+        if let Some(transaction) = &mut session.transaction {
+            transaction.is_broken = true;
+        }
+        self.stats.count_rejection(index, &error);
+        self.write_error(session, &error, out)
+    }
+
+    /// Writes an error of the handler.
+    #[cold]
+    fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Outcome {
+        if let Some(transaction) = &mut session.transaction {
+            // MULTI or WATCH inside of MULTI is a bug of the client, so EXEC must fail.
+            transaction.is_broken = true;
+        }
+        self.stats.count_failure(index, &error);
+        self.write_error(session, &error, out)
+    }
+
+    fn write_error(&mut self, session: &mut Session, error: &CommandError, out: &mut Vec<u8>) -> Outcome {
+        let reply_from = out.len();
+        self.reply(session, out).error(error.to_string());
+        self.apply_reply_mode(session, reply_from, out);
+        Outcome::Done
+    }
+
+    /// Removes everything from `reply_from` on.
+    #[cold]
+    fn take_back(&mut self, reply_from: usize, out: &mut Vec<u8>) {
+        out.truncate(reply_from);
+        if let Some(long) = &mut self.long {
+            long.truncate(reply_from);
+        }
+    }
+
+    /// The length of the replies in `out`, including the long strings that they refer to.
+    #[inline]
+    pub(crate) fn reply_bytes(&self, out: &[u8]) -> usize {
+        out.len() + self.long.as_ref().map_or(0, |long| long.bytes())
+    }
+
+    /// Removes the reply from `reply_from` on, if the client does not want it (CLIENT REPLY).
+    pub(super) fn apply_reply_mode(&mut self, session: &mut Session, reply_from: usize, out: &mut Vec<u8>) {
+        if take_silence(session) {
+            self.take_back(reply_from, out);
+            // Such a reply is empty while it waits for replicas, and no error may replace it.
+            let of_it = self.scratch.unacked.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
+            of_it.for_each(|write| write.reply = reply_from..reply_from);
+        }
+    }
+
+    /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
+    /// `None` if the write was never executed.
+    #[cold]
+    pub(super) fn recall(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
+        let (id, age_ms) = (self.ks.circumstances().write_id?, self.retry()?);
+        match self.ks.retried(slot, id, age_ms) {
+            Retried::NotExecuted => None,
+            Retried::Done(reply) => {
+                self.recalled(session, slot, &reply, out);
+                Some(Outcome::Done)
+            }
+            Retried::ReplyTooLarge | Retried::Forgotten => Some(Outcome::Unknown),
+        }
+    }
+
+    /// Records the keys that the client is going to read at other nodes, before the request is sent.
+    #[cold]
+    fn remember_remote_reads(&self, session: &Session, planned: &Planned<'_>) {
+        let Some(command) = planned.index.and_then(registry::by_index) else { return };
+        remember_keys(self.node, session, command.spec, &planned.args);
+        for (spec, args) in session.transaction.iter().flat_map(|transaction| transaction.specs()) {
+            remember_keys(self.node, session, spec, &args);
+        }
+    }
+
+    /// Locks the shards of the command's keys, if it has any.
+    #[inline(always)]
+    fn lock_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<(), Busy> {
+        if spec.single_key
+            && let Some(first) = &planned.hashed.first
+        {
+            return self.ks.lock(Shards::One(usize::from(first.slot) % SHARDS));
+        }
+        let (shards, db) = (&mut self.scratch.shards, self.ks.database());
+        shards.clear();
+        shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
+        if !shards.is_empty() {
+            return self.ks.lock(Shards::Many(shards));
+        }
+        add_shards(db, spec, &planned.args, shards);
+        if shards.is_empty() {
+            // SCAN and similar commands name no key, and lock one shard at a time.
+            self.ks.release();
+            return Ok(());
+        }
+        self.ks.lock(if uses_all_slots(db, spec, &planned.args) { Shards::All } else { Shards::Many(shards) })
+    }
+
+    /// Reports an executed command to the logs of large commands.
+    #[cold]
+    fn log_large(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
+        if self.terms.caller == Caller::Replication {
+            return;
+        }
+        let (logs, settings) = (&self.node.command_logs, self.settings);
+        if args.encoded_len_bound() as u64 >= settings.request_log.amount_min() {
+            logs.large_requests.offer(spec, args, &session.client, args.encoded_len() as u64, settings.request_log);
+        }
+        logs.large_replies.offer(spec, args, &session.client, reply_len as u64, settings.reply_log);
+    }
+}
+
+/// Whether a command only reads keys that it names. Commands that visit all keys do not include replicas, and only
+/// owners wake clients that wait for a key.
+fn reads_only(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::READONLY) && !spec.flags.intersects(Flags::WHOLE_KEYSPACE | Flags::BLOCKING)
+}
+
+/// Whether the client may read slightly outdated data. It may not if it uses client-side caching or WATCH:
+/// invalidations and watches are only correct for values that were read from the owner.
+fn may_read_replicas(session: &Session) -> bool {
+    session.pushes.tracking.is_none() && session.watch.is_none() && session.remote.watched == Slots::None
+}
+
+/// The steps after a command of a connection with special state.
+#[cold]
+fn settle(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
+    let configures =
+        |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
+    // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
+    if session.transaction.is_none()
+        && !is_remote
+        && let Some(tracking) = &mut session.pushes.tracking
+        && !planned.index.is_some_and(configures)
+    {
+        tracking.caching = false;
+    }
+    // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
+    // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
+    if !is_remote && !session.caller.is_node() && session.client.mailbox.is_filled() {
+        session.client.mailbox.take(out);
+    }
+}
+
+/// What an [`Executor`] borrows from its thread.
+pub struct Tools {
+    /// The counters of this thread.
+    pub stats: Arc<CachePadded<WorkerStats>>,
+    shared_runs: SharedRuns,
+    /// Buffers that commands reuse.
+    pub scratch: Scratch,
+}
+
+impl Tools {
+    /// `seed` determines the commands' random choices. The commands do not count in the node's statistics.
+    pub fn new(seed: u64) -> Self {
+        Self::counting(seed, Arc::default())
+    }
+
+    /// As [`Tools::new`], for commands that count in `stats`.
+    pub(crate) fn counting(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
+        let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
+        Self { stats, shared_runs: SharedRuns::new(), scratch }
+    }
+}
+
+/// Requests from another node, while they are executed.
+#[derive(Debug)]
+pub struct Served {
+    /// The outcome of each request, and the end of its reply.
+    pub ends: Vec<(Status, usize)>,
+    /// The id of the first request. The others have consecutive ids, except in a transaction, where all share it.
+    pub first: WriteId,
+    /// Whether the requests run as one unit.
+    pub is_unit: bool,
+    /// Whether the requests may have been executed before, by this node or by an earlier owner.
+    pub is_retry: bool,
+    /// The time since the entry node first sent the requests.
+    pub age_ms: u32,
+    /// Whether this node may execute them on its replica.
+    pub reads_replica: bool,
+    /// The client that reads, for the shield.
+    pub reader: ReadingClient,
+    /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
+    /// again.
+    pub full_at: usize,
+}
+
+impl Served {
+    /// `link` is the id of the client that stands for the other node.
+    pub fn new(ends: Vec<(Status, usize)>, group: &Group<'_>, link: u64, full_at: usize) -> Self {
+        let manner = &group.manner;
+        let id = reader_id(link, manner.client | manner.reader);
+        Self {
+            ends,
+            first: group.first,
+            is_unit: manner.is_unit,
+            is_retry: manner.is_retry,
+            age_ms: manner.age_ms,
+            reads_replica: manner.reads_replica,
+            reader: ReadingClient { id, patience: manner.patience, waited_ms: manner.age_ms },
+            full_at,
+        }
+    }
+
+    /// The id of the next request.
+    #[inline]
+    pub(crate) fn write_id(&self) -> WriteId {
+        let behind = if self.is_unit { 0 } else { self.ends.len() as u64 };
+        WriteId { origin: self.first.origin, number: self.first.number.wrapping_add(behind) }
+    }
+}
+
+/// Names a client of another node at this one. It differs from the ids of this node's own clients, which are small.
+pub fn reader_id(link: u64, client: u64) -> u64 {
+    1 << 63 | link << 32 ^ client
+}

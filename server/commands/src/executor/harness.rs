@@ -1,0 +1,213 @@
+//! A connection without a socket, with a clock that the test sets. For tests of commands and their effects.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use rondache_config::{cluster::ReadFrom, settings::Settings};
+use rondache_node::{
+    Node,
+    session::{
+        Session,
+        caller::{Caller, PortKind},
+    },
+};
+use rondache_protocol::{
+    bus::forward::{Group, Manner},
+    resp::{
+        request::{RequestLimits, RequestParser},
+        writer::RespVersion,
+    },
+};
+use rondache_store::{
+    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
+    replicate::testing::{EffectTap, ToldEffect},
+};
+use rondache_system::clock;
+
+use super::{
+    batch::{Batch, BatchEnd, BatchMode, Delay, Input},
+    execute::{Executor, Served, Tools},
+};
+
+/// The time of commands, unless a test sets another.
+pub const NOW_MS: u64 = 1_700_000_000_000;
+
+/// A node with one connection. Its effects are recorded.
+pub struct Harness {
+    node: Arc<Node>,
+    session: Session,
+    tools: Tools,
+    tap: EffectTap,
+    /// The time of the next command.
+    pub now_ms: u64,
+    /// Whether the next command runs as on the owner, or as on a replica.
+    pub role: ExpiryRole,
+}
+
+impl Harness {
+    /// An empty node, with a client that is logged in.
+    pub fn new(settings: Settings) -> Self {
+        let node = Node::new(settings);
+        let tap = EffectTap::new(&node.store);
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
+        Self { node, session, tools: Tools::new(1), tap, now_ms: NOW_MS, role: ExpiryRole::Owner }
+    }
+
+    /// A node whose connection is at the redirect port.
+    pub fn redirecting() -> Self {
+        let mut harness = Self::new(Settings::default());
+        harness.session.caller = Caller::Client(PortKind::Redirect);
+        harness
+    }
+
+    /// Moves the client to the replica port.
+    pub fn on_replica_port(mut self) -> Self {
+        self.session.caller = Caller::Client(PortKind::Replica);
+        self
+    }
+
+    /// The node.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// A node without TTL jitter.
+    pub fn unjittered() -> Self {
+        Self::new(Settings { ttl_jitter_percent: 0, ..Settings::default() })
+    }
+
+    /// Sets the seed of the commands' random choices. The default is 1.
+    pub fn with_seed(mut self, seed: u64) -> Self {
+        self.tools = Tools::new(seed);
+        self
+    }
+
+    /// Runs the next commands as another client.
+    pub fn switch_client(&mut self) {
+        let addr = self.session.client.addr;
+        self.session = Session::logged_in(self.node.clients.admit(addr, addr, -1, NOW_MS));
+    }
+
+    /// Changes the client to RESP3.
+    pub fn with_resp3(mut self) -> Self {
+        self.session.resp = RespVersion::V3;
+        self
+    }
+
+    /// Executes a command, whose words are separated by spaces. Returns the escaped bytes of its reply, with `|` for
+    /// line ends.
+    pub fn run(&mut self, line: &str) -> String {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        show_reply(&self.run_words(&words))
+    }
+
+    /// As [`Harness::run`], but returns the lines of the reply without lengths, separated by spaces.
+    pub fn call(&mut self, line: &str) -> String {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let reply = String::from_utf8_lossy(&self.run_words(&words)).into_owned();
+        let lines: Vec<&str> = reply.split_terminator("\r\n").filter(|line| !is_length(line)).collect();
+        lines.join(" ")
+    }
+
+    /// Runs a script with EVAL. `rest` contains the other arguments, separated by spaces: `numkeys key … arg …`.
+    /// Returns the reply as [`Harness::run`] does.
+    pub fn eval(&mut self, script: &str, rest: &str) -> String {
+        let mut words: Vec<&[u8]> = vec![b"EVAL", script.as_bytes()];
+        words.extend(rest.split(' ').map(str::as_bytes));
+        show_reply(&self.run_words(&words))
+    }
+
+    fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
+        let circumstances = Circumstances { role: self.role, ..Circumstances::at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
+    }
+
+    /// The reply to a write that another node has forwarded.
+    pub fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
+        let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
+        let circumstances = Circumstances { write_id, ..Circumstances::at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
+    }
+
+    /// The effects since the last call, in order of execution. Each is a line of words.
+    pub fn effects(&self) -> Vec<String> {
+        self.tap.drain().iter().map(show).collect()
+    }
+
+    /// Applies the effects since the last call to another node, as a replica.
+    pub fn replicate_to(&self, replica: &mut Harness) {
+        replica.role = ExpiryRole::Replica;
+        for effect in self.tap.drain() {
+            replica.session.db = effect.db;
+            let words: Vec<&[u8]> = effect.args.iter().map(|arg| &**arg).collect();
+            let reply = replica.run_words(&words);
+            assert!(!reply.starts_with(b"-"), "{}: {}", show(&effect), reply.escape_ascii());
+        }
+    }
+}
+
+/// Executes the lines on an empty node without TTL jitter. Returns the effects of the last line.
+pub fn effects_of(lines: &[&str]) -> Vec<String> {
+    let mut harness = Harness::unjittered();
+    let (last, before) = lines.split_last().expect("at least one line");
+    before.iter().for_each(|line| drop(harness.run(line)));
+    harness.effects();
+    harness.run(last);
+    harness.effects()
+}
+
+/// The bytes of a reply, escaped, with `|` for line ends.
+pub fn show_reply(reply: &[u8]) -> String {
+    reply.escape_ascii().to_string().replace("\\r\\n", "|")
+}
+
+fn show(effect: &ToldEffect) -> String {
+    effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// Executes a command on a node and returns its reply. Of the circumstances, the time, the role and the write id count.
+pub fn run_on(
+    node: &Arc<Node>,
+    session: &mut Session,
+    tools: &mut Tools,
+    words: &[&[u8]],
+    circumstances: Circumstances,
+) -> Vec<u8> {
+    let request = rondache_protocol::resp::client::request(words);
+    let settings = node.settings.load();
+    let options = Options {
+        rules: Some(&settings.shield).filter(|_| circumstances.role == ExpiryRole::Owner),
+        retention: circumstances.write_id.map(|_| settings.cluster.retention(clock::boot_ms())).unwrap_or_default(),
+        ..Options::default()
+    };
+    let mut keyspace = Keyspace::with_options(&node.store, &node.hub, circumstances, options);
+    tools.scratch.clear();
+    let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
+    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.terms.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
+    let group = |first| Group { manner: Manner::default(), count: 1, first, requests: &[] };
+    let mut served = circumstances.write_id.map(|first| Served::new(Vec::new(), &group(first), 0, usize::MAX));
+    let mut parser = RequestParser::new(RequestLimits::default());
+    let mut out = Vec::new();
+    let end = Batch::default().run(
+        &mut executor,
+        session,
+        Input { parser: &mut parser, buf: &request, from: &mut 0 },
+        &mut out,
+        &mut served.as_mut().map_or(BatchMode::Alone, BatchMode::Serve),
+    );
+    session.read_wait.continues = false;
+    match end {
+        BatchEnd::Blocked(_) => b"(blocked)".to_vec(),
+        BatchEnd::Before(Delay::Pending(_)) => b"(pending)".to_vec(),
+        _ => out,
+    }
+}
+
+/// Whether a line of a reply is only a length.
+fn is_length(line: &str) -> bool {
+    line.strip_prefix(['$', '*']).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))
+}

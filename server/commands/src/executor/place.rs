@@ -1,0 +1,182 @@
+//! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
+
+use rondache_protocol::{
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
+    slot::Database,
+};
+use rondache_request::{
+    args::Args,
+    error::CommandError,
+    keys::{Slots, Split, named_subcommand, slot_of_database, slots_of, split_of, uses_all_slots},
+};
+use rondache_store::scan::SlotCursor;
+
+use super::execute::{Executor, Planned};
+use crate::handlers::{generic, server::info};
+
+/// Begins with the text of Redis Cluster, which clients check.
+pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
+    "CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {user:1}, or use a \
+     whole database (by default 8 to 15), where any keys go together",
+);
+
+/// Where a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// On this node.
+    Here,
+    /// At the owner of this slot. That is another node, or was unknown when an earlier request of the batch was placed.
+    Owner(u16),
+    /// At the owner of this slot, as a transaction.
+    Unit(u16),
+    /// At the owners of several slots, as one transaction for each.
+    Units,
+    /// In one part per slot.
+    Split(Split),
+    /// At the owner of the first key that has an element.
+    FirstReady,
+    /// On every node.
+    Everywhere(Merge),
+}
+
+impl Executor<'_, '_> {
+    /// Decides where a command runs. The result may change until the shards are locked, so this must be called again
+    /// afterwards. `reads_replica`: it may run on this node's replicas, too.
+    #[inline(always)]
+    pub(crate) fn place(
+        &self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reads_replica: bool,
+    ) -> Result<Place, CommandError> {
+        if spec.single_key
+            && let Some(first) = &planned.hashed.first
+            && spec.group != Group::PubSub
+        {
+            return Ok(self.place_at(first.slot, reads_replica));
+        }
+        self.place_rarer(spec, planned, reads_replica)
+    }
+
+    #[inline]
+    fn place_at(&self, slot: u16, reads_replica: bool) -> Place {
+        if self.runs(slot, reads_replica) { Place::Here } else { Place::Owner(slot) }
+    }
+
+    /// Whether this node executes a slot's commands, and no earlier request of the batch waits for the slot's owner.
+    #[inline]
+    fn runs(&self, slot: u16, reads_replica: bool) -> bool {
+        let routing = &self.node.cluster.routing;
+        (routing.is_mine(slot) || reads_replica && routing.is_replica(slot)) && !self.scratch.refused.contains(slot)
+    }
+
+    fn place_rarer(
+        &self,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+        reads_replica: bool,
+    ) -> Result<Place, CommandError> {
+        let (db, args) = (self.ks.database(), &planned.args);
+        if let Some(place) = self.place_walk(db, spec, args)? {
+            return Ok(place);
+        }
+        let mut runs_here = true;
+        match slots_of(db, spec, args, |slot| runs_here &= self.runs(slot, reads_replica)) {
+            Slots::None => Ok(Place::Here),
+            Slots::One(_) if runs_here => Ok(Place::Here),
+            Slots::One(slot) => Ok(Place::Owner(slot)),
+            Slots::Many => match split_of(spec, args) {
+                Some(_) if runs_here => Ok(Place::Here),
+                Some(split) => Ok(Place::Split(split)),
+                None if spec.spread == Spread::FirstReady => Ok(Place::FirstReady),
+                // The handler returns the error about the number of arguments before it accesses any key.
+                None if spec.lacks_last_value(args.len()) => Ok(Place::Here),
+                None => Err(CROSS_SLOT),
+            },
+        }
+    }
+
+    /// Places commands that use keys which they do not name. `None`: place the command by its keys.
+    fn place_walk(
+        &self,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<Option<Place>, CommandError> {
+        let place = match named_subcommand(spec, args).spread {
+            _ if slot_of_database(db, spec).is_some() => return Ok(None),
+            Spread::AllNodes(_) if self.terms.caller.is_node() => Place::Here,
+            Spread::AllNodes(Merge::Replicas) => {
+                generic::wait::check(args)?;
+                if self.node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here }
+            }
+            Spread::AllNodes(Merge::Keyspace) if !info::is_asked_for(args) => Place::Here,
+            Spread::AllNodes(merge) => Place::Everywhere(merge),
+            Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot, false),
+            Spread::Never => {
+                return Err(CommandError::err(format_args!(
+                    "{} is not allowed in a cluster: every node would have to run it at once",
+                    spec.name.to_ascii_uppercase()
+                )));
+            }
+            _ if spec.has_keys() && uses_all_slots(db, spec, args) => {
+                return Err(CommandError::err(
+                    "SORT with BY or GET patterns is not allowed in a cluster: the keys that they name may be on other \
+                     nodes. Use a whole database",
+                ));
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(place))
+    }
+
+    /// Decides where a transaction runs. `slots` are those of its keys and of the keys that the client watches, which
+    /// are `watched`.
+    pub(crate) fn place_unit(&self, slots: Slots, watched: Slots) -> Result<Place, CommandError> {
+        match slots {
+            // One unit decides for all whether watched keys have changed.
+            Slots::Many if watched == Slots::Many || self.terms.caller.is_node() => Err(CROSS_SLOT),
+            Slots::Many => Ok(Place::Units),
+            Slots::One(slot) if !self.runs(slot, false) => Ok(Place::Unit(slot)),
+            _ => Ok(Place::Here),
+        }
+    }
+
+    /// Checks that a command may be part of a transaction: all of its keys must be in one slot, unless it can be split,
+    /// and it must not concern all nodes.
+    pub(crate) fn check_queued(
+        &self,
+        db: Database,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<(), CommandError> {
+        if slots_of(db, spec, args, |_| {}) == Slots::Many && split_of(spec, args).is_none() {
+            return Err(CROSS_SLOT);
+        }
+        // In a transaction, INFO reports on the node that executes it.
+        let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
+        if may_walk && self.place_walk(db, spec, args)?.is_some() {
+            return Err(CommandError::err(format_args!(
+                "{} is not allowed in a transaction in a cluster: it concerns every node",
+                spec.name.to_ascii_uppercase()
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a command without keys concerns the client's connection or its node, so that it must run at the entry node.
+pub(super) fn concerns_entry_node(spec: &CommandSpec) -> bool {
+    match spec.group {
+        Group::Connection => !matches!(spec.connection, ConnectionEffect::Probes | ConnectionEffect::Selects),
+        Group::PubSub => !spec.flags.contains(Flags::MAY_REPLICATE),
+        Group::Server | Group::Cluster => true,
+        _ => false,
+    }
+}
+
+/// Whether a command changes how the later commands of its connection are run, or their replies written.
+pub(super) const fn changes_session(spec: &CommandSpec) -> bool {
+    use ConnectionEffect::{Configures, LogsIn, Monitors, Subscribes};
+    matches!(spec.connection, Configures | LogsIn | Monitors | Subscribes)
+}

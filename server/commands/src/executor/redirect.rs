@@ -1,0 +1,342 @@
+//! The rules of the redirect port, which are those of Redis Cluster: all keys of a command must be in one slot, and
+//! only its owner executes the command. Other nodes reply with `MOVED` and the owner's address. `ASK` is never used.
+//!
+//! **The replica port.** To a cluster client, a server is either a master or a replica, and is identified by its
+//! address. A Rondache node is both, so it has one port for each role, and `CLUSTER SLOTS` lists the replica port for
+//! slots that the node replicates. After READONLY, that port serves reads of this node's own slots and replicas, and
+//! forwards other reads. It must not reply with `MOVED` to a read: ioredis sends a redirected read to a replica of the
+//! same slot again, which is the same port until the client has updated its slot table. Everything else is redirected.
+//!
+//! The route is read while the slot's shard is locked, so that it stays valid until the command has run.
+
+use std::net::SocketAddr;
+
+use rondache_node::{Node, peers::routing::Route, session::Session};
+use rondache_protocol::{
+    command::{CommandSpec, Flags},
+    slot::Database,
+};
+use rondache_request::{
+    args::Args,
+    error::CommandError,
+    failure::ForwardFailure,
+    keys::{HashedKeys, for_each_slot, named_subcommand},
+};
+use rondache_store::keyspace::ExpiryRole;
+
+use super::execute::{Executor, Planned};
+
+/// The error for keys in several slots, in Redis's words.
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// The treatment of a command on the redirect port and the replica port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Treatment {
+    /// Execute it here: this node owns the slot, or there is no key.
+    Here,
+    /// Execute it on this node's replica: it only reads, and the client has sent READONLY.
+    OnReplica,
+    /// Let it wait, or forward it: the slot has no owner yet or has just moved, or it is a read at the replica port and
+    /// this node has no replica.
+    Proxied(u16),
+    /// Refuse it with `MOVED` or `CROSSSLOT`.
+    Refused(CommandError),
+}
+
+/// Where a command runs whose keys are all in `slot`.
+pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> Treatment {
+    let routing = &node.cluster.routing;
+    let reads = flags.contains(Flags::READONLY);
+    match routing.route(slot) {
+        Route::Mine if session.caller.is_on_replica_port() && !reads => {
+            return Treatment::Refused(moved_to_own_port(node, session, slot));
+        }
+        Route::Mine => return Treatment::Here,
+        Route::Parked | Route::Down => return Treatment::Proxied(slot),
+        Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
+        // Only the owner wakes clients that wait for a key.
+        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Treatment::OnReplica,
+        Route::Peer(_) if session.caller.is_on_replica_port() => return Treatment::Proxied(slot),
+        Route::Peer(_) => {}
+    }
+    moved(node, session, slot).map_or(Treatment::Proxied(slot), Treatment::Refused)
+}
+
+/// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
+/// uses it.
+fn moved(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
+    let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
+    let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
+    let addrs = owner.addrs.for_clients(session.client.uses_tls())?;
+    Some(moved_to(slot, addrs.redirect))
+}
+
+/// `MOVED` from the replica port to the redirect port of the same node.
+#[cold]
+fn moved_to_own_port(node: &Node, session: &Session, slot: u16) -> CommandError {
+    let settings = node.settings.load();
+    let ports = settings.client_ports(session.client.uses_tls());
+    moved_to(slot, settings.reached_at(&ports.redirect, session.client.local_addr.ip()))
+}
+
+fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
+    // Clients expect an IPv6 address without brackets.
+    CommandError::Other(format!("MOVED {slot} {}:{}", addr.ip(), addr.port()).into())
+}
+
+/// The slot of a command's keys. `None` if there are no keys.
+///
+/// # Errors
+/// The keys are in several slots.
+pub(crate) fn only_slot(
+    db: Database,
+    spec: &'static CommandSpec,
+    args: &Args<'_>,
+    hashed: &HashedKeys<'_>,
+) -> Result<Option<u16>, CommandError> {
+    if spec.single_key
+        && let Some(first) = &hashed.first
+    {
+        return Ok(Some(first.slot));
+    }
+    if !hashed.all.is_empty() {
+        return same(hashed.all.iter().map(|key| key.slot));
+    }
+    let mut slots = Vec::new();
+    for_each_slot(db, spec, args, |slot| slots.push(slot));
+    same(slots.into_iter())
+}
+
+fn same(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
+    let Some(first) = slots.next() else { return Ok(None) };
+    if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(CommandError::coded(CROSS_SLOT)) }
+}
+
+impl Executor<'_, '_> {
+    /// Applies the rules to a command whose shards are locked. `Some`: forward the command to the owner of this slot, or wait
+    /// until there is one, as on the main port.
+    pub(super) fn check_redirect(
+        &mut self,
+        session: &Session,
+        spec: &'static CommandSpec,
+        planned: &Planned<'_>,
+    ) -> Result<Option<u16>, CommandError> {
+        let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
+        match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
+            // An earlier request of the batch waits for the slot's owner, and must be executed first.
+            Treatment::Here | Treatment::OnReplica if self.scratch.refused.contains(slot) => Ok(Some(slot)),
+            Treatment::Here => Ok(None),
+            Treatment::OnReplica => {
+                self.read_as_replica();
+                Ok(None)
+            }
+            Treatment::Proxied(slot) => Ok(Some(slot)),
+            Treatment::Refused(error) => Err(error),
+        }
+    }
+
+    /// Applies the rules to a command that is being queued, or to the whole queue before it runs: all keys must be in
+    /// one slot, which must be on this node. Returns the role in which this node executes them.
+    pub(super) fn check_redirect_queued<'a>(
+        &self,
+        session: &Session,
+        commands: impl Iterator<Item = (Database, &'static CommandSpec, Args<'a>)>,
+    ) -> Result<ExpiryRole, CommandError> {
+        let (mut only, mut writes) = (None, false);
+        for (db, spec, args) in commands {
+            let Some(slot) = only_slot(db, spec, &args, &HashedKeys::default())? else { continue };
+            if *only.get_or_insert(slot) != slot {
+                return Err(CommandError::coded(CROSS_SLOT));
+            }
+            writes |= !named_subcommand(spec, &args).flags.contains(Flags::READONLY);
+        }
+        let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
+        let flags = if writes { Flags::WRITE } else { Flags::READONLY };
+        match place_of(self.node, session, flags, slot) {
+            Treatment::Here => Ok(ExpiryRole::Owner),
+            Treatment::OnReplica => Ok(ExpiryRole::Replica),
+            Treatment::Proxied(slot) => {
+                Err(moved(self.node, session, slot).unwrap_or_else(|| why_proxied(self.node, slot)))
+            }
+            Treatment::Refused(error) => Err(error),
+        }
+    }
+}
+
+/// The error for a transaction that would have to wait for its slot's owner. Nothing was executed.
+fn why_proxied(node: &Node, slot: u16) -> CommandError {
+    match node.cluster.routing.route(slot) {
+        Route::Down => ForwardFailure::Down.into(),
+        _ => CommandError::Other(format!("TRYAGAIN slot {slot} is between owners; nothing was executed").into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use rondache_cluster::member::{Addrs, ClientAddrs};
+    use rondache_node::peers::routing::{Peer, Route};
+    use rondache_protocol::{
+        bus::identity::{Identity, NodeId},
+        slot::slot_of,
+    };
+
+    use crate::executor::harness::Harness;
+
+    /// A connection at the redirect port of a node that shares the slots with one other node. The other node owns the
+    /// slot of `theirs`.
+    fn sharing(theirs: &str, is_replica: bool) -> Harness {
+        let harness = Harness::redirecting();
+        let at = |port| ([127, 0, 0, 1], port).into();
+        let peer = Peer {
+            identity: Identity { generation: 1, id: NodeId(7) },
+            addrs: Addrs {
+                client: at(7001),
+                redirect: at(8001),
+                replica: at(10_001),
+                bus: at(17_001),
+                admin: at(9001),
+                tls: Some(ClientAddrs { main: at(7101), redirect: at(8101), replica: at(10_101) }),
+            },
+            is_dead: false,
+        };
+        let routing = &harness.node().cluster.routing;
+        let index = routing.put_peer(peer).unwrap();
+        routing.set(slot_of(theirs.as_bytes()), Route::Peer(index), is_replica);
+        routing.set_clustered(true);
+        harness
+    }
+
+    #[test]
+    fn a_key_of_another_node_is_redirected_to_its_redirect_port() {
+        let mut harness = sharing("foo", false);
+        assert_eq!(harness.run("SET foo 1"), "-MOVED 12182 127.0.0.1:8001|");
+        assert_eq!(harness.run("MGET foo foo"), "-MOVED 12182 127.0.0.1:8001|");
+        assert_eq!(harness.run("OBJECT ENCODING foo"), "-MOVED 12182 127.0.0.1:8001|");
+        assert_eq!(harness.run("SET bar 1"), "+OK|");
+        assert_eq!(harness.run("PING"), "+PONG|");
+    }
+
+    #[test]
+    fn client_with_tls_is_redirected_to_the_port_with_tls() {
+        let mut harness = sharing("foo", false);
+        harness.node().clients.all()[0].uses_tls.store(true, Ordering::Relaxed);
+        assert_eq!(harness.run("GET foo"), "-MOVED 12182 127.0.0.1:8101|");
+    }
+
+    #[test]
+    fn keys_in_several_slots_are_refused_even_if_this_node_owns_them() {
+        let mut harness = Harness::redirecting();
+        for line in ["MGET a b", "MSET a 1 b 2", "DEL a b", "SUNION a b", "ZUNION 2 a b", "RENAME a b"] {
+            assert!(harness.run(line).starts_with("-CROSSSLOT "), "{line}");
+        }
+        assert_eq!(harness.run("MSET {t}a 1 {t}b 2"), "+OK|");
+    }
+
+    #[test]
+    fn a_slot_between_owners_is_not_redirected() {
+        let mut harness = sharing("bar", false);
+        harness.node().cluster.routing.set(slot_of(b"foo"), Route::Parked, false);
+        assert!(harness.run("GET foo").starts_with("-TRYAGAIN "));
+    }
+
+    #[test]
+    fn replica_serves_reads_after_readonly() {
+        let mut harness = sharing("foo", true);
+        assert!(harness.run("GET foo").starts_with("-MOVED "));
+        assert_eq!(harness.run("READONLY"), "+OK|");
+        assert_eq!(harness.run("GET foo"), "$-1|");
+        assert!(harness.run("SET foo 1").starts_with("-MOVED "));
+        assert_eq!(harness.run("READWRITE"), "+OK|");
+        assert!(harness.run("GET foo").starts_with("-MOVED "));
+    }
+
+    #[test]
+    fn the_replica_port_serves_reads_of_any_slot_and_redirects_everything_else() {
+        let mut harness = sharing("foo", true).on_replica_port();
+        assert!(harness.run("GET foo").starts_with("-MOVED 12182 127.0.0.1:8001"), "there was no READONLY");
+        harness.run("READONLY");
+        assert_eq!(harness.run("GET foo"), "$-1|", "a replica");
+        assert_eq!(harness.run("GET bar"), "$-1|", "a slot of its own");
+        assert!(harness.run("SET foo 1").starts_with("-MOVED 12182 127.0.0.1:8001|"));
+        assert_eq!(harness.run("SET bar 1"), "-MOVED 5061 127.0.0.1:7379|", "its own redirect port");
+        let mut harness = sharing("foo", false).on_replica_port();
+        harness.run("READONLY");
+        assert!(harness.run("GET foo").starts_with("-TRYAGAIN "), "without other nodes to forward it to");
+        harness.run("MULTI");
+        assert!(harness.run("GET foo").starts_with("-MOVED 12182 "), "transactions are never forwarded");
+    }
+
+    #[test]
+    fn transaction_on_a_replica_does_not_delete_expired_keys() {
+        let mut harness = sharing("bar", false);
+        harness.run("SET foo 1 PX 10");
+        harness.effects();
+        let routing = &harness.node().cluster.routing;
+        let Route::Peer(peer) = routing.route(slot_of(b"bar")) else { panic!("bar is the other node's") };
+        routing.set(slot_of(b"foo"), Route::Peer(peer), true);
+        harness.now_ms += 11;
+        for line in ["READONLY", "MULTI", "GET foo"] {
+            harness.run(line);
+        }
+        assert_eq!(harness.run("EXEC"), "*1|$-1|");
+        assert_eq!(harness.effects(), [""; 0]);
+        harness.node().cluster.routing.set(slot_of(b"foo"), Route::Mine, false);
+        assert_eq!(harness.run("GET foo"), "$-1|");
+        assert_eq!(harness.effects(), ["DEL foo"], "it was still there for the owner to delete");
+    }
+
+    #[test]
+    fn transaction_must_use_one_slot_of_this_node() {
+        let mut harness = sharing("foo", false);
+        harness.run("MULTI");
+        assert!(harness.run("SET foo 1").starts_with("-MOVED "));
+        assert!(harness.run("EXEC").starts_with("-EXECABORT "));
+        harness.run("MULTI");
+        assert_eq!(harness.run("SET a 1"), "+QUEUED|");
+        assert_eq!(harness.run("SET b 1"), "+QUEUED|");
+        assert!(harness.run("EXEC").starts_with("-CROSSSLOT "));
+        harness.run("MULTI");
+        assert_eq!(harness.run("SET {a}1 1"), "+QUEUED|");
+        assert_eq!(harness.run("SET {a}2 1"), "+QUEUED|");
+        assert_eq!(harness.call("EXEC"), "+OK +OK");
+    }
+
+    #[test]
+    fn transaction_on_a_slot_between_owners_gets_tryagain() {
+        let mut harness = sharing("bar", false);
+        harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
+        for (refuses, code) in [(false, "-TRYAGAIN "), (true, "-CLUSTERDOWN Hash slot not served")] {
+            harness.node().cluster.routing.set_refuses(refuses);
+            harness.run("MULTI");
+            let refusal = harness.run("SET foo 1");
+            assert!(refusal.starts_with(code), "{refusal}");
+            assert!(harness.run("EXEC").starts_with("-EXECABORT "));
+        }
+    }
+
+    #[test]
+    fn transaction_is_refused_if_its_slot_goes_down_before_exec() {
+        let mut harness = sharing("bar", false);
+        harness.node().cluster.routing.set_refuses(true);
+        harness.run("MULTI");
+        assert_eq!(harness.run("SET foo 1"), "+QUEUED|");
+        let refusal = harness.run("EXEC");
+        assert!(refusal.starts_with("-CLUSTERDOWN The cluster is down and only accepts read commands"), "{refusal}");
+        harness.run("MULTI");
+        assert_eq!(harness.run("SET foo 1"), "+QUEUED|");
+        harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
+        let refusal = harness.run("EXEC");
+        assert!(refusal.starts_with("-CLUSTERDOWN Hash slot not served"), "{refusal}");
+    }
+
+    #[test]
+    fn redirect_port_has_only_database_0() {
+        let mut harness = Harness::redirecting();
+        assert_eq!(harness.run("SELECT 0"), "+OK|");
+        assert!(harness.run("SELECT 1").starts_with("-ERR SELECT is not allowed"));
+        assert!(harness.run("SWAPDB 0 1").starts_with("-ERR SWAPDB is not allowed"));
+        assert!(harness.run("MOVE k 1").starts_with("-ERR MOVE is not allowed"));
+    }
+}

@@ -1,0 +1,262 @@
+//! EXEC: runs the queued commands of a [`Transaction`] as one step.
+
+use rondache_acl::{call::Call, log::Context};
+use rondache_node::session::{
+    Session, Watch,
+    transaction::{Transaction, end},
+};
+use rondache_protocol::{
+    command::{Flags, index_of},
+    slot::Database,
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::{Slots, add_shards, selected_db, slots_of, uses_all_slots},
+    table::LastCommand,
+};
+use rondache_store::keyspace::{Busy, ExpiryRole, Shards};
+
+use super::{
+    execute::{Executor, Outcome},
+    place::{Place, concerns_entry_node},
+};
+use crate::handlers::{ctx::Command, generic, registry};
+
+/// A queued command with its entry in the command table.
+struct Queued<'q> {
+    command: &'static Command,
+    index: u16,
+    args: Args<'q>,
+    db: Database,
+}
+
+impl Queued<'_> {
+    fn has(&self, flags: Flags) -> bool {
+        self.command.spec.flags.contains(flags)
+    }
+}
+
+/// The queued commands of a transaction that begins in `db`.
+fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = Queued<'_>> {
+    transaction.commands().filter_map(move |(index, args)| {
+        let command = registry::by_index(index)?;
+        db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
+        Some(Queued { command, index, args, db })
+    })
+}
+
+impl Executor<'_, '_> {
+    /// Decides where a transaction runs. The result may change until the shards are locked.
+    fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
+        if !self.terms.is_clustered || session.is_redirected(&self.node.store) {
+            return Ok(Place::Here);
+        }
+        let watched = session.watched_slots(&self.node.store);
+        let (mut slots, mut has_own_part) = (watched, false);
+        for queued in looked_up(transaction, self.node.store.database(session.db)) {
+            let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
+            has_own_part |= own == Slots::None && concerns_entry_node(queued.command.spec);
+        }
+        if has_own_part && slots != Slots::None && !self.terms.caller.is_node() {
+            // The commands without keys form a unit that runs here.
+            slots = Slots::Many;
+        }
+        let place = self.place_unit(slots, watched)?;
+        if place == Place::Units {
+            // They were checked when they were queued, but the node may have been alone then.
+            for queued in looked_up(transaction, self.node.store.database(session.db)) {
+                self.check_queued(queued.db, queued.command.spec, &queued.args)?;
+            }
+        }
+        Ok(place)
+    }
+
+    /// `EXEC`: executes the queue with all of its shards locked. If another node must execute it, leaves it queued.
+    pub(super) fn exec(&mut self, session: &mut Session, out: &mut Vec<u8>) -> Result<Outcome, CommandError> {
+        let Some(transaction) = session.transaction.take() else {
+            return Err(CommandError::err("EXEC without MULTI"));
+        };
+        session.refresh_mode();
+        let executed = match self.exec_queue(session, &transaction, out) {
+            // The first attempt may have been executed.
+            Err(_) if self.retry().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
+            executed => executed,
+        };
+        self.ks.release();
+        if let Ok(Outcome::Remote(_)) = executed {
+            session.transaction = Some(transaction);
+            session.refresh_mode();
+        } else {
+            end(session, self.ks);
+        }
+        executed
+    }
+
+    fn exec_queue(
+        &mut self,
+        session: &mut Session,
+        transaction: &Transaction,
+        out: &mut Vec<u8>,
+    ) -> Result<Outcome, CommandError> {
+        if transaction.is_broken {
+            return Err(CommandError::ExecAbort);
+        }
+        if session.login.is_restricted && transaction.users_version != session.login.users_version {
+            self.check_queue(session, transaction)?;
+        }
+        match self.place_transaction(session, transaction)? {
+            Place::Here => {}
+            place => return Ok(Outcome::remote(place)),
+        }
+        let mut commands = Vec::with_capacity(transaction.len());
+        commands.extend(looked_up(transaction, self.node.store.database(session.db)));
+        let has = |flag| commands.iter().any(|queued| queued.has(flag));
+        // A script cannot evict while it holds shards, so room is made for it here.
+        if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
+            return Err(CommandError::coded(
+                "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
+            ));
+        }
+        if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
+            // Before the transaction's shards are locked, because WAIT needs the shards of earlier writes.
+            self.ks.release();
+            session.remote.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
+        }
+        self.lock_queue(session, &commands).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
+        if self.terms.is_clustered {
+            // Routes change only while their shards are locked, so the result stays valid from here on.
+            match self.place_transaction(session, transaction)? {
+                Place::Here => {}
+                place => return Ok(Outcome::remote(place)),
+            }
+            if self.retry().is_some()
+                && let Some(slot) = first_only_slot(&commands)
+                && let Some(executed) = self.recall(session, slot, out)
+            {
+                return Ok(executed);
+            }
+        }
+        if session.is_redirected(&self.node.store) {
+            let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
+            if self.check_redirect_queued(session, queued)? == ExpiryRole::Replica {
+                self.read_as_replica();
+            }
+        }
+        // Keys that are watched at a node that no longer owns them may have changed unnoticed.
+        let is_stale = session.remote.watched != Slots::None
+            || session.watch.as_ref().is_some_and(|watch| watch.flag.is_raised() || self.any_expired(watch));
+        if is_stale {
+            self.reply(session, out).null_array();
+            return Ok(Outcome::Done);
+        }
+        self.run_all(session, &commands, out)
+    }
+
+    /// Checks the permissions for the queued commands again, because users have changed since MULTI.
+    #[cold]
+    fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
+        let Some(user) = &session.login.user else { return Ok(()) };
+        let mut db = session.db;
+        for queued in looked_up(transaction, self.node.store.database(session.db)) {
+            let call = Call::new(queued.command.index, &queued.args, db);
+            if let Err(denial) = user.check(&call) {
+                let exec = LastCommand { index: const { index_of("exec") }, subcommand: None };
+                self.node.note_denial(&session.client, user, &call, denial, Context::Multi, exec);
+                return Err(CommandError::Other(
+                    format!(
+                        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
+                         This command is no longer allowed for the following reason: {}",
+                        denial.in_transaction()
+                    )
+                    .into(),
+                ));
+            }
+            db = selected_db(queued.command.spec, &queued.args).unwrap_or(db);
+        }
+        Ok(())
+    }
+
+    /// Executes a transaction's commands. Their shards must be locked.
+    fn run_all(
+        &mut self,
+        session: &mut Session,
+        commands: &[Queued<'_>],
+        out: &mut Vec<u8>,
+    ) -> Result<Outcome, CommandError> {
+        let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
+        if is_guarded && let Some(place) = self.check_writes(commands)? {
+            return Ok(Outcome::lacking_replicas(place));
+        }
+        let reply_from = out.len();
+        self.ks.forget_written();
+        self.ks.begin_transaction();
+        self.reply(session, out).array(commands.len());
+        for queued in commands {
+            self.run_queued(session, queued.command, queued.index, &queued.args, out);
+        }
+        self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
+        if self.terms.caller.is_node()
+            && self.ks.written().is_empty()
+            && commands.iter().any(|queued| queued.has(Flags::WRITE))
+            && let Some(slot) = first_only_slot(commands)
+        {
+            self.ks.remember_unchanged(slot, &out[reply_from..]);
+        }
+        if self.terms.is_clustered {
+            self.note_written(session);
+        }
+        let invalidates = self.invalidates(out);
+        if is_guarded || invalidates {
+            let writes = commands.iter().filter(|queued| queued.has(Flags::WRITE));
+            self.confirm_unchanged(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
+            self.await_acks(reply_from..out.len(), invalidates);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// As [`Executor::check_write`], for a whole transaction.
+    fn check_writes(&mut self, commands: &[Queued<'_>]) -> Result<Option<Place>, CommandError> {
+        for queued in commands.iter().filter(|queued| queued.has(Flags::WRITE)) {
+            if let Some(Place::Owner(slot)) = self.check_write(queued.db, queued.command.spec, &queued.args)? {
+                return Ok(Some(Place::Unit(slot)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Locks the shards of all queued commands and watched keys: all shards where one of them walks the keyspace, and on a node
+    /// that is alone for scripts, which may use any keys there.
+    fn lock_queue(&mut self, session: &Session, commands: &[Queued<'_>]) -> Result<(), Busy> {
+        let mut shards = Vec::new();
+        for queued in commands {
+            if uses_all_slots(queued.db, queued.command.spec, &queued.args)
+                || queued.has(Flags::RUNS_COMMANDS) && !self.terms.is_clustered
+            {
+                return self.ks.lock(Shards::All);
+            }
+            add_shards(queued.db, queued.command.spec, &queued.args, &mut shards);
+        }
+        for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
+            shards.push(self.node.store.key(*db, key).shard());
+        }
+        self.ks.lock(Shards::Many(&mut shards))
+    }
+
+    /// Whether a watched key that existed when the watch started has expired since.
+    fn any_expired(&mut self, watch: &Watch) -> bool {
+        watch.keys.iter().any(|((db, bytes), was_live)| {
+            self.ks.select(*db);
+            let key = self.ks.key(bytes);
+            *was_live && !self.ks.exists(&key) && self.ks.stored(&key).is_some()
+        })
+    }
+}
+
+/// The slot of the first command whose keys are all in one slot.
+fn first_only_slot(commands: &[Queued<'_>]) -> Option<u16> {
+    commands.iter().find_map(|queued| match slots_of(queued.db, queued.command.spec, &queued.args, |_| {}) {
+        Slots::One(slot) => Some(slot),
+        _ => None,
+    })
+}

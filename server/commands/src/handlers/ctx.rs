@@ -1,0 +1,312 @@
+//! The context of a command handler.
+
+use rondache_config::settings::Settings;
+use rondache_node::{Node, clients::client::Client, report::stats::WorkerStats, session::Session};
+use rondache_protocol::{
+    command::{CommandSpec, Flags, keys_of},
+    resp::writer::ReplyWriter,
+};
+use rondache_request::{
+    args::{Args, OwnedArgs},
+    error::{CommandError, CommandResult},
+    keys::{HashedKeys, first_slot_of, named_subcommand},
+    table,
+    timeout::TimeoutReply,
+};
+use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait, string::StringRef};
+use tokio_util::sync::CancellationToken;
+
+use super::{long_replies::StringReplies, timing};
+
+/// Everything that a handler needs: the keyspace, the client, the reply.
+pub struct Ctx<'c, 's> {
+    /// The keyspace. The shards of the command's keys are locked.
+    pub(crate) ks: &'c mut Keyspace<'s>,
+    /// The reply. If the handler fails, what it has written is discarded, and the error becomes the reply.
+    pub reply: ReplyWriter<'c>,
+    /// Writes strings of the store into the reply.
+    pub strings: StringReplies<'c>,
+    /// The client's connection state.
+    pub session: &'c mut Session,
+    /// The node.
+    pub node: &'s Node,
+    /// The settings, as of the start of this batch.
+    pub settings: &'c Settings,
+    /// Random numbers for SPOP, RANDOMKEY, TTL jitter …
+    pub(crate) rng: &'c mut fastrand::Rng,
+    /// The worker's counters.
+    pub(crate) stats: &'c WorkerStats,
+    /// The command's entry in the command table.
+    pub(crate) spec: &'static CommandSpec,
+    /// The keys that were hashed before the batch started.
+    pub(crate) hashed: HashedKeys<'c>,
+    /// Set by [`Ctx::block`].
+    pub(crate) blocked: Option<BlockSpec>,
+    /// Whether the command may block, and whether it is a first or a repeated attempt.
+    pub(crate) waiting: Waiting,
+}
+
+/// The situation in which a blocking command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiting {
+    /// The first attempt: earlier waiting clients go first.
+    Arriving,
+    /// A repeated attempt: one of its keys has changed, and it is this client's turn.
+    Served,
+    /// Inside a transaction: it never blocks.
+    Never,
+    /// Called by a script: it never blocks.
+    Scripted,
+}
+
+impl Waiting {
+    /// Whether the command is part of something larger, during which no client can wait.
+    pub(crate) const fn is_atomic(self) -> bool {
+        matches!(self, Self::Never | Self::Scripted)
+    }
+}
+
+/// The wait of a blocked command.
+#[derive(Debug)]
+pub struct BlockSpec {
+    /// A change of any of these keys repeats the command.
+    pub keys: Vec<Box<[u8]>>,
+    /// The time to wait, in ms from now. `None`: for ever.
+    pub(crate) timeout_ms: Option<u64>,
+    /// The reply when the time is over.
+    pub(crate) on_timeout: TimeoutReply,
+    /// Whether the command also runs again when a key is deleted or gets another type, to return an error.
+    pub(crate) needs_keys: bool,
+    /// The arguments with which the command runs again, if they differ from the present ones. An argument that depends
+    /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
+    /// another node later.
+    pub(crate) resolved: Option<OwnedArgs>,
+    /// Set if it waits for a value that another client is loading. Anything that the client sends ends such a wait.
+    pub load: Option<Wait>,
+    /// Ends the wait before its time, with the same reply.
+    pub until: Option<CancellationToken>,
+}
+
+impl Ctx<'_, '_> {
+    /// The key at an argument, with its hash and slot.
+    #[inline]
+    #[must_use]
+    pub(crate) fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
+        match self.hashed.at(index) {
+            Some(hashed) => Key { bytes: args.get(index), hash: hashed.hash, slot: hashed.slot },
+            None => self.ks.key(args.get(index)),
+        }
+    }
+
+    /// The strings at the keys from argument `from` on, `None` for a missing key. Joining one may need far more memory
+    /// than it has in the store, so callers join one at a time.
+    ///
+    /// # Errors
+    /// A key has another type.
+    pub(crate) fn strings_from(
+        &self,
+        args: &Args<'_>,
+        from: usize,
+    ) -> Result<Vec<Option<StringRef<'_>>>, CommandError> {
+        (from..args.len()).map(|index| Ok(self.ks.read_string(&self.key(args, index))?)).collect()
+    }
+
+    /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it
+    /// only replicates.
+    #[must_use]
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.node.cluster.routing.is_clustered()
+    }
+
+    /// The time of the command (Unix time in ms). It is the same throughout a batch and a transaction.
+    #[must_use]
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.ks.now_ms()
+    }
+
+    /// Reports a change: see [`Keyspace::changed`].
+    #[inline]
+    pub(crate) fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        self.ks.changed(key, class, event);
+    }
+
+    /// Blocks the client until one of `keys` changes, and then runs the command again from its start. Inside a
+    /// transaction it writes the timeout's reply instead. The handler must return `Ok` right after, without its own
+    /// reply.
+    pub(crate) fn block(&mut self, keys: Vec<Box<[u8]>>, timeout_ms: Option<u64>, on_timeout: TimeoutReply) {
+        self.block_as(BlockSpec {
+            keys,
+            timeout_ms,
+            on_timeout,
+            needs_keys: false,
+            resolved: None,
+            load: None,
+            until: None,
+        });
+    }
+
+    /// As [`Ctx::block`], with all details.
+    pub(crate) fn block_as(&mut self, spec: BlockSpec) {
+        if self.waiting.is_atomic() {
+            spec.on_timeout.write(&mut self.reply);
+        } else {
+            self.blocked = Some(spec);
+        }
+    }
+
+    /// Checks that this node owns a key, and does not only have its replica.
+    ///
+    /// # Errors
+    /// [`CommandError::NeedsOwner`]
+    pub(crate) fn require_owner(&self, key: &Key<'_>) -> CommandResult {
+        let is_replica = self.is_clustered() && !self.node.cluster.routing.is_mine(key.slot);
+        if is_replica { Err(CommandError::NeedsOwner) } else { Ok(()) }
+    }
+
+    /// Whether other clients already wait for `key`, which now has what this blocking command wants. Then the handler
+    /// must treat the key as empty and call [`Ctx::block`]. It will be served in its turn right after.
+    ///
+    /// This happens when another thread has changed the key, and has not served the waiting clients yet. Without this
+    /// check a new client could overtake them.
+    #[must_use]
+    pub(crate) fn must_queue_for(&mut self, key: &Key<'_>) -> bool {
+        self.waiting == Waiting::Arriving && self.ks.mark_ready_if_awaited(key)
+    }
+}
+
+/// Executes one command.
+pub(crate) type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
+
+/// A command with its handler.
+#[derive(Clone, Copy)]
+pub struct Command {
+    /// Its index in the command table.
+    pub index: u16,
+    /// Its table entry.
+    pub spec: &'static CommandSpec,
+    /// Its handler.
+    pub handler: Handler,
+}
+
+/// Handlers with their commands' names in the command table.
+pub(crate) type HandlerList = &'static [(&'static str, Handler)];
+
+impl Ctx<'_, '_> {
+    /// Calls a handler, and does the steps after it: deletes keys that it has found expired, remembers the keys that a
+    /// tracking client has read, records the effects for the replicas, and informs the shield. `has_run` is called in
+    /// between.
+    #[inline(always)]
+    pub(crate) fn run(&mut self, handler: Handler, args: &Args<'_>, has_run: impl FnOnce(&mut Self)) -> CommandResult {
+        let (reply_from, changes_before) = (self.reply.len(), self.ks.changes());
+        let result = handler(self, args);
+        // Keys that a read has found expired do not count here. Their deletion is a separate effect.
+        let changed = self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.changes() != changes_before;
+        has_run(self);
+        if self.reply.is_cut() {
+            self.drop_reply(reply_from);
+        }
+        if self.ks.has_met_expired() {
+            expire_keys_of(self.ks, self.spec, args);
+        }
+        if !self.session.is_plain {
+            remember_keys(self.node, self.session, self.spec, args);
+        }
+        if self.ks.records_effects() {
+            #[cfg(feature = "testing")]
+            if changed {
+                super::next_version::replace_effect(self, args);
+            }
+            let db = self.ks.database();
+            let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
+            let reply = self.blocked.is_none().then(|| self.reply.buf().get(reply_from..).unwrap_or_default());
+            self.ks.commit_effects(changed, verbatim, reply);
+        }
+        if self.ks.is_shielding() {
+            self.tell_shield(args, changed)?;
+        }
+        result
+    }
+
+    /// Replaces a reply that is too large with an error. What the command has changed stays.
+    #[cold]
+    fn drop_reply(&mut self, reply_from: usize) {
+        self.reply.buf().truncate(reply_from);
+        self.strings.0.iter_mut().for_each(|long| long.truncate(reply_from));
+        self.reply.error(CommandError::ReplyTooLarge.to_string());
+    }
+}
+
+/// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
+/// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
+#[cold]
+pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+    let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
+    if !reads
+        || session.pushes.tracked_by.is_none()
+            && !session.pushes.tracking.as_ref().is_some_and(|state| state.remembers())
+    {
+        return;
+    }
+    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    let keys = found.iter().map(|key| args.get(key.index));
+    match session.pushes.tracked_by {
+        Some(reader) => keys.for_each(|key| node.hub.tracking.report_read(reader, key)),
+        None => node.hub.tracking.remember(session.client.id, keys),
+    }
+}
+
+impl Ctx<'_, '_> {
+    /// Runs a command, and writes its reply. The shards of its keys must be locked. It never blocks.
+    pub(crate) fn run_nested(
+        &mut self,
+        command: &Command,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        reply: ReplyWriter<'_>,
+    ) -> CommandResult {
+        let (spec, reply_from) = (command.spec, reply.len());
+        self.ks.select(self.session.db);
+        if self.node.hub.has_monitors() {
+            self.node.show_nested(self.session, spec, args);
+        }
+        let mut nested = Ctx {
+            reply,
+            strings: StringReplies(None),
+            ks: self.ks,
+            session: self.session,
+            node: self.node,
+            settings: self.settings,
+            rng: self.rng,
+            stats: self.stats,
+            spec,
+            hashed,
+            blocked: None,
+            waiting: Waiting::Scripted,
+        };
+        let counted_as = table::counter_of(command.index, spec, args);
+        let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
+        let result = nested.run(command.handler, args, |ctx| {
+            if let Some(began) = began {
+                let ns = began.elapsed().as_nanos() as u64;
+                ctx.stats.add_time(counted_as, ns, 1, ctx.settings.latency_tracking);
+                timing::tell(ctx.node, ctx.settings, ctx.session, spec, args, ns);
+            }
+        });
+        self.stats.count_call(counted_as);
+        Client::add(&nested.session.client.commands, 1);
+        if let Err(error) = &result {
+            nested.reply.buf().truncate(reply_from);
+            self.stats.count_failure(counted_as, error);
+        }
+        result
+    }
+}
+
+/// Deletes those of a command's keys that it found expired.
+#[cold]
+pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, args: &Args<'_>) {
+    let spec = named_subcommand(spec, args);
+    let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
+    ks.expire_met(&keys, !spec.flags.contains(Flags::WRITE) || spec.flags.contains(Flags::SHIELDED));
+}

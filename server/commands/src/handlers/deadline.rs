@@ -1,0 +1,125 @@
+//! Computes deadlines from TTLs. This is the only place that applies TTL jitter, and only to cached values.
+
+use rondache_store::{entry::Marks, jitter::Jitter, key::Key, object::Kind, observer::EventClass};
+
+use super::{
+    ctx::{Ctx, Waiting},
+    expire_args::Expiry,
+};
+
+impl Ctx<'_, '_> {
+    /// The deadline of an expiry time that a client gave (Unix time in ms). If it is not later than [`Ctx::now_ms`], it
+    /// has passed. Negative times become 0.
+    #[must_use]
+    pub(crate) fn deadline_ms(&self, expiry: Expiry) -> u64 {
+        match expiry {
+            Expiry::After(ttl_ms) => self.now_ms().saturating_add_signed(ttl_ms),
+            Expiry::At(deadline_ms) => u64::try_from(deadline_ms).unwrap_or(0),
+        }
+    }
+
+    /// The deadline for a SET without a condition. Short values get no jitter unless their key has a rule: they may be
+    /// markers, counters or locks, whose writer relies on the whole TTL.
+    #[inline]
+    pub(super) fn deadline_of_set_ms(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
+        let is_cached = value_len >= self.settings.ttl_jitter_min_bytes || self.settings.shield.of(key.bytes).is_some();
+        if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
+    }
+
+    /// The deadline for EXPIRE. Under a rule, the first TTL of a string or a hash gets jitter, unless the key is a lock.
+    pub(super) fn deadline_of_expire_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
+        let is_cached = self.settings.shield.of(key.bytes).is_some()
+            && self.ks.peek(key).is_some_and(|entry| {
+                matches!(entry.value().kind(), Kind::String | Kind::Hash)
+                    && entry.deadline_ms().is_none()
+                    && !entry.marks().contains(Marks::NEVER_DUE)
+            });
+        if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
+    }
+
+    /// The deadline of a cached value. A point in time, and a TTL from a script, get no jitter. The command must record
+    /// the result as its effect, so that all replicas have the same deadline.
+    pub(super) fn jittered_deadline_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
+        let ttl_ms = match expiry {
+            Expiry::After(ttl_ms @ 1..) if self.waiting != Waiting::Scripted => ttl_ms.unsigned_abs(),
+            _ => return self.deadline_ms(expiry),
+        };
+        let settings = self.settings;
+        let percent = match settings.shield.of(key.bytes).map(|rule| rule.options.jitter_percent) {
+            // The keys were spread when they were first stored. More jitter would only cost loads.
+            Some(_) if self.ks.is_being_renewed(key) => 0,
+            of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
+        };
+        let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
+        let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
+        if left_ms < ttl_ms {
+            self.ks.count_jittered();
+        }
+        self.now_ms().saturating_add(left_ms)
+    }
+
+    /// Gives an existing key a deadline, and records that. If the deadline has passed, deletes the key.
+    pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
+        if deadline_ms <= self.now_ms() {
+            self.delete_as_past(key);
+            return;
+        }
+        let deadline_ms = self.ks.admitted_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
+        self.ks.set_deadline(key, Some(deadline_ms));
+        self.changed(key, EventClass::GENERIC, "expire");
+        if self.ks.records_effects() {
+            self.ks.effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
+        }
+    }
+
+    /// For a key or field that is missing: a deadline in the past would have deleted it.
+    pub(super) fn note_if_past(&mut self, key: &Key<'_>, expiry: Expiry) {
+        if self.deadline_ms(expiry) <= self.now_ms() {
+            self.ks.note_absent(key);
+        }
+    }
+
+    /// Deletes a key that was given a deadline in the past, and counts it as expired. Returns whether it existed. Its
+    /// replicas get a plain DEL.
+    pub(crate) fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
+        let was_there = self.ks.remove(key);
+        if was_there {
+            self.ks.count_expired(1, 0);
+            self.changed(key, EventClass::EXPIRED, "expired");
+            self.ks.effect(key, &[b"DEL", key.bytes]);
+        }
+        was_there
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::slot::slot_of;
+
+    use crate::executor::harness::Harness;
+
+    #[test]
+    fn every_way_to_delete_outdates_the_values_of_other_nodes_even_if_the_key_is_missing() {
+        let strings =
+            ["DEL k", "UNLINK k", "GETDEL k", "EXPIRE k 0", "PEXPIREAT k 1", "GETEX k EXAT 1", "SET k v EXAT 1"];
+        let hashes = [
+            "HDEL k f",
+            "HGETDEL k FIELDS 1 f",
+            "HEXPIRE k 0 FIELDS 1 f",
+            "HGETEX k EXAT 1 FIELDS 1 f",
+            "HSETEX k EXAT 1 FIELDS 1 f v",
+        ];
+        let cases = strings.map(|line| ("INCR k", line)).into_iter().chain(hashes.map(|line| ("HINCRBY k f 1", line)));
+        for (first, line) in cases.flat_map(|(create, line)| [(create, line), ("PING", line)]) {
+            let mut harness = Harness::unjittered();
+            let outdates = |harness: &Harness| {
+                let list = harness.node().store.control(slot_of(b"k"), |control| control.changes(usize::MAX, 0));
+                list.changes.iter().any(|change| change.kind.outdates())
+            };
+            harness.run(first);
+            assert!(!outdates(&harness), "{first}");
+            harness.run(line);
+            assert!(outdates(&harness), "{line} after {first}");
+        }
+    }
+}

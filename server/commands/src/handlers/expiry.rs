@@ -1,0 +1,203 @@
+//! Deadlines of keys: EXPIRE, TTL, PERSIST and their variants.
+
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::observer::EventClass;
+
+use super::{
+    ctx::{Ctx, HandlerList},
+    expire_args::{ExpireForm, Expiry},
+};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("expire", expire),
+    ("expireat", expireat),
+    ("expiretime", expiretime),
+    ("persist", persist),
+    ("pexpire", pexpire),
+    ("pexpireat", pexpireat),
+    ("pexpiretime", pexpiretime),
+    ("pttl", pttl),
+    ("ttl", ttl),
+];
+
+/// `EXPIRE key seconds [NX | XX | GT | LT]`
+fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    set_deadline(ctx, args, ExpireForm::Seconds)
+}
+
+/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
+fn pexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    set_deadline(ctx, args, ExpireForm::Milliseconds)
+}
+
+/// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
+fn expireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    set_deadline(ctx, args, ExpireForm::AtSecond)
+}
+
+/// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
+fn pexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    set_deadline(ctx, args, ExpireForm::AtMillisecond)
+}
+
+fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
+    let condition = Condition::parse(args, args.len())?;
+    let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
+    let key = ctx.key(args, 1);
+    let Some(entry) = ctx.ks.look(&key, true) else {
+        if ctx.deadline_ms(expiry) <= ctx.now_ms() {
+            ctx.delete_as_past(&key);
+        }
+        ctx.reply.integer(0);
+        return Ok(());
+    };
+    if !condition.admits(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
+        ctx.reply.integer(0);
+        return Ok(());
+    }
+    let deadline_ms = ctx.deadline_of_expire_ms(&key, expiry);
+    ctx.expire_at(&key, deadline_ms);
+    ctx.reply.integer(1);
+    Ok(())
+}
+
+/// `PERSIST key`
+fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let has_deadline = ctx.ks.look(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
+    // A value that may be outdated keeps its short TTL, although the client is told otherwise.
+    if has_deadline && ctx.ks.admitted_deadline_ms(&key, None).is_none() {
+        ctx.ks.set_deadline(&key, None);
+        ctx.changed(&key, EventClass::GENERIC, "persist");
+    }
+    ctx.reply.integer(i64::from(has_deadline));
+    Ok(())
+}
+
+/// The condition for setting a new deadline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::handlers) struct Condition {
+    /// `NX`: the key has no deadline.
+    absent: bool,
+    /// `XX`: the key has one.
+    present: bool,
+    /// `GT`: the new one is later.
+    later: bool,
+    /// `LT`: the new one is earlier.
+    earlier: bool,
+}
+
+impl Condition {
+    /// Parses the arguments from the one after the time up to `end`.
+    pub(in crate::handlers) fn parse(args: &Args<'_>, end: usize) -> Result<Self, CommandError> {
+        let mut condition = Self::default();
+        for (index, word) in (3..end).zip(args.from(3)) {
+            let set = if args.is(index, "nx") {
+                &mut condition.absent
+            } else if args.is(index, "xx") {
+                &mut condition.present
+            } else if args.is(index, "gt") {
+                &mut condition.later
+            } else if args.is(index, "lt") {
+                &mut condition.earlier
+            } else {
+                return Err(CommandError::err(format_args!("Unsupported option {}", String::from_utf8_lossy(word))));
+            };
+            *set = true;
+        }
+        if condition.absent && (condition.present || condition.later || condition.earlier) {
+            return Err(CommandError::err("NX and XX, GT or LT options at the same time are not compatible"));
+        }
+        if condition.later && condition.earlier {
+            return Err(CommandError::err("GT and LT options at the same time are not compatible"));
+        }
+        Ok(condition)
+    }
+
+    /// A key without a deadline counts as having the latest possible one.
+    pub(in crate::handlers) fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
+        !(self.absent && old_ms.is_some()
+            || self.present && old_ms.is_none()
+            || self.later && old_ms.is_none_or(|old_ms| new_ms <= old_ms)
+            || self.earlier && old_ms.is_some_and(|old_ms| new_ms >= old_ms))
+    }
+}
+
+/// `TTL key`
+fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    answer(ctx, args, |deadline_ms, now_ms| to_seconds(deadline_ms.saturating_sub(now_ms)))
+}
+
+/// `PTTL key`
+fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    answer(ctx, args, u64::saturating_sub)
+}
+
+/// `EXPIRETIME key`
+fn expiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    answer(ctx, args, |deadline_ms, _| to_seconds(deadline_ms))
+}
+
+/// `PEXPIRETIME key`
+fn pexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    answer(ctx, args, |deadline_ms, _| deadline_ms)
+}
+
+/// Rounds to whole seconds.
+fn to_seconds(ms: u64) -> u64 {
+    ms.saturating_add(500) / 1000
+}
+
+/// Replies -2 if there is no such key, -1 if it has no deadline, and otherwise the result of `show` for the deadline
+/// and the present time.
+fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let shown = match ctx.ks.read_with(&key, false).map(|entry| entry.deadline_ms()) {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(deadline_ms)) => i64::try_from(show(deadline_ms, ctx.now_ms())).unwrap_or(i64::MAX),
+    };
+    ctx.reply.integer(shown);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_config::settings::Settings;
+
+    use super::*;
+    use crate::executor::harness::Harness;
+
+    #[test]
+    fn gt_never_makes_a_deadline_earlier_through_jitter() {
+        let mut harness = Harness::new(Settings { ttl_jitter_percent: 100, ..Settings::default() });
+        harness.call("SET k v");
+        harness.call("PEXPIREAT k 1700000095000");
+        for _ in 0..50 {
+            harness.call("EXPIRE k 100 GT");
+            let deadline_ms: u64 = harness.call("PEXPIRETIME k").trim_start_matches(':').parse().unwrap();
+            assert!((1_700_000_095_000..=1_700_000_100_000).contains(&deadline_ms), "{deadline_ms}");
+        }
+    }
+
+    #[test]
+    fn missing_deadline_counts_as_the_latest() {
+        let later = Condition { later: true, ..Condition::default() };
+        let earlier = Condition { earlier: true, ..Condition::default() };
+        assert!(!later.admits(None, 5) && earlier.admits(None, 5));
+        assert!(later.admits(Some(4), 5) && !later.admits(Some(5), 5));
+        assert!(earlier.admits(Some(6), 5) && !earlier.admits(Some(5), 5));
+    }
+
+    #[test]
+    fn nx_and_xx_check_the_present_deadline() {
+        let absent = Condition { absent: true, ..Condition::default() };
+        let present = Condition { present: true, ..Condition::default() };
+        assert!(absent.admits(None, 1) && !absent.admits(Some(9), 1));
+        assert!(!present.admits(None, 1) && present.admits(Some(9), 1));
+    }
+}

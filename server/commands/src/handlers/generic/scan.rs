@@ -1,0 +1,221 @@
+//! SCAN, CLUSTERSCAN, KEYS, RANDOMKEY: commands that read the whole keyspace.
+
+use std::sync::LazyLock;
+
+use rondache_protocol::{
+    resp::writer::ReplyWriter,
+    slot::{SLOTS, slot_of},
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    entry::EntryRef,
+    object::Kind,
+    scan::{Foreign, SlotCursor},
+    util::{glob, number},
+};
+
+use crate::handlers::ctx::Ctx;
+
+/// `KEYS pattern`
+pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let pattern = Pattern::new(args.get(1));
+    let open = ctx.reply.begin();
+    let mut count = 0;
+    let reply = &mut ctx.reply;
+    ctx.ks.for_each_entry(|entry| {
+        if pattern.matches(entry.key()) {
+            reply.bulk(entry.key());
+            count += 1;
+        }
+    });
+    ctx.reply.end_array(open, count);
+    Ok(())
+}
+
+/// `RANDOMKEY`
+pub(super) fn randomkey(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let key = ctx.ks.random_key(ctx.rng);
+    ctx.reply.optional_bulk(key.as_deref());
+    Ok(())
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let cursor = number::parse_u64(args.get(1)).ok_or(CommandError::coded("ERR invalid cursor"))?;
+    let options = ScanOptions::parse(args, false)?;
+    let mut keys = Vec::new();
+    let mut writer = ReplyWriter::new(&mut keys, ctx.reply.version());
+    let mut count = 0;
+    let mut visit = |entry: EntryRef<'_>| {
+        if options.selects(entry) {
+            writer.bulk(entry.key());
+            count += 1;
+        }
+    };
+    let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
+        let routing = &ctx.node.cluster.routing;
+        // At the redirect port a client scans each node separately.
+        let foreign = if ctx.session.caller.is_redirected() { Foreign::Skip } else { Foreign::Stop };
+        let from = SlotCursor::parse(args.get(1));
+        ctx.ks.scan_slots(from, options.count, foreign, |slot| routing.is_mine(slot), &mut visit)
+    } else {
+        ctx.ks.scan(cursor, options.count, &mut visit)
+    };
+    ctx.reply.array(2);
+    ctx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    ctx.reply.array(count);
+    ctx.reply.raw(&keys);
+    Ok(())
+}
+
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
+///
+/// A cursor is `0-{tag}-position`. Its hash tag belongs to the slot at which the scan goes on, so cluster clients and
+/// entry nodes route it like a key.
+pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let options = ScanOptions::parse(args, true)?;
+    let whole = ctx.ks.database().whole_slot();
+    let only = options.slot.or(whole);
+    let from = match args.get(1) {
+        b"0" => SlotCursor { slot: only.unwrap_or(0), position: 0 },
+        cursor => parse_tagged(cursor).ok_or(CommandError::coded("ERR Invalid cursor"))?,
+    };
+    if only.is_some_and(|slot| slot != from.slot) {
+        return Err(CommandError::err("Cursor slot mismatch with SLOT argument"));
+    }
+    let is_wanted = |slot| [only, whole].into_iter().flatten().all(|wanted| wanted == slot);
+    let (is_alone, routing) = (!ctx.is_clustered(), &ctx.node.cluster.routing);
+    let owns = |slot| is_wanted(slot) && (is_alone || routing.is_mine(slot));
+    let mut keys: Vec<Box<[u8]>> = Vec::new();
+    // The cursor's shard was locked like that of a key. The scan locks one shard at a time.
+    ctx.ks.release();
+    let next = ctx.ks.scan_slots(from, options.count, Foreign::Stop, owns, |entry| {
+        if options.selects(entry) {
+            keys.push(entry.key().into());
+        }
+    });
+    let cursor = match SlotCursor::unpack(next) {
+        SlotCursor { slot, position } if next != 0 && is_wanted(slot) => {
+            format!("0-{{{}}}-{position}", TAGS[usize::from(slot)])
+        }
+        _ => "0".to_owned(),
+    };
+    ctx.reply.array(2);
+    ctx.reply.bulk(cursor.as_bytes());
+    ctx.reply.array(keys.len());
+    keys.iter().for_each(|key| ctx.reply.bulk(key));
+    Ok(())
+}
+
+/// For each slot, the smallest number whose digits hash to it.
+static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    /// Every slot has a number below this one.
+    const END: u32 = 110_000;
+    let mut tags = vec![0; usize::from(SLOTS)];
+    for number in (0..END).rev() {
+        tags[usize::from(slot_of(itoa::Buffer::new().format(number).as_bytes()))] = number;
+    }
+    tags
+});
+
+fn parse_tagged(cursor: &[u8]) -> Option<SlotCursor> {
+    let (_, position) = str::from_utf8(cursor).ok()?.strip_prefix("0-{")?.split_once("}-")?;
+    Some(SlotCursor { slot: slot_of(cursor), position: position.parse().ok()? })
+}
+
+/// A pattern with more stars matches nothing, as in Redis: each star multiplies the cost of matching.
+const STARS_MAX: usize = 1000;
+
+/// A pattern for keys.
+enum Pattern<'a> {
+    Any,
+    Glob(&'a [u8]),
+    /// Too expensive to match.
+    Nothing,
+}
+
+impl<'a> Pattern<'a> {
+    fn new(pattern: &'a [u8]) -> Self {
+        if pattern == b"*" {
+            Self::Any
+        } else if pattern.iter().filter(|&&byte| byte == b'*').count() > STARS_MAX {
+            Self::Nothing
+        } else {
+            Self::Glob(pattern)
+        }
+    }
+
+    fn matches(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Glob(pattern) => glob::matches(pattern, key, false),
+            Self::Nothing => false,
+        }
+    }
+}
+
+struct ScanOptions<'a> {
+    pattern: Pattern<'a>,
+    count: usize,
+    /// `None`: keys of every type.
+    kind: Option<Kind>,
+    /// The only slot that CLUSTERSCAN visits.
+    slot: Option<u16>,
+}
+
+impl<'a> ScanOptions<'a> {
+    fn selects(&self, entry: EntryRef<'_>) -> bool {
+        self.kind.is_none_or(|kind| entry.value().kind() == kind) && self.pattern.matches(entry.key())
+    }
+
+    fn parse(args: &Args<'a>, takes_slot: bool) -> Result<Self, CommandError> {
+        let mut options = Self { pattern: Pattern::Any, count: 10, kind: None, slot: None };
+        let mut at = 2;
+        while at < args.len() {
+            let has_value = at + 1 < args.len();
+            if args.is(at, "count") && has_value {
+                options.count = usize::try_from(args.integer(at + 1)?)
+                    .ok()
+                    .filter(|&count| count > 0)
+                    .ok_or(CommandError::Syntax)?;
+            } else if args.is(at, "match") && has_value {
+                options.pattern = Pattern::new(args.get(at + 1));
+            } else if args.is(at, "type") && has_value {
+                options.kind = Some(kind_named(args.get(at + 1))?);
+            } else if takes_slot && args.is(at, "slot") && has_value {
+                let slot =
+                    args.integer(at + 1).ok().and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+                options.slot = Some(slot.ok_or(CommandError::coded("ERR Invalid or out of range slot"))?);
+            } else if args.is(at, "novalues") {
+                return Err(CommandError::err("NOVALUES option can only be used in HSCAN"));
+            } else if args.is(at, "noscores") {
+                return Err(CommandError::err("NOSCORES option can only be used in ZSCAN"));
+            } else {
+                return Err(CommandError::Syntax);
+            }
+            at += 2;
+        }
+        Ok(options)
+    }
+}
+
+fn kind_named(name: &[u8]) -> Result<Kind, CommandError> {
+    let is_named = |kind: &Kind| name.eq_ignore_ascii_case(kind.name().as_bytes());
+    Kind::ALL
+        .into_iter()
+        .find(is_named)
+        .ok_or_else(|| CommandError::err(format_args!("unknown type name '{}'", String::from_utf8_lossy(name))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_slot_has_a_tag() {
+        assert!(TAGS.iter().map(|tag| slot_of(tag.to_string().as_bytes())).eq(0..SLOTS));
+    }
+}

@@ -1,0 +1,76 @@
+//! WAIT: how many replicas have the connection's writes.
+//!
+//! The entry node remembers the replication positions of the slots that the connection has written to. It asks their
+//! owners repeatedly, until enough replicas have reached all positions or the timeout is over. An owner counts only
+//! replicas that could take the slot over. If an owner died before its replicas had a write, that write is lost and
+//! never counted.
+
+use rondache_node::{
+    Node,
+    session::{Session, written, written::COUNTED_SLOTS},
+};
+use rondache_protocol::bus::replicate::SlotPosition;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+
+use crate::handlers::ctx::Ctx;
+
+/// `WAIT numreplicas timeout`, if no other node has to be asked. A single node has no replicas, and a transaction never
+/// waits.
+pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if ctx.waiting.is_atomic() {
+        if counted_slots(args).is_none() {
+            check(args)?;
+        }
+        // The number was determined before the transaction locked its shards.
+        ctx.reply.integer(ctx.session.remote.acknowledged);
+        return Ok(());
+    }
+    if let Some(slots) = counted_slots(args) {
+        ctx.ks.release();
+        ctx.reply.integer(count(ctx.node, slots.into_iter()));
+        return Ok(());
+    }
+    check(args)?;
+    ctx.reply.integer(0);
+    Ok(())
+}
+
+/// The reply of a WAIT inside a transaction: the number of replicas that have the connection's writes before it. Slots
+/// of other nodes count as slots without replicas, because no node can be asked while a transaction runs. No shard may
+/// be locked.
+pub(crate) fn acknowledged(node: &Node, session: &Session, args: &Args<'_>) -> i64 {
+    match (counted_slots(args), &session.remote.written) {
+        (Some(slots), _) => count(node, slots.into_iter()),
+        (None, Some(written)) => count(node, written.iter()),
+        (None, None) => 0,
+    }
+}
+
+/// Validates the arguments, with the errors of Redis.
+pub fn check(args: &Args<'_>) -> CommandResult {
+    args.integer(1)?;
+    let timeout_ms =
+        args.integer(2).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
+    if timeout_ms < 0 {
+        return Err(CommandError::coded("ERR timeout is negative"));
+    }
+    Ok(())
+}
+
+fn counted_slots(args: &Args<'_>) -> Option<Vec<(u16, Option<SlotPosition>)>> {
+    written::parse(args.get(2).strip_prefix(COUNTED_SLOTS.as_bytes())?)
+}
+
+/// The lowest number of replicas that have the writes to one of these slots. Without slots, the largest possible
+/// number.
+fn count(node: &Node, slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> i64 {
+    let of_slot = |(slot, at): (u16, Option<SlotPosition>)| match slot < rondache_protocol::slot::SLOTS {
+        true if node.cluster.routing.is_mine(slot) => node.store.control(slot, |control| control.confirmed(at)),
+        _ => 0,
+    };
+    let least = slots.map(of_slot).min().unwrap_or(usize::MAX).min(node.settings.load().cluster.replicas);
+    i64::try_from(least).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,172 @@
+//! Hashes: <https://valkey.io/commands/?group=hash>.
+//!
+//! Reads do not see an expired field. A write must not see it either, because the field may not have expired yet on a
+//! replica whose clock differs. So before a write the owner removes those of its fields that have expired, as a
+//! separate effect. The commands here therefore change a hash only through `edit` and `edit_or_insert`.
+
+mod deadlines;
+mod fields;
+#[cfg(test)]
+mod tests;
+
+use rondache_request::{args::Args, error::CommandError};
+use rondache_store::{
+    key::Key,
+    keyspace::{ExpiryRole, Keyspace},
+    object::WrongType,
+    types::hash::Hash,
+};
+
+use super::ctx::{Ctx, HandlerList};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("hdel", fields::hdel),
+    ("hexists", fields::hexists),
+    ("hexpire", deadlines::hexpire),
+    ("hexpireat", deadlines::hexpireat),
+    ("hexpiretime", deadlines::hexpiretime),
+    ("hget", fields::hget),
+    ("hgetall", fields::hgetall),
+    ("hgetdel", fields::hgetdel),
+    ("hgetex", deadlines::hgetex),
+    ("hincrby", fields::hincrby),
+    ("hincrbyfloat", fields::hincrbyfloat),
+    ("hkeys", fields::hkeys),
+    ("hlen", fields::hlen),
+    ("hmget", fields::hmget),
+    ("hmset", fields::hmset),
+    ("hpersist", deadlines::hpersist),
+    ("hpexpire", deadlines::hpexpire),
+    ("hpexpireat", deadlines::hpexpireat),
+    ("hpexpiretime", deadlines::hpexpiretime),
+    ("hpttl", deadlines::hpttl),
+    ("hrandfield", fields::hrandfield),
+    ("hscan", fields::hscan),
+    ("hset", fields::hset),
+    ("hsetex", deadlines::hsetex),
+    ("hsetnx", fields::hsetnx),
+    ("hstrlen", fields::hstrlen),
+    ("httl", deadlines::httl),
+    ("hvals", fields::hvals),
+];
+
+/// Runs `change` on the fields `names` of the hash at `key`. Returns `None` if there is none.
+#[inline]
+fn edit<R>(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    change: impl FnOnce(&mut Hash) -> R,
+) -> Result<Option<R>, WrongType> {
+    let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(hash))) };
+    remove_expired(ks, key, names, earliest_ms);
+    let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let result = change(hash);
+    if hash.earliest_deadline().is_none() {
+        ks.forget_field_deadlines(key);
+    }
+    Ok(Some(result))
+}
+
+/// As [`edit`], and creates the hash if there is none. The caller must not leave it empty.
+#[inline]
+fn edit_or_insert<R>(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    change: impl FnOnce(&mut Hash) -> R,
+) -> Result<R, WrongType> {
+    let hash = ks.object_or_insert::<Hash>(key)?;
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(hash)) };
+    remove_expired(ks, key, names, earliest_ms);
+    let hash = ks.object_or_insert::<Hash>(key)?;
+    let result = change(hash);
+    if hash.earliest_deadline().is_none() {
+        ks.forget_field_deadlines(key);
+    }
+    Ok(result)
+}
+
+/// If a field has been expired for this long, the sweep is behind, and writes help it.
+const SWEEP_LAG_MAX_MS: u64 = 1000;
+
+/// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
+fn remove_expired(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    earliest_ms: u64,
+) {
+    let now_ms = ks.now_ms();
+    if ks.circumstances().role == ExpiryRole::Replica || earliest_ms > now_ms {
+        return;
+    }
+    ks.expire_fields(key, |hash| {
+        let mut taken = Vec::new();
+        for name in names {
+            taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
+            // The write adds at most one field per name. Removing two makes the backlog shrink.
+            taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
+        }
+        taken
+    });
+}
+
+/// Records an effect that consists of `words` and `fields`.
+fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, words: &[&[u8]], fields: &[&[u8]]) {
+    if ctx.ks.records_effects() {
+        ctx.ks.effect(key, &[words, fields].concat());
+    }
+}
+
+/// The error of most commands for an invalid count of fields.
+const BAD_COUNT: CommandError =
+    CommandError::coded("ERR numfields should be greater than 0 and match the provided number of fields");
+
+/// The arguments `FIELDS numfields field …`, with or without a value after each field.
+#[derive(Clone, Copy, Debug)]
+struct Fields<'a> {
+    args: Args<'a>,
+    first: usize,
+    count: usize,
+    /// 1: only fields. 2: alternating fields and values.
+    step: usize,
+}
+
+impl<'a> Fields<'a> {
+    /// The index of the word `FIELDS`, for a command whose options begin at `from`.
+    fn find(args: &Args<'_>, from: usize) -> Result<usize, CommandError> {
+        (from..args.len() - 1).find(|at| args.is(*at, "FIELDS")).ok_or(BAD_COUNT)
+    }
+
+    /// Parses the fields, from the word `FIELDS` at `at` to the last argument. `bad_count` is the error for a count
+    /// that differs from their number.
+    fn parse(args: &Args<'a>, at: usize, step: usize, bad_count: CommandError) -> Result<Self, CommandError> {
+        if !args.is(at, "FIELDS") {
+            return Err(CommandError::Syntax);
+        }
+        let first = at + 2;
+        let count = usize::try_from(args.integer(at + 1)?)
+            .ok()
+            .filter(|count| *count > 0 && count.checked_mul(step) == Some(args.len().saturating_sub(first)))
+            .ok_or(bad_count)?;
+        Ok(Self { args: *args, first, count, step })
+    }
+
+    /// The number of fields.
+    fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Their names.
+    fn names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.args.from(self.first).step_by(self.step)
+    }
+
+    /// The names with their values.
+    fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.names().zip(self.args.from(self.first + 1).step_by(self.step))
+    }
+}

@@ -1,0 +1,280 @@
+//! The commands that pop elements: LPOP, RPOP, LMPOP, LMOVE, RPOPLPUSH, and their blocking variants.
+
+use rondache_protocol::resp::writer::shared;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    timeout,
+    timeout::TimeoutReply,
+};
+use rondache_store::{
+    key::Key,
+    object::{Kind, WrongType},
+    observer::EventClass,
+    types::{bytestr::ByteStr, list::List},
+};
+
+use super::End;
+use crate::handlers::ctx::Ctx;
+
+/// `LPOP key [count]`
+pub(super) fn lpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    pop(ctx, args, End::Head)
+}
+
+/// `RPOP key [count]`
+pub(super) fn rpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    pop(ctx, args, End::Tail)
+}
+
+fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+    let count = match args.len() {
+        2 => None,
+        3 => Some(args.integer_from(2, 0, "ERR value is out of range, must be positive")?),
+        _ => return Err(CommandError::Arity(ctx.spec.name.into())),
+    };
+    let key = ctx.key(args, 1);
+    let is_there = ctx.ks.object_mut::<List>(&key)?.is_some();
+    match count {
+        None if is_there => drop(pop_one(ctx, &key, end)?),
+        None => ctx.reply.null(),
+        Some(_) if !is_there => ctx.reply.null_array(),
+        Some(0) => ctx.reply.raw(shared::EMPTY_ARRAY),
+        Some(count) => drop(pop_many(ctx, &key, end, usize::try_from(count).unwrap_or(usize::MAX))?),
+    }
+    Ok(())
+}
+
+/// Pops an element into the reply. Returns `false`, and writes nothing, if there is none.
+fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End) -> Result<bool, CommandError> {
+    let Some(list) = ctx.ks.object_mut::<List>(key)? else { return Ok(false) };
+    let Some(element) = end.first(list) else { return Ok(false) };
+    ctx.reply.bulk(element);
+    end.drop_from(list, 1, &ctx.settings.encoding);
+    let is_empty = list.is_empty();
+    popped(ctx, key, end, is_empty);
+    Ok(true)
+}
+
+/// Pops up to `count` elements into the reply, as an array, and returns their number. If it is 0, nothing was written.
+fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, CommandError> {
+    let Some(list) = ctx.ks.object_mut::<List>(key)? else { return Ok(0) };
+    let count = count.min(list.len());
+    ctx.reply.array(count);
+    match end {
+        End::Head => list.iter().take(count).for_each(|element| ctx.reply.bulk(element)),
+        End::Tail => list.iter_back().take(count).for_each(|element| ctx.reply.bulk(element)),
+    }
+    // If all elements are popped, remove the key with the whole list, so that it is freed after the lock is released.
+    let is_whole = count == list.len();
+    if !is_whole {
+        end.drop_from(list, count, &ctx.settings.encoding);
+    }
+    popped(ctx, key, end, is_whole);
+    Ok(count)
+}
+
+/// Reports a pop, and deletes an empty list.
+fn popped(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, was_last: bool) {
+    if was_last {
+        ctx.ks.remove(key);
+    }
+    ctx.changed(key, EventClass::LIST, end.pop_event());
+    if was_last {
+        ctx.ks.event(key, EventClass::GENERIC, "del");
+    }
+}
+
+/// The arguments of LMPOP and BLMPOP, from `numkeys` on.
+struct ManyPop<'a> {
+    args: Args<'a>,
+    /// Argument indexes of the keys.
+    keys: std::ops::Range<usize>,
+    end: End,
+    count: usize,
+}
+
+impl<'a> ManyPop<'a> {
+    /// `numkeys key [key …] LEFT|RIGHT [COUNT count]`
+    fn parse(args: &Args<'a>, numkeys_at: usize) -> Result<Self, CommandError> {
+        let numkeys = args.integer_from(numkeys_at, 1, "ERR numkeys should be greater than 0")?;
+        let keys_from = numkeys_at + 1;
+        let end_at = usize::try_from(numkeys)
+            .ok()
+            .and_then(|numkeys| numkeys.checked_add(keys_from))
+            .filter(|&end_at| end_at < args.len())
+            .ok_or(CommandError::Syntax)?;
+        let end = End::parse(args, end_at)?;
+        let count = match args.len() - end_at {
+            1 => 1,
+            3 if args.is(end_at + 1, "COUNT") => {
+                args.integer_from(end_at + 2, 1, "ERR count should be greater than 0")?
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+        Ok(Self { args: *args, keys: keys_from..end_at, end, count: usize::try_from(count).unwrap_or(usize::MAX) })
+    }
+
+    /// Pops from the first key that has elements and for which `may_pop` returns true. Returns `false`, and writes
+    /// nothing, if there is none.
+    fn run(
+        self,
+        ctx: &mut Ctx<'_, '_>,
+        mut may_pop: impl FnMut(&mut Ctx<'_, '_>, &Key<'_>) -> bool,
+    ) -> Result<bool, CommandError> {
+        for index in self.keys {
+            let key = ctx.key(&self.args, index);
+            if ctx.ks.object_mut::<List>(&key)?.is_none() || !may_pop(ctx, &key) {
+                continue;
+            }
+            ctx.reply.array(2);
+            ctx.reply.bulk(key.bytes);
+            let popped = pop_many(ctx, &key, self.end, self.count)?;
+            record_pop(ctx, &key, self.end, popped);
+            return Ok(true);
+        }
+        Ok(false)
+    }
+}
+
+/// Records a pop as an effect on the key that it changed.
+fn record_pop(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) {
+    if ctx.ks.records_effects() {
+        let mut digits = itoa::Buffer::new();
+        ctx.ks.effect(key, &[end.pop_event().as_bytes(), key.bytes, digits.format(count).as_bytes()]);
+    }
+}
+
+/// `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`
+pub(super) fn lmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if !ManyPop::parse(args, 1)?.run(ctx, |_, _| true)? {
+        ctx.reply.null_array();
+    }
+    Ok(())
+}
+
+/// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
+pub(super) fn lmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (from, to) = (End::parse(args, 3)?, End::parse(args, 4)?);
+    move_or_null(ctx, args, from, to)
+}
+
+/// `RPOPLPUSH source destination`
+pub(super) fn rpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    move_or_null(ctx, args, End::Tail, End::Head)
+}
+
+fn move_or_null(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: End, to: End) -> CommandResult {
+    let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
+    if !move_element(ctx, &source, &destination, from, to)? {
+        ctx.reply.null();
+    }
+    Ok(())
+}
+
+/// Moves an element and writes it as the reply. Returns `false`, and writes nothing, if the source does not exist.
+fn move_element(
+    ctx: &mut Ctx<'_, '_>,
+    source: &Key<'_>,
+    destination: &Key<'_>,
+    from: End,
+    to: End,
+) -> Result<bool, CommandError> {
+    let Some(list) = ctx.ks.object_mut::<List>(source)? else { return Ok(false) };
+    let Some(element) = from.first(list).map(ByteStr::new) else { return Ok(false) };
+    if ctx.ks.kind(destination).is_some_and(|kind| kind != Kind::List) {
+        return Err(WrongType.into());
+    }
+    let limits = &ctx.settings.encoding;
+    if let Some(list) = ctx.ks.object_mut::<List>(source)? {
+        from.drop_from(list, 1, limits);
+    }
+    to.push(ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
+    ctx.reply.bulk(element.as_bytes());
+    ctx.changed(destination, EventClass::LIST, to.push_event());
+    // If source and destination are the same list, it contains the element again by now.
+    let was_last = ctx.ks.object_mut::<List>(source)?.is_some_and(|list| list.is_empty());
+    if was_last {
+        ctx.ks.remove(source);
+    }
+    // A move counts as one change.
+    ctx.ks.forget_change();
+    ctx.changed(source, EventClass::LIST, from.pop_event());
+    if was_last {
+        ctx.ks.event(source, EventClass::GENERIC, "del");
+    }
+    record_move(ctx, source, destination, (from, to), element.as_bytes());
+    Ok(true)
+}
+
+/// Within one slot a move is one effect. Over two slots each slot gets its own effect.
+fn record_move(ctx: &mut Ctx<'_, '_>, source: &Key<'_>, destination: &Key<'_>, (from, to): (End, End), element: &[u8]) {
+    if source.slot == destination.slot {
+        ctx.ks.effect(source, &[b"LMOVE", source.bytes, destination.bytes, from.word(), to.word()]);
+    } else {
+        ctx.ks.effect(source, &[from.pop_event().as_bytes(), source.bytes]);
+        ctx.ks.effect(destination, &[to.push_event().as_bytes(), destination.bytes, element]);
+    }
+}
+
+/// `BLPOP key [key …] timeout`
+pub(super) fn blpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    pop_or_wait(ctx, args, End::Head)
+}
+
+/// `BRPOP key [key …] timeout`
+pub(super) fn brpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    pop_or_wait(ctx, args, End::Tail)
+}
+
+fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+    let keys = 1..args.len() - 1;
+    let timeout_ms = timeout::timeout_ms(args, keys.end, ctx.now_ms())?;
+    for index in keys.clone() {
+        let key = ctx.key(args, index);
+        if ctx.ks.object_mut::<List>(&key)?.is_none() || ctx.must_queue_for(&key) {
+            continue;
+        }
+        ctx.reply.array(2);
+        ctx.reply.bulk(key.bytes);
+        pop_one(ctx, &key, end)?;
+        record_pop(ctx, &key, end, 1);
+        return Ok(());
+    }
+    ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
+    Ok(())
+}
+
+/// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
+pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let request = ManyPop::parse(args, 2)?;
+    let timeout_ms = timeout::timeout_ms(args, 1, ctx.now_ms())?;
+    let keys = request.keys.clone();
+    if !request.run(ctx, |ctx, key| !ctx.must_queue_for(key))? {
+        ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
+    }
+    Ok(())
+}
+
+/// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
+pub(super) fn blmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (from, to) = (End::parse(args, 3)?, End::parse(args, 4)?);
+    let timeout_ms = timeout::timeout_ms(args, 5, ctx.now_ms())?;
+    move_or_wait(ctx, args, from, to, timeout_ms)
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(super) fn brpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let timeout_ms = timeout::timeout_ms(args, 3, ctx.now_ms())?;
+    move_or_wait(ctx, args, End::Tail, End::Head, timeout_ms)
+}
+
+fn move_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: End, to: End, timeout_ms: Option<u64>) -> CommandResult {
+    let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
+    let is_there = ctx.ks.object_mut::<List>(&source)?.is_some();
+    if is_there && !ctx.must_queue_for(&source) && move_element(ctx, &source, &destination, from, to)? {
+        return Ok(());
+    }
+    ctx.block(vec![source.bytes.into()], timeout_ms, TimeoutReply::Null);
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! Stands for a later release in the tests of upgrades: it speaks cluster version 2, which has an effect of its own.
+//! `Control::Next` is its message, and `next-setting` its setting.
+
+use std::sync::Once;
+
+use rondache_config::settings::Settings;
+use rondache_protocol::{bus::hello::VERSIONS, command};
+use rondache_request::args::Args;
+
+use super::ctx::Ctx;
+
+/// Records an increment under a name that the first release does not know.
+pub(super) fn replace_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
+    if ctx.settings.cluster.version > VERSIONS.1 && ["incr", "incrby"].contains(&ctx.spec.name) {
+        let (name, key) = (format!("{}2", ctx.spec.name), ctx.key(args, 1));
+        ctx.ks.effect(&key, &Vec::from_iter([name.as_bytes()].into_iter().chain(args.from(1))));
+    }
+}
+
+/// The index of the command that applies such an effect. A replica may get one before it has learnt of the new version.
+pub fn command_of(name: &[u8], settings: &Settings) -> Option<u16> {
+    static ARRIVED: Once = Once::new();
+    let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;
+    ARRIVED.call_once(|| tracing::info!("an effect of version 2 has arrived"));
+    command::lookup(name)
+}

@@ -1,0 +1,176 @@
+//! Publish and subscribe: <https://valkey.io/commands/?group=pubsub>.
+
+use rondache_node::{
+    clients::hub::channels::{Kind, Subscriptions},
+    session::ReplyMode,
+};
+use rondache_protocol::{bus::forward::ChannelKind, resp::writer::ReplyWriter};
+use rondache_request::{args::Args, error::CommandResult};
+
+use super::{
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
+};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("psubscribe", psubscribe),
+    ("publish", publish),
+    ("pubsub", pubsub),
+    ("punsubscribe", punsubscribe),
+    ("spublish", spublish),
+    ("ssubscribe", ssubscribe),
+    ("subscribe", subscribe),
+    ("sunsubscribe", sunsubscribe),
+    ("unsubscribe", unsubscribe),
+];
+
+/// `SUBSCRIBE channel [channel …]`
+fn subscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    begin(ctx, args, Kind::Channel, "subscribe")
+}
+
+/// `PSUBSCRIBE pattern [pattern …]`
+fn psubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    begin(ctx, args, Kind::Pattern, "psubscribe")
+}
+
+/// `SSUBSCRIBE shardchannel [shardchannel …]`
+fn ssubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    begin(ctx, args, Kind::Shard, "ssubscribe")
+}
+
+/// `UNSUBSCRIBE [channel …]`
+fn unsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    end(ctx, args, Kind::Channel, "unsubscribe")
+}
+
+/// `PUNSUBSCRIBE [pattern …]`
+fn punsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    end(ctx, args, Kind::Pattern, "punsubscribe")
+}
+
+/// `SUNSUBSCRIBE [shardchannel …]`
+fn sunsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    end(ctx, args, Kind::Shard, "sunsubscribe")
+}
+
+fn begin(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
+    let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
+    for name in args.from(1) {
+        ctx.node.hub.channels.subscribe(&ctx.session.client, &mut own, kind, name);
+        confirm(ctx, verb, Some(name), shown_count(&own, kind));
+    }
+    ctx.session.pushes.subscriptions = Some(own);
+    ctx.session.note_subscriptions();
+    Ok(())
+}
+
+fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
+    let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
+    let names: Vec<Box<[u8]>> =
+        if args.len() > 1 { args.from(1).map(Box::from).collect() } else { own.of(kind).iter().cloned().collect() };
+    if names.is_empty() {
+        confirm(ctx, verb, None, shown_count(&own, kind));
+    }
+    for name in names {
+        ctx.node.hub.channels.unsubscribe(ctx.session.client.id, &mut own, kind, &name);
+        // No further messages of this channel will arrive. Those that are already there must precede the confirmation.
+        // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
+        let writes_here = !ctx.waiting.is_atomic() && ctx.session.modes.reply_mode == ReplyMode::On;
+        if writes_here && ctx.session.client.mailbox.is_filled() {
+            ctx.session.client.mailbox.take(ctx.reply.buf());
+        }
+        confirm(ctx, verb, Some(&name), shown_count(&own, kind));
+    }
+    ctx.session.pushes.subscriptions = Some(own);
+    ctx.session.note_subscriptions();
+    Ok(())
+}
+
+/// The number in a confirmation. Shard channels are counted separately.
+fn shown_count(own: &Subscriptions, kind: Kind) -> usize {
+    match kind {
+        Kind::Shard => own.len_of(Kind::Shard),
+        Kind::Channel | Kind::Pattern => own.len_of(Kind::Channel) + own.len_of(Kind::Pattern),
+    }
+}
+
+/// Confirms the start or the end of a subscription. This is a message and not a reply, so CLIENT REPLY OFF does not
+/// suppress it.
+fn confirm(ctx: &mut Ctx<'_, '_>, verb: &str, name: Option<&[u8]>, count: usize) {
+    let write = |reply: &mut ReplyWriter<'_>| {
+        reply.push(3);
+        reply.bulk(verb.as_bytes());
+        reply.optional_bulk(name);
+        reply.count(count);
+    };
+    if ctx.session.modes.reply_mode == ReplyMode::On {
+        return write(&mut ctx.reply);
+    }
+    let mut message = Vec::new();
+    write(&mut ReplyWriter::new(&mut message, ctx.session.resp));
+    ctx.session.client.mailbox.push(message.into(), &ctx.settings.output_limits.pubsub);
+}
+
+/// `PUBLISH channel message`
+fn publish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let sent = ctx.node.hub.channels.publish(args.get(1), args.get(2));
+    ctx.node.hub.broadcasts.publish(ChannelKind::Plain, args.get(1), args.get(2));
+    ctx.reply.count(sent);
+    Ok(())
+}
+
+/// `SPUBLISH shardchannel message`
+fn spublish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let sent = ctx.node.hub.channels.publish_to_shard(args.get(1), args.get(2));
+    ctx.node.hub.broadcasts.publish(ChannelKind::Shard, args.get(1), args.get(2));
+    ctx.reply.count(sent);
+    Ok(())
+}
+
+const HELP: &[(&str, &str)] = &[
+    ("CHANNELS [<pattern>]", "Names of channels that someone listens to."),
+    ("NUMPAT", "How many patterns someone listens to."),
+    ("NUMSUB [<channel> ...]", "How many clients listen to each channel."),
+    ("SHARDCHANNELS [<pattern>]", "Names of shard channels that someone listens to."),
+    ("SHARDNUMSUB [<shardchannel> ...]", "How many clients listen to each shard channel."),
+];
+
+/// `PUBSUB subcommand …`
+fn pubsub(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "channels" => list(ctx, args, Kind::Channel),
+        "shardchannels" => list(ctx, args, Kind::Shard),
+        "numsub" => count(ctx, args, Kind::Channel),
+        "shardnumsub" => count(ctx, args, Kind::Shard),
+        "numpat" => {
+            let patterns = ctx.node.hub.channels.len(Kind::Pattern);
+            ctx.reply.count(patterns);
+            Ok(())
+        }
+        _ => {
+            help::reply(ctx, args, HELP);
+            Ok(())
+        }
+    }
+}
+
+fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind) -> CommandResult {
+    if args.len() > 3 {
+        return Err(super::unknown_subcommand(ctx.spec, args));
+    }
+    let names = ctx.node.hub.channels.names(kind, (args.len() == 3).then(|| args.get(2)));
+    ctx.reply.array(names.len());
+    names.iter().for_each(|name| ctx.reply.bulk(name));
+    Ok(())
+}
+
+fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind) -> CommandResult {
+    ctx.reply.array(2 * (args.len() - 2));
+    for name in args.from(2) {
+        ctx.reply.bulk(name);
+        ctx.reply.count(ctx.node.hub.channels.listeners(kind, name));
+    }
+    Ok(())
+}

@@ -1,0 +1,713 @@
+//! One run of a script or function: checks which commands it may call and on which keys, and writes its reply.
+//!
+//! A run locks the shards of its declared keys. In a cluster, a script may only use keys of their slot. On a single
+//! node it may use any key, and more shards may be needed:
+//!
+//! - A script locks all shards from the start until it has run to its end once. It also does so if it has ever used
+//!   undeclared keys.
+//! - If a script uses an undeclared key for the first time and has not written anything yet, it starts again with all
+//!   shards locked.
+//! - If it has already written, it waits for the missing shard. Commands that hold several shards wait only briefly for
+//!   another one (`store/keyspace/locks.rs`). So a deadlock needs two such scripts. It ends after [`LATE_WAIT`], when
+//!   one of them fails.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use mlua::{Function, Value};
+use rondache_acl::user::User;
+use rondache_node::Node;
+use rondache_protocol::{
+    command::{CommandSpec, Flags, Group},
+    resp::writer::{ReplyWriter, RespVersion},
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::{HashedKey, HashedKeys, for_each_slot, named_subcommand, uses_all_slots},
+    table::LastCommand,
+};
+use rondache_script::{
+    busy::{Kind, Overdue},
+    convert::{ResultWriter, Unwritable},
+    engine::{Ended, Engine, text_of, with_engine},
+    flags::{ScriptFlags, read_first_line},
+    functions::{Library, RestorePolicy},
+    host::{Host, Step, during},
+    texts::{Digest, Reach, Script, SharedReach, Texts, parse_digest},
+};
+use rondache_store::{
+    SHARDS,
+    keyspace::{Busy, Shards},
+    util::number,
+};
+
+use crate::handlers::{
+    ctx::{Command, Ctx},
+    registry,
+};
+
+/// How long a script that has already written waits for the shard of an undeclared key.
+const LATE_WAIT: Duration = Duration::from_secs(1);
+
+/// The time limit for running a library's code while it is loaded.
+const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
+
+const NO_SCRIPT: CommandError = CommandError::coded("NOSCRIPT No matching script. Please use EVAL.");
+
+/// The variant of the EVAL command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Call {
+    /// Whether the command names the script by its digest (EVALSHA).
+    pub(crate) is_by_digest: bool,
+    /// Whether the script may only read (the `_RO` variants).
+    pub(crate) reads_only: bool,
+}
+
+/// Why a run ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    /// SCRIPT KILL or FUNCTION KILL has ended it.
+    Killed,
+    /// The node shuts down.
+    Shutdown,
+    /// It must start again with all shards locked.
+    Widen,
+    /// Another script has held a needed shard for too long.
+    Busy,
+}
+
+struct Run<'r, 'c, 's> {
+    ctx: &'r mut Ctx<'c, 's>,
+    args: &'r Args<'r>,
+    kind: Kind,
+    name: &'r dyn Fn() -> String,
+    resp: RespVersion,
+    reads_only: bool,
+    allows_oom: bool,
+    /// The caller's user, if it may not do everything.
+    user: Option<Arc<User>>,
+    is_clustered: bool,
+    /// In a cluster: the slot whose keys the script may use.
+    slot: Option<u16>,
+    /// The shards of the declared keys, sorted.
+    declared: Vec<usize>,
+    /// Whether it has called a command.
+    has_called: bool,
+    has_written: bool,
+    /// Whether it has used keys that were not declared.
+    went_beyond: bool,
+    stop: Option<Stop>,
+    began: Instant,
+    overdue: Option<Arc<Overdue>>,
+    /// When the other clients of this thread were last served, since `began`: see [`SERVE_INTERVAL`].
+    served_at: Duration,
+    /// The reply to the first TIME. Time stands still while a script runs.
+    time: Option<Vec<u8>>,
+}
+
+/// `EVAL script numkeys [key …] [arg …]`, and its variants.
+pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> CommandResult {
+    show_to_monitors(ctx, args);
+    let numkeys = numkeys(args, CommandError::NotInteger)?;
+    let scripts = &ctx.node.scripts;
+    with_engine(scripts, Kind::Script, |engine| {
+        let script = match call.is_by_digest {
+            true => find(engine, &scripts.texts, args.get(1))?,
+            false => know(engine, &scripts.texts, args.get(1), false)?,
+        };
+        scripts.texts.note_use(&script);
+        let function = engine.function_of(&script).map_err(CommandError::err)?;
+        let name = || script.name();
+        let callee = Callee {
+            kind: Kind::Script,
+            name: &name,
+            flags: script.flags,
+            reads_only: call.reads_only,
+            reach: &script.reach,
+        };
+        run(ctx, args, numkeys, &callee, engine, &function)
+    })?
+}
+
+/// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
+pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: bool) -> CommandResult {
+    show_to_monitors(ctx, args);
+    let Some((library, place)) = ctx.node.scripts.libraries.find(args.get(1)) else {
+        return Err(CommandError::err("Function not found"));
+    };
+    let numkeys = numkeys(args, CommandError::coded("ERR Bad number of keys provided"))?;
+    let info = &library.functions[place];
+    with_engine(&ctx.node.scripts, Kind::Function, |engine| {
+        let key = info.name.to_ascii_lowercase();
+        let function = engine.function_in(&library, &key).map_err(CommandError::err)?;
+        let name = || info.name.to_string();
+        let callee = Callee { kind: Kind::Function, name: &name, flags: info.flags, reads_only, reach: &info.reach };
+        run(ctx, args, numkeys, &callee, engine, &function)
+    })?
+}
+
+fn show_to_monitors(ctx: &Ctx<'_, '_>, args: &Args<'_>) {
+    // Monitors must see the script's command before the commands that it calls.
+    if ctx.node.hub.has_monitors() {
+        ctx.node.show_nested(ctx.session, ctx.spec, args);
+    }
+}
+
+fn numkeys(args: &Args<'_>, refusal: CommandError) -> Result<usize, CommandError> {
+    let numkeys = number::parse_i64(args.get(2)).ok_or(refusal)?;
+    let numkeys = usize::try_from(numkeys).map_err(|_| CommandError::err("Number of keys can't be negative"))?;
+    if numkeys > args.len() - 3 {
+        return Err(CommandError::err("Number of keys can't be greater than number of args"));
+    }
+    Ok(numkeys)
+}
+
+fn find(engine: &Engine, texts: &Texts, digest: &[u8]) -> Result<Arc<Script>, CommandError> {
+    let digest = parse_digest(digest).ok_or(NO_SCRIPT)?;
+    engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
+}
+
+/// Returns the script with this text. Adds it to the known scripts if it is new and compiles.
+fn know(engine: &Engine, texts: &Texts, text: &[u8], is_loaded: bool) -> Result<Arc<Script>, CommandError> {
+    let digest = Texts::digest_of(text);
+    if let Some(script) = engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).filter(|_| !is_loaded) {
+        return Ok(script);
+    }
+    let (flags, code_at) = read_first_line(text)?;
+    engine
+        .compile(&text[code_at..], "@user_script")
+        .map_err(|problem| CommandError::err(format_args!("Error compiling script (new function): {problem}")))?;
+    Ok(texts.add(digest, text, flags, code_at, is_loaded))
+}
+
+/// Adds a script for EVALSHA, and returns its digest.
+///
+/// # Errors
+/// It does not compile.
+pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandError> {
+    let scripts = &node.scripts;
+    with_engine(scripts, Kind::Script, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
+}
+
+/// Adds libraries of functions, and returns their names. If one of them fails, none is added.
+///
+/// # Errors
+/// A library cannot be loaded, or conflicts with another one.
+pub fn load_libraries(
+    node: &Node,
+    texts: &[&[u8]],
+    policy: Option<RestorePolicy>,
+    replaces: bool,
+) -> Result<Vec<String>, CommandError> {
+    let mut host = Loading { began: Instant::now(), is_late: false };
+    let libraries = with_engine(&node.scripts, Kind::Function, |engine| {
+        let read = || texts.iter().map(|text| Library::read(engine, text)).collect::<Result<Vec<_>, _>>();
+        let libraries = during(&mut host, read);
+        // Analyzing a library leaves compiled code behind.
+        let _ = engine.lua.gc_collect();
+        if host.is_late {
+            return Err(CommandError::err("Error registering functions: ERR FUNCTION LOAD timeout"));
+        }
+        libraries
+    })??;
+    let names = libraries.iter().map(|library| library.name.to_string()).collect();
+    let known = &node.scripts.libraries;
+    match policy {
+        Some(policy) => known.restore(libraries, policy)?,
+        None => libraries.into_iter().try_for_each(|library| known.add(library, replaces))?,
+    }
+    Ok(names)
+}
+
+/// Limits the time for loading a library.
+struct Loading {
+    began: Instant,
+    is_late: bool,
+}
+
+impl Host for Loading {
+    fn call(&mut self, _: &Args<'_>, reply: &mut Vec<u8>, _: usize) {
+        reply.extend_from_slice(b"-ERR commands can be called by running functions only\r\n");
+    }
+
+    fn set_resp(&mut self, _: RespVersion) {}
+
+    fn look(&mut self) -> Step {
+        self.is_late |= self.began.elapsed() > LOAD_TIME_MAX;
+        if self.is_late { Step::Stop } else { Step::GoOn }
+    }
+
+    fn may_call(&mut self, _: &Args<'_>) -> Option<bool> {
+        None
+    }
+}
+
+/// The script or function that a command runs, with its permissions.
+struct Callee<'p> {
+    kind: Kind,
+    name: &'p dyn Fn() -> String,
+    flags: ScriptFlags,
+    /// Whether the calling command permits only reads.
+    reads_only: bool,
+    reach: &'p SharedReach,
+}
+
+impl Callee<'_> {
+    /// Checks the flags in the script's first line. Without a first line, each command is checked when it is called.
+    fn check(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
+        if self.flags.contains(ScriptFlags::UNDECLARED) {
+            return Ok(());
+        }
+        if self.flags.contains(ScriptFlags::NO_CLUSTER) && ctx.is_clustered() {
+            return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        let writes = !self.flags.contains(ScriptFlags::NO_WRITES);
+        if writes && self.reads_only {
+            return Err(CommandError::err("Can not execute a script with write flag using *_ro command."));
+        }
+        if writes && !self.flags.contains(ScriptFlags::ALLOW_OOM) && ctx.node.memory.is_exhausted() {
+            return Err(CommandError::coded(
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Runs a script, and writes its reply.
+fn run(
+    ctx: &mut Ctx<'_, '_>,
+    args: &Args<'_>,
+    numkeys: usize,
+    callee: &Callee<'_>,
+    engine: &Engine,
+    function: &Function,
+) -> CommandResult {
+    callee.check(ctx)?;
+    let database = ctx.ks.database();
+    let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
+    let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
+    declared.sort_unstable();
+    let is_clustered = ctx.is_clustered();
+    if !is_clustered && callee.reach.get() != Reach::Declared {
+        hold_all(ctx)?;
+    }
+    let (db, reply_from) = (ctx.session.db, ctx.reply.len());
+    let mut run = Run {
+        args,
+        kind: callee.kind,
+        name: callee.name,
+        resp: RespVersion::V2,
+        reads_only: callee.reads_only || callee.flags.contains(ScriptFlags::NO_WRITES),
+        allows_oom: callee.flags.contains(ScriptFlags::ALLOW_OOM),
+        user: ctx.session.login.user.as_ref().filter(|user| !user.is_unrestricted()).cloned(),
+        is_clustered,
+        slot: keys().next(),
+        declared,
+        has_called: false,
+        has_written: false,
+        went_beyond: false,
+        stop: None,
+        began: Instant::now(),
+        overdue: None,
+        served_at: Duration::ZERO,
+        time: None,
+        ctx,
+    };
+    let was_transaction = run.ctx.ks.begin_nested();
+    let work = || engine.run(callee.kind, function, args, numkeys);
+    let mut outcome = during(&mut run, work);
+    if run.stop == Some(Stop::Widen) {
+        run.stop = hold_all(run.ctx).is_err().then_some(Stop::Busy);
+        (run.has_called, run.resp) = (false, RespVersion::V2);
+        select(run.ctx, db);
+        if run.stop.is_none() {
+            outcome = during(&mut run, work);
+        }
+    }
+    select(run.ctx, db);
+    let failure = run.answer(engine, outcome);
+    run.ctx.ks.end_nested(was_transaction);
+    run.end(callee.reach);
+    if let Some((text, is_counted)) = failure {
+        ctx.reply.buf().truncate(reply_from);
+        ctx.reply.error(&text);
+        let error = CommandError::Other(String::from_utf8_lossy(&text).into_owned().into());
+        let index = registry::by_name(args.get(0)).map_or(0, |(index, _)| index);
+        ctx.stats.count_failed_reply(index, (!is_counted).then_some(&error));
+    }
+    Ok(())
+}
+
+/// Locks all shards. After an error no shard is locked.
+///
+/// # Errors
+/// Another script has held a shard for too long.
+fn hold_all(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    ctx.ks.lock(Shards::All).map_err(|Busy| ctx.node.scripts.busy.refusal_of_shard())
+}
+
+/// Restores the client's database. The script may have called SELECT.
+fn select(ctx: &mut Ctx<'_, '_>, db: usize) {
+    if ctx.session.db != db {
+        ctx.session.db = db;
+        ctx.session.client.facts.lock().db = db;
+    }
+    ctx.ks.select(db);
+}
+
+/// An error for a script that called a command it may not call.
+fn refuse(text: &'static str) -> CommandError {
+    CommandError::coded(text)
+}
+
+impl Run<'_, '_, '_> {
+    /// Writes the script's result. If it is an error instead, returns the error's text, and whether the error was
+    /// counted already.
+    fn answer(&mut self, engine: &Engine, outcome: Ended) -> Option<(Vec<u8>, bool)> {
+        if let Some(stop) = self.stop {
+            return Some((self.describe_stop(stop), false));
+        }
+        match outcome {
+            Ended::Returned(Value::Table(table)) if let Some(error) = engine.names.error_of(&table) => Some(error),
+            Ended::Returned(value) => self.write(engine, &value),
+            Ended::Raised(Value::Table(table)) => {
+                let (mut text, is_counted) =
+                    engine.names.error_of(&table).unwrap_or((b"ERR unknown error".into(), false));
+                let source = table.raw_get::<Option<String>>("source").ok().flatten();
+                let line = table.raw_get::<Option<i64>>("line").ok().flatten();
+                if let (Some(source), Some(line)) = (source, line) {
+                    let name = (self.name)();
+                    text.extend_from_slice(format!(" script: {name}, on {source}:{line}.").as_bytes());
+                }
+                Some((text, is_counted))
+            }
+            Ended::Raised(error) => Some((format!("ERR {}", text_of(&error)).into_bytes(), false)),
+            Ended::Failed(error) => Some((format!("ERR Error running script: {error}").into_bytes(), false)),
+        }
+    }
+
+    fn write(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
+        let mut out = Vec::new();
+        let (node, reads) = (self.ctx.node, self.resp);
+        // Earlier replies of a transaction count against the limit.
+        let has_room = self.ctx.reply.has_room_for(0);
+        let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version());
+        let mut goes_on = || self.look() == Step::GoOn;
+        let mut writer =
+            ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
+        let written = if has_room { writer.write(value, 0) } else { Err(Unwritable::TooLarge) };
+        let text = match (written, self.stop) {
+            (Ok(()), _) => {
+                self.ctx.reply.raw(&out);
+                return None;
+            }
+            (_, Some(stop)) => return Some((self.describe_stop(stop), false)),
+            (Err(Unwritable::TooLarge), None) => CommandError::ReplyTooLarge.to_string(),
+            (Err(Unwritable::Stopped), None) => "ERR the script was ended".to_owned(),
+            (Err(Unwritable::Lua(error)), None) => format!("ERR {error}"),
+        };
+        Some((text.into_bytes(), false))
+    }
+
+    fn describe_stop(&self, stop: Stop) -> Vec<u8> {
+        let text = match stop {
+            Stop::Killed => self.kind.killed(),
+            Stop::Shutdown => "ERR the script was ended: the node shuts down",
+            Stop::Busy => return self.ctx.node.scripts.busy.refusal_of_shard().to_string().into_bytes(),
+            Stop::Widen => "ERR the script used other keys each time that it ran",
+        };
+        format!("{text} script: {}", (self.name)()).into_bytes()
+    }
+
+    /// Records which keys the script has used, and that it no longer runs.
+    fn end(&mut self, reach: &SharedReach) {
+        if self.went_beyond {
+            reach.note(Reach::Beyond);
+        } else if self.stop.is_none() && !self.is_clustered && reach.get() == Reach::Unknown {
+            reach.note(Reach::Declared);
+        }
+        if let Some(overdue) = self.overdue.take() {
+            let node = self.ctx.node;
+            node.scripts.busy.end(&overdue);
+            node.store.set_overdue(node.scripts.busy.is_busy());
+        }
+    }
+
+    /// Checks a command before it runs. An error comes with the index of the command's counters, if the command exists.
+    fn check(
+        &mut self,
+        args: &Args<'_>,
+    ) -> Result<(&'static Command, HashedKeys<'static>), (Option<u16>, CommandError)> {
+        let index = self.ctx.settings.command(args.get(0));
+        let Some((index, command)) = index.and_then(|index| Some((index, registry::by_index(index)?))) else {
+            return Err((None, refuse("ERR Unknown command called from script")));
+        };
+        let spec = command.spec;
+        let named = named_subcommand(spec, args);
+        let counted = rondache_request::table::counter_of(index, spec, args);
+        let refused = |text| Err((Some(counted), refuse(text)));
+        if !spec.subcommands.is_empty() && args.len() > 1 && spec.subcommand(args.get(1)).is_none() {
+            return Err((Some(counted), crate::handlers::unknown_subcommand(spec, args)));
+        }
+        if !spec.accepts(args.len()) || !named.accepts(args.len()) {
+            return refused("ERR Wrong number of args calling command from script");
+        }
+        let flags = spec.flags | named.flags;
+        if flags.contains(Flags::NOSCRIPT) && !self.ctx.node.scripts.allows_all() {
+            return refused("ERR This Redis command is not allowed from script");
+        }
+        if let Some(user) = &self.user {
+            self.check_access(user, command, args).map_err(|error| (Some(counted), error))?;
+        }
+        let writes = flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE);
+        if self.reads_only && writes {
+            return refused("ERR Write commands are not allowed from read-only scripts.");
+        }
+        let is_full =
+            || self.ctx.node.memory.is_exhausted() || self.slot.is_some_and(|slot| self.ctx.ks.has_full_replica(slot));
+        if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
+            return Err((Some(counted), CommandError::OutOfMemory));
+        }
+        self.ctx.node.check_growth(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
+        let hashed = self.hold(spec, named, args).map_err(|error| (Some(counted), error))?;
+        self.has_called = true;
+        if writes && !self.has_written {
+            self.has_written = true;
+            if let Some(overdue) = &self.overdue {
+                overdue.has_written.store(true, Relaxed);
+            }
+        }
+        Ok((command, hashed))
+    }
+
+    /// Checks whether the script's caller may run a command.
+    fn check_access(&self, user: &User, command: &'static Command, args: &Args<'_>) -> CommandResult {
+        let (client, call) =
+            (&self.ctx.session.client, rondache_acl::call::Call::new(command.index, args, self.ctx.session.db));
+        user.check(&call).map_err(|denial| {
+            let running = LastCommand::of(registry::by_name(self.args.get(0)).map_or(0, |(index, _)| index), self.args);
+            self.ctx.node.note_denial(client, user, &call, denial, rondache_acl::log::Context::Lua, running);
+            CommandError::err(format_args!("ACL failure in script: {}", denial.reason(user.name(), &call)))
+        })
+    }
+
+    /// Makes sure that the shards of a command's keys are locked.
+    fn hold(
+        &mut self,
+        spec: &'static CommandSpec,
+        named: &'static CommandSpec,
+        args: &Args<'_>,
+    ) -> Result<HashedKeys<'static>, CommandError> {
+        let db = self.ctx.node.store.database(self.ctx.session.db);
+        if uses_all_slots(db, spec, args) {
+            return self.hold_all(named).map(|()| HashedKeys::default());
+        }
+        if named.group == Group::PubSub {
+            return Ok(HashedKeys::default());
+        }
+        if named.single_key {
+            let index = named.first_key as usize;
+            let key = self.ctx.node.store.key(self.ctx.session.db, args.get(index));
+            self.hold_slot(key.slot)?;
+            return Ok(HashedKeys { first: Some(HashedKey { index, hash: key.hash, slot: key.slot }), all: &[] });
+        }
+        let mut outcome = Ok(());
+        for_each_slot(db, spec, args, |slot| {
+            if outcome.is_ok() {
+                outcome = self.hold_slot(slot);
+            }
+        });
+        outcome.map(|()| HashedKeys::default())
+    }
+
+    fn hold_slot(&mut self, slot: u16) -> CommandResult {
+        let shard = usize::from(slot) % SHARDS;
+        if self.is_clustered {
+            return match self.slot {
+                Some(held) if held == slot => Ok(()),
+                Some(_) => Err(refuse(OTHER_SLOT)),
+                None => Err(refuse(UNDECLARED)),
+            };
+        }
+        if self.declared.binary_search(&shard).is_ok() {
+            return Ok(());
+        }
+        self.went_beyond = true;
+        if self.ctx.ks.holds(shard) {
+            return Ok(());
+        }
+        self.widen(shard..shard + 1)
+    }
+
+    /// Locks all shards, for commands that access keys which are not among their arguments.
+    fn hold_all(&mut self, spec: &'static CommandSpec) -> CommandResult {
+        if self.is_clustered {
+            return Err(CommandError::err(format_args!(
+                "{} is not allowed in a script in a cluster: it concerns every node{}",
+                spec.name.to_ascii_uppercase(),
+                if spec.reaches_whole_database() { ". Use a whole database (by default 8 to 15)" } else { "" }
+            )));
+        }
+        self.went_beyond = true;
+        if self.ctx.ks.holds_all() { Ok(()) } else { self.widen(0..SHARDS) }
+    }
+
+    /// Locks shards in addition to those that the run started with.
+    #[cold]
+    fn widen(&mut self, mut shards: std::ops::Range<usize>) -> CommandResult {
+        if !self.has_called {
+            return hold_all(self.ctx).inspect_err(|_| self.stop = Some(Stop::Busy));
+        }
+        if !self.has_written {
+            self.stop = Some(Stop::Widen);
+            return Err(refuse("ERR the script begins again"));
+        }
+        let deadline = Instant::now() + LATE_WAIT;
+        match shards.all(|shard| self.ctx.ks.hold_also(shard, deadline)) {
+            true => Ok(()),
+            false => {
+                Err(refuse("BUSY another script uses an undeclared key of this one; declare all keys, or try again"))
+            }
+        }
+    }
+}
+
+impl Run<'_, '_, '_> {
+    /// Whether a node that shuts down ends the script now. A snapshot must not have half of its writes.
+    fn ends_with_node(&self) -> bool {
+        let saves = &mut self.ctx.node.snapshots.state.lock().saves_at_end;
+        if !self.has_written || *saves == Some(false) {
+            return true;
+        }
+        let is_overdue = self.began.elapsed().as_secs() >= self.ctx.settings.shutdown_timeout_s;
+        if is_overdue {
+            tracing::warn!("a script that has written is ended, so this node saves no snapshot");
+            *saves = Some(false);
+        }
+        is_overdue
+    }
+}
+
+/// How often a script that runs for too long lets the other clients of its thread be served.
+const SERVE_INTERVAL: Duration = Duration::from_millis(10);
+
+const OTHER_SLOT: &str = "CROSSSLOT A script in a cluster can only use keys of the slot that its declared keys are in. Give them a common \
+                          hash tag, such as {user:1}, or use a whole database (by default 8 to 15)";
+
+const UNDECLARED: &str = "ERR A script in a cluster can only use keys of the slot that its declared keys are in, and it declares none. Declare \
+                          them, or use a whole database (by default 8 to 15)";
+
+impl Host for Run<'_, '_, '_> {
+    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize) {
+        let outcome = match self.stop {
+            Some(_) => Err(refuse("ERR the script was ended")),
+            None => match self.check(args) {
+                Ok((command, hashed)) => self.run(command, args, hashed, reply, len_max),
+                Err((index, error)) => {
+                    if self.stop.is_none() {
+                        self.ctx.stats.count_rejection(index, &error);
+                    }
+                    Err(error)
+                }
+            },
+        };
+        if let Err(error) = outcome {
+            reply.clear();
+            ReplyWriter::new(reply, RespVersion::V2).error(error.to_string());
+        }
+    }
+
+    fn set_resp(&mut self, version: RespVersion) {
+        self.resp = version;
+    }
+
+    fn look(&mut self) -> Step {
+        if self.stop.is_some() {
+            return Step::Stop;
+        }
+        if self.ctx.node.shutdown.is_cancelled() && self.ends_with_node() {
+            self.stop = Some(Stop::Shutdown);
+            return Step::Stop;
+        }
+        let (node, ran) = (self.ctx.node, self.began.elapsed());
+        let (mut threshold_ms, deadline_ms) =
+            (self.ctx.settings.busy_reply_ms, self.ctx.settings.cluster.request_deadline_ms);
+        if threshold_ms == 0 {
+            return Step::GoOn;
+        }
+        if threshold_ms <= deadline_ms && node.cluster.routing.is_clustered() {
+            // Other nodes must hear of the script before their requests fail for lack of a reply.
+            threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
+        }
+        let is_overdue = ran >= Duration::from_millis(threshold_ms);
+        if is_overdue && self.report().is_killed.load(Relaxed) {
+            self.stop = Some(Stop::Killed);
+            return Step::Stop;
+        }
+        if ran > self.served_at + SERVE_INTERVAL {
+            if !(is_overdue && self.has_written) {
+                node.progress.note_killable_script();
+            }
+            node.store.stand_in();
+            self.served_at = self.began.elapsed();
+        }
+        Step::GoOn
+    }
+
+    fn may_call(&mut self, args: &Args<'_>) -> Option<bool> {
+        let (_, command) = registry::by_name(args.get(0))?;
+        let call = rondache_acl::call::Call::new(command.index, args, self.ctx.session.db);
+        let exists =
+            command.spec.subcommands.is_empty() || args.len() == 1 || command.spec.subcommand(args.get(1)).is_some();
+        exists.then(|| self.user.as_ref().is_none_or(|user| user.check(&call).is_ok()))
+    }
+}
+
+impl Run<'_, '_, '_> {
+    fn run(
+        &mut self,
+        command: &Command,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        reply: &mut Vec<u8>,
+        len_max: usize,
+    ) -> CommandResult {
+        let is_time = command.index == const { rondache_protocol::command::index_of("time") };
+        if is_time && let Some(time) = &self.time {
+            reply.extend_from_slice(time);
+            return Ok(());
+        }
+        self.ctx.run_nested(command, args, hashed, ReplyWriter::new(reply, self.resp).limited(len_max, None))?;
+        if is_time {
+            self.time = Some(reply.clone());
+        }
+        Ok(())
+    }
+
+    /// Registers the script as overdue, when it first exceeds the threshold.
+    fn report(&mut self) -> &Overdue {
+        let (node, ks) = (self.ctx.node, &self.ctx.ks);
+        self.overdue.get_or_insert_with(|| {
+            let overdue = Arc::new(Overdue {
+                kind: self.kind,
+                name: (self.name)(),
+                command: self.args.to_owned_args(),
+                began: self.began,
+                holds_all: ks.holds_all(),
+                has_written: self.has_written.into(),
+                is_killed: false.into(),
+            });
+            tracing::warn!(
+                script = overdue.name,
+                "a script runs for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it"
+            );
+            node.scripts.busy.begin(overdue.clone());
+            node.store.set_overdue(true);
+            overdue
+        })
+    }
+}

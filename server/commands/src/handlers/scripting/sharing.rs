@@ -1,0 +1,39 @@
+//! Applies the scripts and libraries that this node has missed. SCRIPT LOAD, FUNCTION LOAD and the like run on every
+//! node that is there. A node that joins later, or was cut off, gets their results from the catalog.
+
+use std::sync::Arc;
+
+use rondache_node::{Node, peers::catalog::Kind};
+use rondache_request::error::CommandError;
+use rondache_script::{Texts, flags::read_first_line, parse_digest};
+
+use super::run::load_libraries;
+
+/// Runs on a worker, which has an interpreter, until that ends.
+pub async fn run(node: Arc<Node>) {
+    loop {
+        node.cluster.catalog.has_code.notified().await;
+        let mut changes = node.cluster.catalog.take_code();
+        // A new library may have the functions of one that was deleted.
+        changes.sort_by_key(|(_, text)| text.is_some());
+        for ((kind, name), text) in changes {
+            if let Err(error) = apply(&node, kind, &name, text.as_deref()) {
+                tracing::warn!(?kind, name, %error, "code of the cluster's catalog cannot be loaded");
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn apply(node: &Node, kind: Kind, name: &str, text: Option<&[u8]>) -> Result<(), CommandError> {
+    match (kind, text) {
+        (Kind::Library, Some(text)) => drop(load_libraries(node, &[text], None, true)?),
+        (Kind::Library, None) => _ = node.scripts.libraries.delete(name.as_bytes()),
+        (_, Some(text)) => {
+            let (flags, code_at) = read_first_line(text)?;
+            node.scripts.texts.add(Texts::digest_of(text), text, flags, code_at, true);
+        }
+        (_, None) => parse_digest(name.as_bytes()).iter().for_each(|digest| node.scripts.texts.remove(digest)),
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! HOTKEYS: the keys that are read most, in the whole cluster. The console shows the same sample.
+//!
+//! Every node sends its hottest keys to the entry node. That adds up the rates of a key, because replicas serve reads
+//! too, and entry nodes count the reads that they merge.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use rondache_protocol::resp::{value::split_value, writer::ReplyWriter};
+use rondache_request::{args::Args, encode::header, error::CommandResult};
+use rondache_store::sample::HOT_KEYS_MAX;
+
+use crate::handlers::{ctx::Ctx, help, subcommand};
+
+/// A database and a key.
+type Name = (usize, Vec<u8>);
+
+/// `HOTKEYS GET | RESET | HELP`
+pub(super) fn hotkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "get" => {
+            let keys = ctx.node.store.sampler().hot_keys().into_iter();
+            let rates = Vec::from_iter(keys.map(|key| ((key.db, key.name), key.reads_per_s)));
+            match ctx.session.caller.is_node() {
+                true => write_part(&mut ctx.reply, &rates),
+                false => write(&mut ctx.reply, &rates),
+            }
+        }
+        "reset" => {
+            ctx.node.store.sampler().forget_hot_keys();
+            ctx.reply.ok();
+        }
+        _ => help::reply(
+            ctx,
+            args,
+            &[("GET", "Show the keys that were read most in the last seconds."), ("RESET", "Forget all samples.")],
+        ),
+    }
+    Ok(())
+}
+
+fn write(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
+    reply.array(rates.len());
+    for ((db, key), rate) in rates {
+        reply.map(3);
+        reply.bulk(b"key");
+        reply.bulk(key);
+        reply.bulk(b"db");
+        reply.count(*db);
+        reply.bulk(b"qps");
+        reply.integer(*rate as i64);
+    }
+}
+
+/// A node's part is one array: the largest length of the merged reply, then key, database and rate in turns.
+fn write_part(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
+    reply.array(1 + 3 * rates.len());
+    reply.count(HOT_KEYS_MAX);
+    for ((db, key), rate) in rates {
+        reply.bulk(key);
+        reply.count(*db);
+        reply.integer(*rate as i64);
+    }
+}
+
+/// Writes the client's reply from the parts of all nodes.
+pub fn merge(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
+    let (mut sums, mut top_k) = (BTreeMap::<Name, u64>::new(), 0);
+    for (len_max, mut rest) in parts.iter().filter_map(|part| header(header(part)?.1)) {
+        top_k = top_k.max(len_max);
+        while let Some((name, rate)) = take_rate(&mut rest) {
+            let sum = sums.entry(name).or_default();
+            *sum = sum.saturating_add(rate);
+        }
+    }
+    let mut rates = Vec::from_iter(sums);
+    rates.sort_by_key(|(_, rate)| Reverse(*rate));
+    rates.truncate(top_k as usize);
+    write(reply, &rates);
+}
+
+fn take_rate(part: &mut &[u8]) -> Option<(Name, u64)> {
+    let (key, rest) = split_value(part)?;
+    let (db, rest) = header(rest)?;
+    let (rate, rest) = header(rest)?;
+    *part = rest;
+    Some(((db.try_into().ok()?, header(key)?.1.strip_suffix(b"\r\n")?.into()), rate.try_into().ok()?))
+}

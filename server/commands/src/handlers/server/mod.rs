@@ -1,0 +1,173 @@
+//! The server itself: <https://valkey.io/commands/?group=server>.
+
+mod command;
+mod command_log;
+mod config;
+pub(crate) mod debug;
+pub mod hotkeys;
+pub mod info;
+mod latency;
+mod memory;
+mod saving;
+
+use rondache_request::{
+    REDIS_VERSION,
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::database,
+};
+use rondache_store::util::number;
+use rondache_system::clock;
+
+use super::{
+    ctx::{Ctx, HandlerList},
+    help, subcommand,
+};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("bgsave", saving::bgsave),
+    ("command", command::command),
+    ("commandlog", command_log::commandlog),
+    ("config", config::config),
+    ("dbsize", dbsize),
+    ("debug", debug::debug),
+    ("flushall", flushall),
+    ("flushdb", flushdb),
+    ("hotkeys", hotkeys::hotkeys),
+    ("info", info::info),
+    ("lastsave", saving::lastsave),
+    ("latency", latency::latency),
+    ("lolwut", lolwut),
+    ("memory", memory::memory),
+    ("module", module),
+    ("replicaof", replicaof),
+    ("save", saving::save),
+    ("shutdown", saving::shutdown),
+    ("slaveof", replicaof),
+    ("slowlog", command_log::slowlog),
+    ("time", time),
+    ("swapdb", swapdb),
+];
+
+/// `DBSIZE`
+fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let keys = ctx.ks.len();
+    ctx.reply.count(keys);
+    Ok(())
+}
+
+/// `FLUSHALL [ASYNC | SYNC]`
+fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    flush(ctx, args, None)?;
+    // Until the next save, a crash would bring the keys back. So it begins now.
+    if !ctx.settings.snapshots.points.is_empty() {
+        ctx.node.snapshots.request(&mut ctx.node.snapshots.state.lock());
+    }
+    Ok(())
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`
+fn flushdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let db = ctx.session.db;
+    flush(ctx, args, Some(db))
+}
+
+fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandResult {
+    let waits = match args.len() {
+        1 => false,
+        2 if args.is(1, "sync") => true,
+        2 if args.is(1, "async") => false,
+        _ => return Err(CommandError::Syntax),
+    };
+    let flushed = ctx.ks.flush(db);
+    let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
+    if ctx.ks.circumstances().write_id.is_some() && !is_whole {
+        // The entry node needs the flushed slots, to detect one that moved meanwhile and was missed.
+        ctx.reply.bulk(flushed.slots());
+    } else {
+        ctx.reply.ok();
+    }
+    // The shard of a whole database is still locked.
+    if waits && !is_whole {
+        drop(flushed);
+    } else {
+        ctx.node.memory.free_in_background(flushed);
+    }
+    Ok(())
+}
+
+/// `SWAPDB index1 index2`
+fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let index = |at: usize, refusal: &'static str| {
+        number::parse_i64(args.get(at)).and_then(|index| i32::try_from(index).ok()).ok_or(CommandError::coded(refusal))
+    };
+    if ctx.session.caller.is_redirected() || ctx.node.cluster.routing.is_clustered() {
+        return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
+    }
+    index(1, "ERR invalid first DB index")?;
+    index(2, "ERR invalid second DB index")?;
+    let (first, second) = (database(args, 1)?, database(args, 2)?);
+    ctx.ks.swap_databases(first, second);
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `MODULE LIST | HELP`
+fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match subcommand(ctx.spec, args)?.name {
+        "list" => ctx.reply.array(0),
+        _ => help::reply(ctx, args, &[("LIST", "List the modules. There are none.")]),
+    }
+    Ok(())
+}
+
+/// `REPLICAOF NO ONE`
+fn replicaof(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if !(args.is(1, "no") && args.is(2, "one")) {
+        return Err(CommandError::err(
+            "a cluster places its replicas itself; start the node with --join HOST:PORT, or copy from Redis by 'rondache import --follow'",
+        ));
+    }
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `TIME`
+fn time(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    const US_PER_S: u64 = 1_000_000;
+    let now_us = clock::unix_us();
+    ctx.reply.array(2);
+    ctx.reply.bulk_integer((now_us / US_PER_S) as i64);
+    ctx.reply.bulk_integer((now_us % US_PER_S) as i64);
+    Ok(())
+}
+
+/// `LOLWUT [VERSION version] [argument …]`
+fn lolwut(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let text = format!("{}\nRondache ver. {} (Redis ver. {REDIS_VERSION})\n", shield(), env!("CARGO_PKG_VERSION"));
+    ctx.reply.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// Draws a rondache: a round shield with a boss and rivets.
+fn shield() -> String {
+    const RADIUS: i32 = 8;
+    let mut text = String::new();
+    for y in -RADIUS..=RADIUS {
+        for x in -2 * RADIUS..=2 * RADIUS {
+            // A character is twice as high as it is wide.
+            let distance = f64::from(x * x).mul_add(0.25, f64::from(y * y)).sqrt();
+            text.push(match distance {
+                d if d < 1.5 => '@',
+                d if d < 6.5 => ['.', ':'][((x + 2 * y).rem_euclid(4) / 2) as usize],
+                d if d < 7.5 => '#',
+                d if d < 8.3 => 'o',
+                _ => ' ',
+            });
+        }
+        text.truncate(text.trim_end().len());
+        text.push('\n');
+    }
+    text
+}

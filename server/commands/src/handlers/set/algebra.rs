@@ -1,0 +1,233 @@
+//! SUNION, SINTER, SDIFF, the commands that store their results, and SINTERCARD.
+
+use std::ops::Range;
+
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    key::Key,
+    keyspace::{Keyspace, Ttl},
+    object::{Object, WrongType},
+    observer::EventClass,
+    types::{item::Item, limits::EncodingLimits, set::Set},
+};
+
+use super::reply_item;
+use crate::handlers::ctx::Ctx;
+
+/// The sets at the arguments from `from` on. `None` for a missing key.
+fn sets_of<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<&'k Set>>, WrongType> {
+    args.from(from).map(|bytes| ks.read_object::<Set>(&ks.key(bytes))).collect()
+}
+
+fn union(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
+    let mut result = Set::new();
+    let mut digits = itoa::Buffer::new();
+    for item in sets.iter().flatten().flat_map(|set| set.iter()) {
+        result.add(item.as_bytes(&mut digits), limits);
+    }
+    result
+}
+
+/// The members of the first set that no other set has.
+///
+/// Either looks up the first set's members in the others, or removes the others' members from a copy of the first set.
+/// It chooses the way with fewer operations.
+fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
+    let Some((Some(first), others)) = sets.split_first() else { return Set::new() };
+    let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
+    let mut result = Set::new();
+    let mut digits = itoa::Buffer::new();
+    let lookups = first.len().saturating_mul(others.len() + 1) / 2;
+    let removals = others.iter().fold(first.len(), |sum, set| sum.saturating_add(set.len()));
+    if lookups <= removals {
+        // Check the largest sets first, because they most likely contain a member.
+        others.sort_by_key(|set| std::cmp::Reverse(set.len()));
+        for item in first.iter().filter(|item| !others.iter().any(|set| set.contains_item(*item))) {
+            result.add(item.as_bytes(&mut digits), limits);
+        }
+        return result;
+    }
+    for item in first.iter() {
+        result.add(item.as_bytes(&mut digits), limits);
+    }
+    for item in others.into_iter().flatten() {
+        result.remove(item.as_bytes(&mut digits));
+    }
+    result
+}
+
+type Combine = fn(&[Option<&Set>], &EncodingLimits) -> Set;
+
+fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: Combine) -> CommandResult {
+    let result = combine(&sets_of(ctx.ks, args, 1)?, &ctx.settings.encoding);
+    ctx.reply.set(result.len());
+    result.iter().for_each(|item| reply_item(&mut ctx.reply, item));
+    Ok(())
+}
+
+fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: Combine) -> CommandResult {
+    let result = combine(&sets_of(ctx.ks, args, 2)?, &ctx.settings.encoding);
+    store_result(ctx, args, result);
+    Ok(())
+}
+
+/// `SUNION key [key …]`
+pub(super) fn sunion(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_combined(ctx, args, union)
+}
+
+/// `SUNIONSTORE destination key [key …]`
+pub(super) fn sunionstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    store_combined(ctx, args, union)
+}
+
+/// `SDIFF key [key …]`
+pub(super) fn sdiff(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_combined(ctx, args, difference)
+}
+
+/// `SDIFFSTORE destination key [key …]`
+pub(super) fn sdiffstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    store_combined(ctx, args, difference)
+}
+
+/// The sets at a range of arguments, the smallest first. `None` if one is missing, because the intersection is empty
+/// then.
+fn sets_to_intersect<'k>(
+    ks: &'k Keyspace<'_>,
+    args: &Args<'_>,
+    keys: Range<usize>,
+) -> Result<Option<Vec<&'k Set>>, WrongType> {
+    let mut sets = Vec::with_capacity(keys.len());
+    let mut is_complete = true;
+    for index in keys {
+        match ks.read_object::<Set>(&ks.key(args.get(index)))? {
+            Some(set) => sets.push(set),
+            None => is_complete = false,
+        }
+    }
+    sets.sort_by_key(|set| set.len());
+    Ok(is_complete.then_some(sets))
+}
+
+/// The members that all of `sets` contain. The smallest set must come first.
+fn common<'k>(sets: &[&'k Set]) -> impl Iterator<Item = Item<'k>> {
+    let others = sets.get(1..).unwrap_or_default();
+    let members = sets.first().copied().into_iter().flat_map(Set::iter);
+    members.filter(move |item| others.iter().all(|set| set.contains_item(*item)))
+}
+
+/// `SINTER key [key …]`
+pub(super) fn sinter(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let Some(sets) = sets_to_intersect(ctx.ks, args, 1..args.len())? else {
+        ctx.reply.set(0);
+        return Ok(());
+    };
+    let open = ctx.reply.begin();
+    let mut found = 0;
+    for item in common(&sets) {
+        reply_item(&mut ctx.reply, item);
+        found += 1;
+    }
+    ctx.reply.end_set(open, found);
+    Ok(())
+}
+
+/// `SINTERSTORE destination key [key …]`
+pub(super) fn sinterstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let mut result = Set::new();
+    if let Some(sets) = sets_to_intersect(ctx.ks, args, 2..args.len())? {
+        let mut digits = itoa::Buffer::new();
+        for item in common(&sets) {
+            result.add(item.as_bytes(&mut digits), &ctx.settings.encoding);
+        }
+    }
+    store_result(ctx, args, result);
+    Ok(())
+}
+
+/// `SINTERCARD numkeys key [key …] [LIMIT limit]`
+pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let numkeys = args.integer_from(1, 1, "ERR numkeys should be greater than 0")?;
+    let keys_end = usize::try_from(numkeys)
+        .ok()
+        .filter(|&numkeys| numkeys <= args.len() - 2)
+        .map(|numkeys| numkeys + 2)
+        .ok_or(CommandError::coded("ERR Number of keys can't be greater than number of args"))?;
+    let mut limit = 0;
+    for at in (keys_end..args.len()).step_by(2) {
+        if !args.is(at, "LIMIT") || at + 1 == args.len() {
+            return Err(CommandError::Syntax);
+        }
+        limit = args.integer_from(at + 1, 0, "ERR LIMIT can't be negative")?;
+    }
+    let count_max = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
+    let count = sets_to_intersect(ctx.ks, args, 2..keys_end)?.map_or(0, |sets| common(&sets).take(count_max).count());
+    ctx.reply.count(count);
+    Ok(())
+}
+
+/// Stores a computed set at the key in the first of `args`, and replies with its size. If the set is empty, the key is
+/// deleted.
+fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
+    let key = ctx.key(args, 1);
+    let len = result.len();
+    let spans_slots = ctx.ks.records_effects() && args.from(2).any(|bytes| ctx.ks.key(bytes).slot != key.slot);
+    if len == 0 {
+        if ctx.ks.remove(&key) {
+            ctx.changed(&key, EventClass::GENERIC, "del");
+            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+        }
+    } else {
+        if spans_slots {
+            record_members(ctx, &key, &result);
+        }
+        ctx.ks.put_object(&key, Object::Set(result), Ttl::Clear);
+        ctx.changed(&key, EventClass::SET, ctx.spec.name);
+    }
+    ctx.reply.count(len);
+}
+
+/// The sources may belong to other slots, which this slot's replicas may not have. So the effect contains the members.
+fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, result: &Set) {
+    ctx.ks.effect(key, &[b"DEL", key.bytes]);
+    let members: Vec<Vec<u8>> = result.iter().map(|item| item.to_vec()).collect();
+    let words = [&b"SADD"[..], key.bytes];
+    let effect: Vec<&[u8]> = words.into_iter().chain(members.iter().map(Vec::as_slice)).collect();
+    ctx.ks.effect(key, &effect);
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn set_of(members: &[u8]) -> Set {
+        let mut set = Set::new();
+        for member in members {
+            set.add(&[b'a' + member % 26], &EncodingLimits::default());
+        }
+        set
+    }
+
+    proptest! {
+        #[test]
+        fn both_ways_to_compute_a_difference_give_the_same_result(
+            first in proptest::collection::vec(any::<u8>(), 0..40),
+            others in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..6),
+        ) {
+            let first = set_of(&first);
+            let others: Vec<Set> = others.iter().map(|members| set_of(members)).collect();
+            let mut expected = Set::new();
+            for item in first.iter().filter(|item| !others.iter().any(|set| set.contains_item(*item))) {
+                expected.add(&item.to_vec(), &EncodingLimits::default());
+            }
+            let sets: Vec<Option<&Set>> = std::iter::once(&first).chain(&others).map(Some).collect();
+            prop_assert_eq!(difference(&sets, &EncodingLimits::default()), expected);
+        }
+    }
+}

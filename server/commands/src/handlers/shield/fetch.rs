@@ -1,0 +1,146 @@
+//! FETCH, FILL and RELEASE: loads with a token.
+//!
+//! A token proves that a load began after the last change of its key. So a value that is stored with it is never
+//! outdated, and the client learns if the key has changed meanwhile.
+
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    timeout::TimeoutReply,
+};
+use rondache_store::{
+    keyspace::{Ttl, shielded::Fetch},
+    shield::load::{Token, Verdict},
+};
+
+use crate::handlers::{
+    ctx::Ctx,
+    expire_args::{ExpireForm, Expiry},
+    string::protected::{note_verdict, reply_found, store_as},
+};
+
+/// The longest time for which RELEASE remembers that there is no value (ms). This uses little memory, but none that
+/// `maxmemory` limits.
+const ABSENT_MS_MAX: u64 = 3_600_000;
+
+/// Parses the options of FETCH.
+fn parse(args: &Args<'_>) -> Result<Fetch, CommandError> {
+    let mut fetch = Fetch::default();
+    let mut at = 2;
+    while at < args.len() {
+        if args.is(at, "RENEW") {
+            fetch.renews = true;
+            at += 1;
+            continue;
+        }
+        let option = match args.get(at).to_ascii_uppercase().as_slice() {
+            b"WAIT" => &mut fetch.wait_ms,
+            b"LEASE" => &mut fetch.lease_ms,
+            _ => return Err(CommandError::Syntax),
+        };
+        if at + 1 == args.len() {
+            return Err(CommandError::Syntax);
+        }
+        let ms = args.integer_from(at + 1, 0, "ERR value is out of range, must be positive")?;
+        *option = Some(u32::try_from(ms).unwrap_or(u32::MAX));
+        at += 2;
+    }
+    Ok(fetch)
+}
+
+/// `FETCH key [WAIT ms] [RENEW] [LEASE ms]`
+///
+/// Replies with a value, a token, and a time in ms. Each of the first two may be nil:
+///
+/// | value | token | ms | meaning |
+/// |---|---|---|---|
+/// | yes | | the rest of its TTL; 0: it is stale; -1: it has none | use the value |
+/// | yes | yes | the same | use it, but load a new one and FILL |
+/// | | yes | how long nobody else loads | load it and FILL |
+/// | | | more than 0 | the origin has no value, so it need not be asked for this time |
+/// | | | 0 | another client is still loading it |
+///
+/// `WAIT` is the longest time to wait for another client's load. `RENEW` asks for a token although the value is not due.
+/// `LEASE` ends the lease of another client that got it longer ago.
+pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let fetch = parse(args)?;
+    ctx.ks.read(&key);
+    if !ctx.waiting.is_atomic() {
+        ctx.require_owner(&key)?;
+    }
+    let verdict = if ctx.waiting.is_atomic() { None } else { ctx.ks.fetch(&key, ctx.reader(), fetch) };
+    note_verdict(ctx, &key, verdict);
+    let (token, missing_ms) = match verdict {
+        Some(Verdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
+        Some(Verdict::Absent(ms)) => (None, ms),
+        Some(Verdict::Lease) => (ctx.ks.token(&key), ctx.settings.shield.of_fetched(key.bytes).times().lease_ms),
+        Some(Verdict::Value | Verdict::Nil) | None => (None, 0),
+    };
+    let sees_stale = matches!(verdict, Some(Verdict::Value | Verdict::Lease));
+    ctx.reply.array(3);
+    let deadline_ms = reply_found(ctx, &key, sees_stale)?;
+    match token {
+        Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
+        None => ctx.reply.null(),
+    }
+    ctx.reply.integer(match deadline_ms {
+        None => missing_ms.into(),
+        Some(None) => -1,
+        Some(Some(deadline_ms)) => deadline_ms.saturating_sub(ctx.now_ms()) as i64,
+    });
+    Ok(())
+}
+
+/// `FILL key token value [EX s | PX ms]`
+///
+/// Stores a value that was loaded with the token. Replies with nil if the token is void: the key was written or deleted
+/// since, or has another owner. The token's lease may be over.
+pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let ttl = match args.len() {
+        4 => Ttl::Clear,
+        6 => {
+            let form = ExpireForm::of(args.get(4)).ok_or(CommandError::Syntax)?;
+            let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(5), ctx.now_ms())?;
+            Ttl::At(ctx.jittered_deadline_ms(&key, expiry))
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    let protected = token_of(args).and_then(|token| ctx.ks.fill_with_token(&key, token, ttl));
+    match protected {
+        Some(protected) => {
+            store_as(ctx, &key, args, 3, protected);
+            ctx.reply.ok();
+        }
+        None => ctx.reply.null(),
+    }
+    Ok(())
+}
+
+/// `RELEASE key token [ABSENT seconds]`
+///
+/// Ends a load that brings no value, so that another client can load the key. With `ABSENT`, FETCH replies for that time
+/// that the origin has no value. Replies with 0 if the token is void.
+pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let absent_ms = match args.len() {
+        3 => None,
+        5 if args.is(3, "ABSENT") => {
+            let seconds = args.integer_from(4, 1, "ERR invalid expire time in 'release' command")?;
+            Some(seconds.unsigned_abs().saturating_mul(1000).min(ABSENT_MS_MAX))
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    // At most an hour, so the cast is lossless.
+    let is_valid = token_of(args).is_some_and(|token| ctx.ks.release_lease(&key, token, absent_ms.map(|ms| ms as u32)));
+    ctx.reply.integer(i64::from(is_valid));
+    Ok(())
+}
+
+/// The token in the second argument. `None`: no token looks like that.
+fn token_of(args: &Args<'_>) -> Option<Token> {
+    let text = args.get(2);
+    let is_token = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
+    is_token.then(|| u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()).flatten().map(Token)
+}

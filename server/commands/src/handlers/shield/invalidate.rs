@@ -1,0 +1,43 @@
+//! INVALIDATE: deletes the keys of a prefix. Each call does one step, and is repeated until the node's walk has ended.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use rondache_config::shield::check_no_pattern;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::keyspace::invalidation::Invalidation;
+
+use crate::handlers::ctx::Ctx;
+
+/// A walk is forgotten if its next step does not come within this time (ms).
+const ABANDONED_AFTER_MS: u64 = 60_000;
+
+/// `INVALIDATE prefix`: replies with the number of deleted keys.
+pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (prefix, now_ms) = (args.get(1), ctx.now_ms());
+    check_no_pattern(prefix).map_err(CommandError::err)?;
+    if prefix.is_empty() {
+        return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
+    }
+    // Nothing is read from a client between two steps. So the number of its bytes names its request.
+    let client = &ctx.session.client;
+    let id =
+        ctx.ks.circumstances().write_id.map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
+    let walks = &ctx.node.invalidations;
+    walks.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
+    let begun = walks.remove(&id).map(|(_, (walk, _))| walk).filter(|walk| walk.prefix() == prefix);
+    let mut walk = begun.unwrap_or_else(|| Invalidation::new(prefix));
+    if !ctx.ks.invalidate(&mut walk) {
+        walks.insert(id, (walk, now_ms));
+        return Err(CommandError::Pending);
+    }
+    if ctx.ks.circumstances().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
+        // The entry node needs the slots, to detect one that moved meanwhile and was missed.
+        ctx.reply.bulk(&Vec::from_iter(walk.slots().chain(walk.deleted().to_le_bytes())));
+    } else {
+        ctx.reply.count(walk.deleted() as usize);
+    }
+    Ok(())
+}

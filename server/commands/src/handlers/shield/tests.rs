@@ -1,0 +1,503 @@
+//! Replies to clients of a protected key, with a clock that the tests set.
+
+use rondache_store::shield::load::PROBE_MS;
+
+use crate::executor::harness::{Harness, NOW_MS};
+
+const NIL: &str = "$-1|";
+const WAITS: &str = "(blocked)";
+const PENDING: &str = "(pending)";
+
+/// A node that protects the keys of `page:`. `options` differ from the defaults.
+fn shielded(options: &str) -> Harness {
+    let mut harness = Harness::unjittered();
+    assert_eq!(harness.run(format!("SHIELD SET page: JITTER 0 {options}").trim_end()), "+OK|");
+    harness
+}
+
+/// Runs a command as a new client.
+fn as_other(harness: &mut Harness, line: &str) -> String {
+    harness.switch_client();
+    harness.run(line)
+}
+
+/// Runs a command until it has its reply.
+fn finish(harness: &mut Harness, line: &str) -> String {
+    (0..10_000).map(|_| harness.run(line)).find(|reply| reply != PENDING).expect("it ends")
+}
+
+/// The rest of the key's TTL in ms.
+fn ttl_ms(harness: &mut Harness, key: &str) -> i64 {
+    harness.run(&format!("PTTL {key}")).trim_matches([':', '|']).parse().unwrap()
+}
+
+#[test]
+fn one_client_loads_a_missing_key_while_the_others_wait() {
+    let mut harness = shielded("");
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS);
+    assert_eq!(as_other(&mut harness, "GET other:1"), NIL, "it has no rule");
+    assert_eq!(as_other(&mut harness, "GET other:1"), NIL);
+    harness.run("SET page:1 v EX 100");
+    assert_eq!(harness.run("GET page:1"), "$1|v|");
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000);
+}
+
+#[test]
+fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 89_999;
+    assert_eq!(harness.run("GET page:1"), "$3|old|");
+    harness.now_ms += 1;
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+    assert_eq!(harness.run("MGET page:1 page:2"), "*2|$3|old|$-1|");
+    harness.run("SET page:1 new EX 100");
+    assert_eq!(harness.run("GET page:1"), "$3|new|");
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000);
+}
+
+#[test]
+fn lease_that_brings_nothing_passes_to_one_other_client() {
+    let mut harness = shielded("EARLY 10s LEASE 1s");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!(harness.run("GET page:1"), NIL);
+    harness.now_ms += 999;
+    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+    harness.now_ms += 1;
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+}
+
+#[test]
+fn nobody_waits_for_a_key_that_is_never_filled() {
+    let mut harness = shielded("LEASE 1s");
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS);
+    for _ in 0..5 {
+        harness.now_ms += 1000;
+        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+    }
+    harness.now_ms += 4000;
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS, "it was forgotten");
+}
+
+#[test]
+fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
+    let mut harness = shielded("EARLY 10s");
+    assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, NIL]);
+    assert_eq!(harness.run("GET page:1"), WAITS);
+    harness.now_ms += u64::from(PROBE_MS);
+    assert_eq!(harness.run("GET page:1"), NIL, "it is alone, and would wait for itself");
+    harness.run("SET page:2 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!([harness.run("GET page:2"), harness.run("GET page:2")], [NIL, NIL]);
+    assert_eq!(harness.run("GET page:2"), "$3|old|");
+}
+
+#[test]
+fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
+    for deletion in
+        ["DEL page:1", "UNLINK page:1", "GETDEL page:1", "EXPIRE page:1 0", "INVALIDATE page:", "SET page:1 new XX"]
+    {
+        let mut harness = shielded("");
+        harness.run("GET page:1");
+        harness.now_ms += 500;
+        finish(&mut harness, deletion);
+        harness.now_ms += 500;
+        harness.run("SET page:1 old EX 100");
+        let life_ms = ttl_ms(&mut harness, "page:1");
+        assert_eq!(life_ms, 2000 + 2 * 3000, "{deletion}");
+        for line in ["EXPIRE page:1 100", "PERSIST page:1", "GETEX page:1 EX 100", "GETEX page:1 PERSIST"] {
+            harness.run(line);
+            assert_eq!(ttl_ms(&mut harness, "page:1"), life_ms, "{line}");
+        }
+        harness.now_ms += 1999;
+        assert_eq!(harness.run("GET page:1"), "$3|old|");
+        harness.now_ms += 1;
+        assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, "$3|old|"]);
+    }
+}
+
+#[test]
+fn value_that_was_loaded_after_the_last_change_keeps_its_ttl() {
+    let mut harness = shielded("");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 5000;
+    harness.run("DEL page:1");
+    harness.now_ms += 200;
+    harness.run("GET page:1");
+    harness.now_ms += 50;
+    harness.run("SET page:1 new EX 100");
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000);
+}
+
+#[test]
+fn locks_keep_their_ttl_and_are_never_due() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("SET page:lock 1 NX EX 100");
+    harness.run("SETNX page:flag 1");
+    harness.eval("return redis.call('SET', KEYS[1], '1', 'EX', '100')", "1 page:script");
+    harness.run("SET page:short 1 EX 39");
+    harness.now_ms += 35_000;
+    assert_eq!(harness.run("GET page:short"), "$1|1|");
+    harness.now_ms += 64_000;
+    for key in ["page:lock", "page:flag", "page:script"] {
+        assert_eq!(harness.run(&format!("GET {key}")), "$1|1|", "{key}");
+    }
+    assert_eq!(harness.run("SET page:lock 2 NX EX 100"), NIL);
+}
+
+#[test]
+fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!(harness.run("SET page:1 new NX EX 100"), NIL);
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(harness.run("SET page:1 new NX EX 100"), "+OK|");
+    assert_eq!(harness.run("GET page:1"), "$3|new|");
+}
+
+#[test]
+fn reads_in_transactions_and_scripts_are_plain() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    let script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}";
+    assert_eq!(harness.eval(script, "2 page:1 page:2"), "*2|$3|old|$-1|");
+    for line in ["MULTI", "GET page:1", "GET page:2"] {
+        harness.run(line);
+    }
+    assert_eq!(harness.run("EXEC"), "*2|$3|old|$-1|");
+    assert_eq!(harness.run("GET page:1"), NIL, "nobody had the lease");
+}
+
+#[test]
+fn commands_that_change_a_key_return_its_value_although_it_is_due() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!(harness.run("SET page:1 new GET"), "$3|old|");
+    assert_eq!(harness.run("GETDEL page:1"), "$3|new|");
+    harness.run("RPUSH page:list a");
+    harness.run("EXPIRE page:list 5");
+    assert!(harness.run("GET page:list").starts_with("-WRONGTYPE "));
+}
+
+#[test]
+fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
+    let mut harness = shielded("");
+    harness.run("GET page:1");
+    harness.run("DEL page:1");
+    harness.effects();
+    harness.run("SET page:1 old EX 100");
+    harness.run("SET page:lock 1 NX EX 100");
+    let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
+    let mut replica = shielded("");
+    harness.run("SET page:2 v EX 5");
+    assert_eq!(
+        harness.effects(),
+        [
+            format!("SET page:1 old PXAT {deadline_ms} MARKS 2"),
+            format!("SET page:lock 1 PXAT {} MARKS 1", NOW_MS + 100_000),
+            format!("SET page:2 v PXAT {} MARKS 4", NOW_MS + 5000),
+        ]
+    );
+    harness.run("GET page:3");
+    harness.run("DEL page:3");
+    harness.effects();
+    harness.run("SET page:3 old EX 100");
+    harness.replicate_to(&mut replica);
+    replica.role = rondache_store::keyspace::ExpiryRole::Owner;
+    replica.run("EXPIRE page:3 100");
+    assert_eq!(ttl_ms(&mut replica, "page:3"), ttl_ms(&mut harness, "page:3"));
+    assert_eq!(replica.run("SET k v MARKS 1"), "-ERR syntax error|");
+}
+
+#[test]
+fn token_stores_a_value_once_for_its_own_key() {
+    let mut harness = shielded("");
+    for key in ["page:1", "other:1"] {
+        let token = token(&mut harness, key);
+        assert_eq!(as_other(&mut harness, &format!("FETCH {key}")), WAITS);
+        assert_eq!(harness.run(&format!("FILL {key}2 {token} v EX 100")), NIL, "a token of another key");
+        for forged in ["0000000000000000", "x", "+00000000000000f", ""] {
+            assert_eq!(harness.run(&format!("FILL {key} {forged} v EX 100")), NIL);
+        }
+        assert_eq!(harness.run(&format!("FILL {key} {token} v EX 100")), "+OK|");
+        assert_eq!(harness.run(&format!("FILL {key} {token} w EX 100")), NIL);
+        assert_eq!(harness.run(&format!("FETCH {key}")), "*3|$1|v|$-1|:100000|");
+    }
+}
+
+/// The token of a client that is to load a key.
+fn token(harness: &mut Harness, key: &str) -> String {
+    let reply = harness.call(&format!("FETCH {key} RENEW"));
+    let token = reply.split(' ').find(|word| word.len() == 16).map(str::to_owned);
+    token.unwrap_or_else(|| panic!("no token: {reply}"))
+}
+
+#[test]
+fn change_makes_a_token_void() {
+    for change in ["DEL K", "SET K new", "SETEX K 100 new", "MSET K new", "GETDEL K", "FLUSHALL"] {
+        let mut harness = shielded("");
+        for key in ["page:1", "other:1"] {
+            let token = token(&mut harness, key);
+            harness.run(&change.replace('K', key));
+            assert_eq!(harness.run(&format!("FILL {key} {token} old EX 100")), NIL, "{change} {key}");
+            assert_ne!(harness.run(&format!("GET {key}")), "$3|old|");
+        }
+    }
+}
+
+#[test]
+fn released_key_is_loaded_by_the_next_client() {
+    let mut harness = shielded("");
+    let first = token(&mut harness, "page:1");
+    assert_eq!(harness.run("RELEASE page:1 0123456789abcdef"), ":0|");
+    assert_eq!(harness.run(&format!("RELEASE page:1 {first}")), ":1|");
+    let second = token(&mut harness, "page:1");
+    assert_ne!(first, second);
+    assert_eq!(harness.run(&format!("RELEASE page:1 {second} ABSENT 30")), ":1|");
+    assert_eq!(harness.run("FETCH page:1"), "*3|$-1|$-1|:30000|");
+    assert_eq!(harness.run("GET page:1"), NIL);
+}
+
+#[test]
+fn client_with_tokens_ends_a_lease_that_lasts_too_long_for_it() {
+    let mut harness = shielded("");
+    let first = token(&mut harness, "page:1");
+    harness.now_ms += 1000;
+    assert_eq!(harness.run("FETCH page:1 WAIT 0 LEASE 1001"), "*3|$-1|$-1|:0|");
+    let reply = harness.run("FETCH page:1 WAIT 0 LEASE 1000");
+    assert!(reply.starts_with("*3|$-1|$16|"), "{reply}");
+    harness.now_ms += 7000;
+    assert_eq!(harness.run(&format!("FILL page:1 {first} v")), "+OK|", "the key has not changed");
+    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
+}
+
+#[test]
+fn rules_are_shown_in_the_words_that_set_them() {
+    let mut harness = shielded("WAIT 1s LOADS 20");
+    let rule = "page: EARLY 10s WAIT 1s LEASE auto STALE 0ms LOADS 20 JITTER 0";
+    assert_eq!(harness.call("SHIELD GET page:7"), rule);
+    assert_eq!(harness.call("SHIELD LIST"), rule);
+    assert_eq!(harness.run("SHIELD GET pag"), NIL);
+    assert_eq!(harness.call("CONFIG GET shield-rules"), "shield-rules page: WAIT 1s LOADS 20 JITTER 0");
+    for line in [
+        "SHIELD SET a: EARLY",
+        "SHIELD SET a: EARLY x",
+        "SHIELD SET a: LATE 1s",
+        "SHIELD SET a: LEASE 5",
+        "SHIELD SET a:*",
+    ] {
+        assert!(harness.run(line).starts_with("-ERR "), "{line}");
+    }
+    assert_eq!([harness.run("SHIELD DEL page:"), harness.run("SHIELD DEL page:")], [":1|", ":0|"]);
+    assert_eq!(harness.run("SHIELD LIST"), "*0|");
+}
+
+#[test]
+fn counters_show_what_the_shield_saves() {
+    let mut harness = shielded("EARLY 10s");
+    harness.run("GET page:1");
+    harness.now_ms += 40;
+    harness.run("SET page:1 v EX 100");
+    harness.now_ms += 95_000;
+    harness.run("GET page:1");
+    (0..5).for_each(|_| drop(as_other(&mut harness, "GET page:1")));
+    let stats = harness.call("SHIELD STATS page:");
+    for field in ["loads :2", "loads_saved :5", "loading :1", "load_p50_ms :4"] {
+        assert!(stats.contains(field), "{field} is not in {stats}");
+    }
+    let info = harness.run("INFO shield");
+    assert!(info.contains("shield_loads_saved:5|") && info.contains("shield_rule0:prefix=page:,"), "{info}");
+}
+
+#[test]
+fn doubt_of_two_loaders_costs_one_load() {
+    let mut harness = shielded("WAIT 0");
+    assert_eq!([harness.run("MGET page:1"), as_other(&mut harness, "MGET page:1")], ["*1|$-1|"; 2]);
+    harness.now_ms += 1400;
+    harness.run("SET page:1 a EX 300");
+    harness.run("SET page:1 b EX 300");
+    harness.now_ms += 1600;
+    assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, "$1|b|"]);
+    harness.now_ms += 1400;
+    harness.run("SET page:1 c EX 300");
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
+    assert!(harness.call("SHIELD STATS page:").contains("nils_without_lease :1"));
+}
+
+#[test]
+fn writes_that_no_load_can_have_overtaken_keep_their_ttl() {
+    let replace = |write| vec!["MULTI", "DEL page:1", write, "EXPIRE page:1 300", "EXEC"];
+    for lines in [
+        vec!["DEL page:1", "SET page:1 v EX 300"],
+        vec!["SET page:1 a EX 300", "SET page:1 b EX 300", "SET page:1 c EX 300"],
+        [vec!["GET page:1"], replace("SET page:1 v")].concat(),
+        [vec!["HGETALL page:1"], replace("HSET page:1 f v")].concat(),
+        vec!["DEL page:1", "HGETALL page:1", "HSET page:1 a 1", "HSET page:1 b 2", "EXPIRE page:1 300"],
+    ] {
+        let mut harness = shielded("");
+        lines.iter().for_each(|line| drop(harness.run(line)));
+        assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000, "{lines:?}");
+    }
+}
+
+#[test]
+fn every_read_of_a_missing_key_may_begin_a_load() {
+    let strings = ["GETEX page:1 EX 300", "EXISTS page:1", "STRLEN page:1"].map(|read| (read, "SET page:1 old"));
+    let hashes = ["HMGET page:1 f", "HGETALL page:1", "EXISTS page:1"].map(|read| (read, "HSET page:1 f old"));
+    for (read, write) in strings.into_iter().chain(hashes) {
+        let (mut harness, mut replica) = (shielded(""), shielded(""));
+        [read, "DEL page:1", write, "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)));
+        harness.replicate_to(&mut replica);
+        assert_eq!([ttl_ms(&mut harness, "page:1"), ttl_ms(&mut replica, "page:1")], [9000; 2], "{read}");
+    }
+}
+
+#[test]
+fn lease_follows_the_loads_of_hashes() {
+    let mut harness = shielded("");
+    for (pause_ms, line) in
+        [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")]
+    {
+        harness.now_ms += pause_ms;
+        harness.run(line);
+    }
+    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
+}
+
+#[test]
+fn read_of_a_missing_field_may_begin_a_load() {
+    let mut harness = shielded("");
+    ["HSET page:1 a 1", "HGET page:1 b", "DEL page:1", "HSET page:1 b old"]
+        .iter()
+        .for_each(|line| drop(harness.run(line)));
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 9000);
+}
+
+#[test]
+fn value_that_the_origin_has_lost_does_not_come_back() {
+    let mut harness = with_stale_value();
+    let token = token(&mut harness, "page:1");
+    assert_eq!(harness.run(&format!("RELEASE page:1 {token} ABSENT 1")), ":1|");
+    assert_eq!([harness.run("FETCH page:1"), harness.run("DBSIZE")], ["*3|$-1|$-1|:1000|", ":1|"]);
+}
+
+#[test]
+fn lock_that_follows_exists_is_never_due() {
+    let mut harness = shielded("");
+    assert_eq!([harness.run("EXISTS page:1"), harness.run("SET page:1 me NX EX 100")], [":0|", "+OK|"]);
+    harness.now_ms += 99_000;
+    assert_eq!(harness.run("GET page:1"), "$2|me|");
+}
+
+#[test]
+fn getex_is_a_get_and_renews_no_value_that_it_hides() {
+    let mut harness = shielded("");
+    assert_eq!([harness.run("GETEX page:1 EX 100"), as_other(&mut harness, "GETEX page:1 EX 100")], [NIL, PENDING]);
+    harness.run("SET page:1 old EX 100");
+    harness.now_ms += 95_000;
+    assert_eq!((harness.run("GETEX page:1 EX 100").as_str(), ttl_ms(&mut harness, "page:1")), (NIL, 5000));
+    assert_eq!(as_other(&mut harness, "GETEX page:1"), "$3|old|");
+}
+
+#[test]
+fn mget_waits_unless_it_has_got_a_lease() {
+    let mut harness = shielded("");
+    assert_eq!(harness.run("GET page:1"), NIL);
+    assert_eq!(as_other(&mut harness, "MGET other page:1"), PENDING);
+    assert_eq!(as_other(&mut harness, "MGET page:2 page:1"), "*2|$-1|$-1|");
+    harness.switch_client();
+    assert_eq!([harness.run("CLIENT CAPA shared"), harness.run("GET page:1")], ["+OK|", NIL]);
+}
+
+#[test]
+fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
+    let mut harness = shielded("LOADS 1");
+    harness.run("GET page:real");
+    harness.now_ms += 5;
+    harness.run("SET page:real v");
+    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+    harness.now_ms += 110;
+    assert_eq!([as_other(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
+    harness.now_ms += 1000;
+    harness.run("DEL page:absent");
+    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+}
+
+/// A node whose key `page:1` has just become stale.
+fn with_stale_value() -> Harness {
+    let mut harness = shielded("STALE 5m");
+    harness.run("SET page:1 old EX 5");
+    harness.run("SET page:lock me NX EX 5");
+    harness.now_ms += 5000;
+    harness
+}
+
+#[test]
+fn stale_value_serves_all_but_one_client_for_each_lease() {
+    let mut harness = with_stale_value();
+    for _ in 0..100 {
+        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+        assert_eq!(as_other(&mut harness, "MGET page:1"), "*1|$3|old|");
+        assert_eq!([harness.run("GETEX page:1 EX 100"), harness.run("GET page:1")], ["$3|old|"; 2]);
+        for (line, reply) in
+            [("EXISTS page:1", ":0|"), ("TTL page:1", ":-2|"), ("STRLEN page:1", ":0|"), ("KEYS *", "*0|")]
+        {
+            assert_eq!(harness.run(line), reply);
+        }
+        assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), NIL);
+        harness.now_ms += 3000;
+    }
+    assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, NIL]);
+    assert_eq!(harness.run("DBSIZE"), ":0|");
+}
+
+#[test]
+fn any_write_ends_a_stale_value() {
+    for write in
+        ["DEL page:1", "GETDEL page:1", "SET page:1 v XX", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
+    {
+        let mut harness = with_stale_value();
+        finish(&mut harness, write);
+        assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, WAITS], "{write}");
+    }
+}
+
+#[test]
+fn locks_and_values_in_doubt_are_never_stale() {
+    let mut harness = with_stale_value();
+    ["GET page:2", "DEL page:2", "SET page:2 old EX 1"].iter().for_each(|line| drop(harness.run(line)));
+    harness.now_ms += 4000;
+    for line in ["GET page:2", "GET page:lock"] {
+        assert_eq!(harness.run(line), NIL);
+        assert!([NIL, WAITS].contains(&as_other(&mut harness, line).as_str()), "{line}");
+    }
+}
+
+#[test]
+fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
+    for db in [0, 9] {
+        let mut harness = shielded("");
+        harness.run(&format!("SELECT {db}"));
+        (0..3000).for_each(|number| drop(harness.run(&format!("MSET gone:{number} v"))));
+        ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
+        let (token, other) = (token(&mut harness, "gone:new"), token(&mut harness, "other"));
+        assert_eq!([harness.run("INVALIDATE gone:"), finish(&mut harness, "INVALIDATE gone:")], [PENDING, ":3001|"]);
+        assert_eq!(harness.run(&format!("FILL gone:new {token} old")), NIL);
+        assert_eq!(harness.run(&format!("FILL other {other} v")), "+OK|");
+        harness.run("SET page:1 v EX 100");
+        assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "it has another prefix");
+        assert_eq!(harness.effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
+        assert_eq!(harness.run("DBSIZE"), ":3|");
+        assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
+    }
+}

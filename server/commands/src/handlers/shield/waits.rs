@@ -1,0 +1,85 @@
+//! What all commands have in common with the shield: how a read waits, and what the shield learns from other commands.
+
+use rondache_protocol::{
+    bus::forward::Patience,
+    command::{Flags, Group, keys_of},
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    timeout::TimeoutReply,
+};
+use rondache_store::{key::Key, keyspace::shielded::ReadingClient};
+
+use crate::handlers::ctx::{BlockSpec, Ctx, Waiting};
+
+impl Ctx<'_, '_> {
+    /// The longest wait for a load (ms). The entry node of a remote request gives up at the deadline.
+    fn load_wait_ms_max(&self) -> u64 {
+        self.settings.cluster.request_deadline_ms / 2
+    }
+
+    /// The client of the running read.
+    pub(crate) fn reader(&self) -> ReadingClient {
+        let reader = self.ks.circumstances().reader;
+        let has_waited_enough =
+            self.session.read_wait.is_over || u64::from(reader.waited_ms) >= self.load_wait_ms_max();
+        if has_waited_enough { ReadingClient { patience: Patience::None, ..reader } } else { reader }
+    }
+
+    /// Whether the read has already waited for a load.
+    #[inline]
+    pub(crate) fn has_waited(&self) -> bool {
+        self.waiting == Waiting::Served || self.ks.circumstances().reader.waited_ms > 0
+    }
+
+    /// Lets the client wait for a value that another client is loading. The handler must return the result.
+    ///
+    /// # Errors
+    /// [`CommandError::Pending`], if the read is one of several.
+    pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) -> CommandResult {
+        self.ks.forget_lookups(0, 1);
+        if self.ks.circumstances().reader.patience != Patience::Blocks {
+            return Err(CommandError::Pending);
+        }
+        self.blocked = Some(BlockSpec {
+            keys: vec![key.bytes.into()],
+            timeout_ms: Some(u64::from(wait_ms).min(self.load_wait_ms_max())),
+            on_timeout,
+            needs_keys: true,
+            resolved: None,
+            load: self.ks.begin_wait(key),
+            until: None,
+        });
+        Ok(())
+    }
+
+    /// Called after each command. A client that has found a key missing may load it, and a write of a
+    /// hash may be the end of such a load.
+    #[inline]
+    pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
+        let has_missed =
+            self.ks.take_missed() && self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
+        match self.spec.group {
+            Group::Hash if changed => self.ks.protect_hash(&self.key(args, 1)),
+            Group::String | Group::Hash | Group::Generic if has_missed => return self.note_misses(args),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn note_misses(&mut self, args: &Args<'_>) -> CommandResult {
+        for found in keys_of(self.spec, args.len(), |index| args.get(index)).unwrap_or_default() {
+            let key = self.key(args, found.index);
+            let is_missed = self.spec.group == Group::Hash || !self.ks.exists(&key);
+            if is_missed && self.settings.shield.protecting(key.bytes).is_some() {
+                if !self.waiting.is_atomic() {
+                    self.require_owner(&key)?;
+                }
+                self.ks.note_miss(&key, false);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! XCLAIM and XAUTOCLAIM: give pending entries to another consumer.
+
+use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    key::Key,
+    types::stream::{ConsumerKey, Group, Id, Log, Pending, Stream},
+};
+
+use super::{
+    entries::{reply_all, reply_entry},
+    no_group, note_change,
+};
+use crate::handlers::{ctx::Ctx, stream};
+
+/// XAUTOCLAIM looks at up to this many entries for each one that it may return.
+const ATTEMPTS_FACTOR: usize = 10;
+
+/// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
+/// [LASTID id]`
+pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let missing = || no_group(key.bytes, args.get(2), "");
+    let stream = ctx.ks.object_mut::<Stream>(&key)?.ok_or_else(missing)?;
+    let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
+    let min_idle_ms = min_idle_ms(args, "XCLAIM")?;
+    let ids: Vec<Id> = args.from(5).map_while(|text| Id::parse(text, 0)).collect();
+    let options = ClaimOptions::parse(args, 5 + ids.len(), now_ms)?;
+    let mut claim = Claim::begin(group, args.get(3), now_ms);
+    if options.last_id > claim.group.last_id {
+        claim.group.last_id = options.last_id;
+        claim.changes += 1;
+    }
+    let open = ctx.reply.begin();
+    let mut claimed = 0;
+    for id in ids {
+        let pending = claim.group.pending(id).copied();
+        let Some(entry) = log.get(id) else {
+            claim.forget(id);
+            continue;
+        };
+        let deliveries = match pending {
+            Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < min_idle_ms => continue,
+            Some(pending) => pending.deliveries,
+            None if options.forces => 1,
+            None => continue,
+        };
+        let deliveries = options.deliveries.unwrap_or(deliveries.saturating_add(u64::from(!options.only_ids)));
+        claim.take(id, options.delivered_ms, deliveries);
+        match options.only_ids {
+            true => ctx.reply.bulk(id.text().as_bytes()),
+            false => reply_entry(&mut ctx.reply, &entry),
+        }
+        claimed += 1;
+    }
+    ctx.reply.end_array(open, claimed);
+    let (is_new, changes) = (claim.is_new, claim.changes);
+    record(ctx, &key, is_new, changes);
+    Ok(())
+}
+
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
+pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let min_idle_ms = min_idle_ms(args, "XAUTOCLAIM")?;
+    let start = stream::first(args.get(5))?;
+    let (count, only_ids) = auto_options(args)?;
+    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let missing = || no_group(key.bytes, args.get(2), "");
+    let stream = ctx.ks.object_mut::<Stream>(&key)?.ok_or_else(missing)?;
+    let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
+    let mut claim = Claim::begin(group, args.get(3), now_ms);
+    let found = claim.take_idle(log, start, count, min_idle_ms, only_ids);
+    ctx.reply.array(3);
+    ctx.reply.bulk(found.next.unwrap_or(Id::MIN).text().as_bytes());
+    if only_ids {
+        reply_ids(&mut ctx.reply, &found.claimed);
+    } else {
+        reply_all(&mut ctx.reply, found.claimed.iter().filter_map(|id| log.get(*id)));
+    }
+    reply_ids(&mut ctx.reply, &found.removed);
+    let (is_new, changes) = (claim.is_new, claim.changes);
+    record(ctx, &key, is_new, changes);
+    Ok(())
+}
+
+/// Reports what a claim has changed. The effect is the command itself: a replica has the same group and time.
+fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
+    ctx.ks.count_changes(key, changes);
+    if is_new {
+        note_change(ctx, key, "xgroup-createconsumer");
+    }
+}
+
+fn reply_ids(reply: &mut ReplyWriter<'_>, ids: &[Id]) {
+    reply.array(ids.len());
+    ids.iter().for_each(|id| reply.bulk(id.text().as_bytes()));
+}
+
+/// The time since the last delivery that an entry must have. A negative one counts as 0.
+fn min_idle_ms(args: &Args<'_>, command: &str) -> Result<u64, CommandError> {
+    let min_idle_ms =
+        args.integer(4).map_err(|_| CommandError::err(format_args!("Invalid min-idle-time argument for {command}")))?;
+    Ok(u64::try_from(min_idle_ms).unwrap_or(0))
+}
+
+/// A consumer that takes over pending entries.
+struct Claim<'g> {
+    group: &'g mut Group,
+    consumer: ConsumerKey,
+    /// Whether the consumer was created for this.
+    is_new: bool,
+    now_ms: u64,
+    changes: u64,
+}
+
+impl<'g> Claim<'g> {
+    fn begin(group: &'g mut Group, consumer: &[u8], now_ms: u64) -> Self {
+        let (consumer, is_new) = group.enlist(consumer, now_ms);
+        Self { group, consumer, is_new, now_ms, changes: 0 }
+    }
+
+    fn take(&mut self, id: Id, delivered_ms: u64, deliveries: u64) {
+        self.group.assign(id, Pending { consumer: self.consumer, delivered_ms, deliveries });
+        if let Some(consumer) = self.group.consumer_mut(self.consumer) {
+            consumer.active_ms = Some(self.now_ms);
+        }
+        self.changes += 1;
+    }
+
+    /// Ends that an entry is pending which is not in the stream any more.
+    fn forget(&mut self, id: Id) {
+        self.changes += u64::from(self.group.acknowledge(id));
+    }
+
+    /// Takes up to `count` entries from `start` on that were delivered long ago.
+    fn take_idle(&mut self, log: &Log, start: Id, count: usize, min_idle_ms: u64, only_ids: bool) -> Found {
+        let mut found = Found::default();
+        let (mut attempts, mut left, mut from) = (count.saturating_mul(ATTEMPTS_FACTOR), count, Some(start));
+        loop {
+            let next = from.and_then(|from| self.group.pending_from(from).next());
+            found.next = next.map(|(id, _)| id);
+            let Some((id, pending)) = next.filter(|_| attempts > 0 && left > 0) else { return found };
+            let (idle_ms, deliveries) = (self.now_ms.saturating_sub(pending.delivered_ms), pending.deliveries);
+            (attempts, from) = (attempts - 1, id.next());
+            if log.get(id).is_none() {
+                self.forget(id);
+                found.removed.push(id);
+            } else if idle_ms >= min_idle_ms {
+                self.take(id, self.now_ms, deliveries.saturating_add(u64::from(!only_ids)));
+                found.claimed.push(id);
+            } else {
+                continue;
+            }
+            left -= 1;
+        }
+    }
+}
+
+/// The result of XAUTOCLAIM.
+#[derive(Default)]
+struct Found {
+    claimed: Vec<Id>,
+    /// Entries that are not in the stream any more, and were pending until now.
+    removed: Vec<Id>,
+    /// Where the next call continues. `None`: there is nothing behind.
+    next: Option<Id>,
+}
+
+/// The options of XAUTOCLAIM: the largest number of entries, and whether only their ids are returned.
+fn auto_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
+    const COUNT_MAX: usize = i64::MAX as usize / size_of::<Id>();
+    let (mut count, mut only_ids, mut at) = (100, false, 6);
+    while at < args.len() {
+        if args.is(at, "count") && at + 1 < args.len() {
+            at += 1;
+            let given = args.integer(at).ok().and_then(|count| usize::try_from(count).ok());
+            let is_valid = |count: &usize| (1..=COUNT_MAX).contains(count);
+            count = given.filter(is_valid).ok_or(CommandError::coded("ERR COUNT must be > 0"))?;
+        } else if args.is(at, "justid") {
+            only_ids = true;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        at += 1;
+    }
+    Ok((count, only_ids))
+}
+
+/// The options of XCLAIM.
+struct ClaimOptions {
+    /// The time that counts as that of the last delivery.
+    delivered_ms: u64,
+    /// The new number of deliveries. `None`: this one is added, unless only ids are returned.
+    deliveries: Option<u64>,
+    /// Whether entries are claimed that are not pending.
+    forces: bool,
+    /// Whether only ids are returned.
+    only_ids: bool,
+    /// The group has read up to this id, if it has not got further.
+    last_id: Id,
+}
+
+impl ClaimOptions {
+    fn parse(args: &Args<'_>, from: usize, now_ms: u64) -> Result<Self, CommandError> {
+        let mut options =
+            Self { delivered_ms: now_ms, deliveries: None, forces: false, only_ids: false, last_id: Id::MIN };
+        let number = |at: usize, option: &str| {
+            let error = |_| CommandError::err(format_args!("Invalid {option} option argument for XCLAIM"));
+            args.integer(at).map_err(error)
+        };
+        // Clients compute times with their own clocks, so one in the future counts as now.
+        let past = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
+        let mut at = from;
+        while at < args.len() {
+            let has_value = at + 1 < args.len();
+            if args.is(at, "force") {
+                options.forces = true;
+            } else if args.is(at, "justid") {
+                options.only_ids = true;
+            } else if args.is(at, "idle") && has_value {
+                at += 1;
+                options.delivered_ms = past((now_ms as i64).saturating_sub(number(at, "IDLE")?));
+            } else if args.is(at, "time") && has_value {
+                at += 1;
+                options.delivered_ms = past(number(at, "TIME")?);
+            } else if args.is(at, "retrycount") && has_value {
+                at += 1;
+                options.deliveries = u64::try_from(number(at, "RETRYCOUNT")?).ok();
+            } else if args.is(at, "lastid") && has_value {
+                at += 1;
+                options.last_id = stream::exact(args.get(at), 0)?;
+            } else {
+                let option = String::from_utf8_lossy(args.get(at));
+                return Err(CommandError::err(format_args!("Unrecognized XCLAIM option '{option}'")));
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}

@@ -1,0 +1,115 @@
+//! XDEL, XDELEX and XACKDEL: remove single entries. Replicas have the same groups, so they execute the commands as
+//! they are.
+
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    observer::EventClass,
+    types::stream::{Id, Stream},
+};
+
+use crate::handlers::{ctx::Ctx, stream};
+
+/// `XDEL key id [id …]`
+pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let mut removed = 0;
+    if let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? {
+        let ids = stream::list(args, 2)?;
+        removed = ids.into_iter().filter(|id| stream.log.remove(*id)).count();
+    }
+    if removed > 0 {
+        ctx.changed(&key, EventClass::STREAM, "xdel");
+    }
+    ctx.reply.count(removed);
+    Ok(())
+}
+
+/// `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
+pub(super) fn xdelex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    for_each_id(ctx, args, 2, remove)
+}
+
+/// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
+pub(super) fn xackdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    for_each_id(ctx, args, 3, |stream, id, mode| {
+        if !stream.group_mut(args.get(2)).is_some_and(|(group, _)| group.acknowledge(id)) {
+            return Outcome::Missing;
+        }
+        match remove(stream, id, mode) {
+            Outcome::Missing | Outcome::Removed => Outcome::Removed,
+            Outcome::Needed => Outcome::Needed,
+        }
+    })
+}
+
+/// How a removal treats the consumer groups.
+#[derive(Clone, Copy)]
+enum Mode {
+    /// `KEEPREF`: the entry stays pending where it is pending.
+    KeepPending,
+    /// `DELREF`: the entry is acknowledged in all groups.
+    Acknowledge,
+    /// `ACKED`: the entry is only removed if all groups have read and acknowledged it.
+    IfAcknowledged,
+}
+
+/// The outcome for an id, with its number in the reply.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Missing = -1,
+    Removed = 1,
+    /// The entry stays, because a group needs it.
+    Needed = 2,
+}
+
+fn remove(stream: &mut Stream, id: Id, mode: Mode) -> Outcome {
+    match mode {
+        Mode::IfAcknowledged if stream.is_needed(id) => return Outcome::Needed,
+        Mode::Acknowledge => stream.acknowledge_in_all_groups(id),
+        Mode::KeepPending | Mode::IfAcknowledged => {}
+    }
+    if stream.log.remove(id) { Outcome::Removed } else { Outcome::Missing }
+}
+
+fn for_each_id(
+    ctx: &mut Ctx<'_, '_>,
+    args: &Args<'_>,
+    mode_at: usize,
+    apply: impl Fn(&mut Stream, Id, Mode) -> Outcome,
+) -> CommandResult {
+    let (mode, ids) = parse(args, mode_at)?;
+    let key = ctx.key(args, 1);
+    ctx.reply.array(ids.len());
+    let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? else {
+        ids.iter().for_each(|_| ctx.reply.integer(Outcome::Missing as i64));
+        return Ok(());
+    };
+    let pending = |stream: &Stream| stream.groups().map(|(_, group)| group.pending_len()).sum::<usize>();
+    let (len_before, pending_before) = (stream.log.len(), pending(stream));
+    for id in ids {
+        ctx.reply.integer(apply(stream, id, mode) as i64);
+    }
+    let (has_removed, acknowledged) = (stream.log.len() < len_before, pending_before - pending(stream));
+    ctx.ks.count_changes(&key, acknowledged as u64);
+    if has_removed {
+        ctx.changed(&key, EventClass::STREAM, "xdel");
+    }
+    Ok(())
+}
+
+fn parse(args: &Args<'_>, mode_at: usize) -> Result<(Mode, Vec<Id>), CommandError> {
+    let modes = [("keepref", Mode::KeepPending), ("delref", Mode::Acknowledge), ("acked", Mode::IfAcknowledged)];
+    let mode = modes.into_iter().find(|(word, _)| args.is(mode_at, word)).map(|(_, mode)| mode);
+    let at = mode_at + usize::from(mode.is_some());
+    if !args.is(at, "ids") {
+        return Err(CommandError::Syntax);
+    }
+    match args.integer(at + 1)? {
+        ..=0 => Err(CommandError::err("The IDs argument must be a positive integer")),
+        count if usize::try_from(count) != Ok(args.from(at + 2).len()) => Err(CommandError::Syntax),
+        _ => Ok((mode.unwrap_or(Mode::KeepPending), stream::list(args, at + 2)?)),
+    }
+}

@@ -1,0 +1,172 @@
+//! XINFO: describes streams, their consumer groups and consumers.
+
+use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::types::stream::{Consumer, Entry, Group, Id, Log, Stream};
+
+use super::{
+    entries::{reply_all, reply_entry},
+    groups::wrong_arguments,
+    no_such_group,
+};
+use crate::handlers::{ctx::Ctx, help, stream, subcommand};
+
+/// `XINFO STREAM FULL` returns this many entries of each kind, unless COUNT says otherwise.
+const COUNT_DEFAULT: usize = 10;
+
+/// `XINFO CONSUMERS key group`, `XINFO GROUPS key`, `XINFO STREAM key [FULL [COUNT count]]`, `XINFO HELP`
+pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let spec = subcommand(ctx.spec, args)?;
+    if spec.name == "help" {
+        help::reply(
+            ctx,
+            args,
+            &[
+                ("CONSUMERS <key> <group>", "Describes the consumers of a group."),
+                ("GROUPS <key>", "Describes the consumer groups of a stream."),
+                ("STREAM <key> [FULL [COUNT <count>]]", "Describes a stream."),
+            ],
+        );
+        return Ok(());
+    }
+    let (key, now_ms) = (ctx.key(args, 2), ctx.now_ms());
+    let stream = ctx.ks.read_object::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let reply = &mut ctx.reply;
+    match spec.name {
+        "consumers" => {
+            let group = stream.group(args.get(3)).ok_or_else(|| no_such_group(key.bytes, args.get(3)))?;
+            reply.array(group.consumers_len());
+            group.consumers().for_each(|consumer| describe_consumer(reply, consumer, now_ms));
+        }
+        "groups" => {
+            reply.array(stream.groups().len());
+            for (name, group) in stream.groups() {
+                reply.map(6);
+                field(reply, "name").bulk(name);
+                field(reply, "consumers").count(group.consumers_len());
+                field(reply, "pending").count(group.pending_len());
+                describe_progress(reply, group, &stream.log);
+            }
+        }
+        _ => match full_count(args)? {
+            None => describe(reply, stream),
+            Some(count) => describe_fully(reply, stream, count),
+        },
+    }
+    Ok(())
+}
+
+/// The number of entries that FULL returns. `None`: there is no FULL.
+fn full_count(args: &Args<'_>) -> Result<Option<usize>, CommandError> {
+    match args.len() {
+        3 => Ok(None),
+        4 if args.is(3, "full") => Ok(Some(COUNT_DEFAULT)),
+        6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
+            ..0 => Ok(Some(COUNT_DEFAULT)),
+            0 => Ok(Some(usize::MAX)),
+            _ => stream::count(args, 5).map(Some),
+        },
+        _ => Err(wrong_arguments(args)),
+    }
+}
+
+/// Writes the name of a field. Its value must follow.
+fn field<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut ReplyWriter<'w> {
+    reply.bulk(name.as_bytes());
+    reply
+}
+
+fn id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
+    field(reply, name).bulk(id.text().as_bytes());
+}
+
+fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u64) {
+    let inactive_ms = consumer.active_ms.map_or(-1, |active_ms| now_ms as i64 - active_ms as i64);
+    reply.map(4);
+    field(reply, "name").bulk(consumer.name());
+    field(reply, "pending").count(consumer.pending_len());
+    field(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
+    field(reply, "inactive").integer(inactive_ms);
+}
+
+/// How far a group has read: three fields.
+fn describe_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
+    id_field(reply, "last-delivered-id", group.last_id);
+    for (name, count) in [("entries-read", group.entries_read.map(|read| read as i64)), ("lag", group.lag(log))] {
+        match count {
+            Some(count) => field(reply, name).integer(count),
+            None => field(reply, name).null(),
+        }
+    }
+}
+
+/// The fields with and without FULL: seven.
+fn describe_log(reply: &mut ReplyWriter<'_>, log: &Log) {
+    field(reply, "length").count(log.len());
+    // The entries are not in a radix tree here, but their nodes correspond to its keys.
+    field(reply, "radix-tree-keys").count(log.nodes().len());
+    field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
+    id_field(reply, "last-generated-id", log.last_id);
+    id_field(reply, "max-deleted-entry-id", log.max_removed_id);
+    field(reply, "entries-added").integer(log.added as i64);
+    id_field(reply, "recorded-first-entry-id", log.first_entry().unwrap_or(Id::MIN));
+}
+
+fn describe(reply: &mut ReplyWriter<'_>, stream: &Stream) {
+    let log = &stream.log;
+    reply.map(10);
+    describe_log(reply, log);
+    field(reply, "groups").count(stream.groups().len());
+    entry_field(reply, "first-entry", log.iter().next());
+    entry_field(reply, "last-entry", log.range_back(Id::MIN..=Id::MAX).next());
+}
+
+fn entry_field(reply: &mut ReplyWriter<'_>, name: &str, entry: Option<Entry<'_>>) {
+    match entry {
+        Some(entry) => reply_entry(field(reply, name), &entry),
+        None => field(reply, name).null(),
+    }
+}
+
+fn describe_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
+    reply.map(9);
+    describe_log(reply, &stream.log);
+    reply_all(field(reply, "entries"), stream.log.iter().take(count));
+    field(reply, "groups").array(stream.groups().len());
+    for (name, group) in stream.groups() {
+        reply.map(7);
+        field(reply, "name").bulk(name);
+        describe_progress(reply, group, &stream.log);
+        field(reply, "pel-count").count(group.pending_len());
+        field(reply, "pending").array(group.pending_len().min(count));
+        for (id, pending) in group.pending_from(Id::MIN).take(count) {
+            reply.array(4);
+            reply.bulk(id.text().as_bytes());
+            reply.bulk(group.consumer(pending.consumer).map_or(&[][..], Consumer::name));
+            reply.integer(pending.delivered_ms as i64);
+            reply.integer(pending.deliveries as i64);
+        }
+        field(reply, "consumers").array(group.consumers_len());
+        for consumer in group.consumers() {
+            describe_consumer_fully(reply, group, consumer, count);
+        }
+    }
+}
+
+fn describe_consumer_fully(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer, count: usize) {
+    reply.map(5);
+    field(reply, "name").bulk(consumer.name());
+    field(reply, "seen-time").integer(consumer.seen_ms as i64);
+    field(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
+    field(reply, "pel-count").count(consumer.pending_len());
+    field(reply, "pending").array(consumer.pending_len().min(count));
+    for (id, pending) in consumer.pending_from(Id::MIN).take(count).filter_map(|id| Some((id, group.pending(id)?))) {
+        reply.array(3);
+        reply.bulk(id.text().as_bytes());
+        reply.integer(pending.delivered_ms as i64);
+        reply.integer(pending.deliveries as i64);
+    }
+}

@@ -1,0 +1,145 @@
+//! Streams: <https://valkey.io/commands/?group=stream>.
+//!
+//! A change of a consumer group counts as a change of the key for replicas only. As in Valkey it neither aborts
+//! transactions that WATCH the key, nor wakes clients that wait for entries.
+
+mod claiming;
+mod deleting;
+mod entries;
+mod groups;
+mod info;
+mod reading;
+#[cfg(test)]
+mod tests;
+
+use std::ops::RangeInclusive;
+
+use rondache_request::{args::Args, error::CommandError};
+use rondache_store::{key::Key, observer::EventClass, types::stream::Id};
+
+use super::ctx::{Ctx, HandlerList};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("xack", groups::xack),
+    ("xackdel", deleting::xackdel),
+    ("xadd", entries::xadd),
+    ("xautoclaim", claiming::xautoclaim),
+    ("xclaim", claiming::xclaim),
+    ("xdel", deleting::xdel),
+    ("xdelex", deleting::xdelex),
+    ("xgroup", groups::xgroup),
+    ("xinfo", info::xinfo),
+    ("xlen", entries::xlen),
+    ("xpending", groups::xpending),
+    ("xrange", entries::xrange),
+    ("xread", reading::xread),
+    ("xreadgroup", reading::xreadgroup),
+    ("xrevrange", entries::xrevrange),
+    ("xsetid", entries::xsetid),
+    ("xtrim", entries::xtrim),
+];
+
+/// Reports a change that only concerns consumer groups, or the counters of the stream.
+fn note_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
+    ctx.ks.count_changes(key, 1);
+    ctx.ks.event(key, EventClass::STREAM, event);
+}
+
+/// The error for a missing consumer group. `behind` continues the text.
+fn no_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    CommandError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{behind}").into())
+}
+
+/// The same, in the words of the commands about consumer groups.
+fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    CommandError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
+}
+
+const INVALID: CommandError = CommandError::coded("ERR Invalid stream ID specified as stream command argument");
+
+/// The id of a new entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NewId {
+    /// `*`: the present time.
+    Now,
+    /// `ms-*`: the next one with this time.
+    At(u64),
+    /// An id.
+    Exactly(Id),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<Self, CommandError> {
+        match text.strip_suffix(b"-*") {
+            // Without the sequence there is only one part.
+            Some(ms) if !ms.contains(&b'-') => exact(ms, 0).map(|id| Self::At(id.ms)),
+            _ => exact(text, 0).map(Self::Exactly),
+        }
+    }
+
+    /// The id of an entry that is added after `last`.
+    fn resolve(self, last: Id, now_ms: u64) -> Result<Id, CommandError> {
+        if last == Id::MAX {
+            return Err(CommandError::err("The stream has exhausted the last possible ID, unable to add more items"));
+        }
+        let id = match self {
+            Self::Now => last.next_at(now_ms),
+            Self::At(ms) if ms == last.ms => last.seq.checked_add(1).map(|seq| Id { ms, seq }),
+            Self::At(ms) => Some(Id { ms, seq: 0 }),
+            Self::Exactly(id) => Some(id),
+        };
+        id.filter(|id| *id > last).ok_or(CommandError::coded(
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+        ))
+    }
+}
+
+/// An id. If it is only a time, `missing_seq` is the rest.
+fn exact(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+    Id::parse(text, missing_seq).ok_or(INVALID)
+}
+
+/// An id, or `-` or `+` for the lowest and the highest one.
+fn any(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+    match text {
+        b"-" => Ok(Id::MIN),
+        b"+" => Ok(Id::MAX),
+        _ => exact(text, missing_seq),
+    }
+}
+
+/// The first id of a range. With `(` in front the range begins behind it.
+fn first(text: &[u8]) -> Result<Id, CommandError> {
+    match text.strip_prefix(b"(") {
+        Some(text) => exact(text, 0)?.next().ok_or(CommandError::coded("ERR invalid start ID for the interval")),
+        None => any(text, 0),
+    }
+}
+
+/// The last id of a range. With `(` in front the range ends before it.
+fn last(text: &[u8]) -> Result<Id, CommandError> {
+    match text.strip_prefix(b"(") {
+        Some(text) => {
+            exact(text, u64::MAX)?.previous().ok_or(CommandError::coded("ERR invalid end ID for the interval"))
+        }
+        None => any(text, u64::MAX),
+    }
+}
+
+/// The range between two arguments.
+fn range(args: &Args<'_>, first_at: usize, last_at: usize) -> Result<RangeInclusive<Id>, CommandError> {
+    Ok(first(args.get(first_at))?..=last(args.get(last_at))?)
+}
+
+/// The ids from an argument on.
+fn list(args: &Args<'_>, from: usize) -> Result<Vec<Id>, CommandError> {
+    args.from(from).map(|text| exact(text, 0)).collect()
+}
+
+/// A limit for the number of entries. A negative one counts as 0.
+fn count(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
+    Ok(usize::try_from(args.integer(index)?).unwrap_or(0))
+}

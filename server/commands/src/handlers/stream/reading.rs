@@ -1,0 +1,327 @@
+//! XREAD and XREADGROUP.
+//!
+//! XREAD takes nothing away, so a new entry is sent to all clients that wait for it. Of the consumers of one group only
+//! one gets it.
+//!
+//! An effect of XREADGROUP is the same command for one key, without waiting: a replica has the same entries, groups and
+//! time, so it comes to the same result.
+
+use std::ops::Range;
+
+use rondache_protocol::resp::writer::{OpenAggregate, ReplyWriter};
+use rondache_request::{
+    args::{Args, OwnedArgs},
+    error::{CommandError, CommandResult},
+    timeout,
+    timeout::TimeoutReply,
+};
+use rondache_store::{
+    key::Key,
+    types::stream::{ConsumerKey, Group, Id, Log, Pending, Stream},
+};
+
+use super::{
+    entries::{reply_all, reply_entry, reply_name, reply_removed},
+    no_group, note_change,
+};
+use crate::handlers::{
+    ctx::{BlockSpec, Ctx},
+    stream,
+};
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
+pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let request = Request::parse(args, false, ctx.now_ms())?;
+    let mut resolved = Vec::new();
+    let open = ctx.reply.begin();
+    let mut served = 0;
+    for index in request.keys.clone() {
+        let key = ctx.key(args, index);
+        let log = ctx.ks.read_object::<Stream>(&key)?.map(|stream| &stream.log);
+        let after = match args.get(request.id_at(index)) {
+            b"$" => {
+                let last_id = log.map_or(Id::MIN, |log| log.last_id);
+                resolved.push((request.id_at(index), last_id.text()));
+                last_id
+            }
+            // The last entry, or the next one if there is none.
+            b"+" => log.and_then(|log| log.last_id.previous()).unwrap_or(Id::MIN),
+            b">" => {
+                return Err(CommandError::err(
+                    "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ));
+            }
+            id => stream::exact(id, 0)?,
+        };
+        if let Some((log, from)) = log.zip(after.next())
+            && log.last_entry().is_some_and(|last| last >= from)
+        {
+            reply_name(&mut ctx.reply, &key);
+            reply_all(&mut ctx.reply, log.range(from..=Id::MAX).take(request.count));
+            served += 1;
+        }
+    }
+    if served > 0 {
+        end_streams(&mut ctx.reply, open, served);
+        return Ok(());
+    }
+    let resolved = (!resolved.is_empty()).then(|| {
+        let resolved_at = |at| resolved.iter().find(|(index, _)| *index == at).map(|(_, id)| id.as_bytes());
+        OwnedArgs::from_parts(args.from(0).enumerate().map(|(at, arg)| resolved_at(at).unwrap_or(arg)))
+    });
+    request.wait(ctx, args, resolved);
+    Ok(())
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key …] id [id …]`
+pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let request = Request::parse(args, true, ctx.now_ms())?;
+    let mut wanted = Vec::with_capacity(request.keys.len());
+    for index in request.keys.clone() {
+        let key = ctx.key(args, index);
+        let stream = ctx.ks.object_mut::<Stream>(&key)?;
+        if stream.and_then(|stream| stream.group_mut(request.group)).is_none() {
+            return Err(no_group(key.bytes, request.group, " in XREADGROUP with GROUP option"));
+        }
+        wanted.push(match args.get(request.id_at(index)) {
+            b">" => Wanted::New,
+            id @ (b"$" | b"+") => return Err(meaningless(id)),
+            id => Wanted::Pending(stream::exact(id, 0)?),
+        });
+    }
+    let open = ctx.reply.begin();
+    let mut served = 0;
+    for (index, wanted) in request.keys.clone().zip(wanted) {
+        let key = ctx.key(args, index);
+        served += usize::from(request.read_for_group(ctx, &key, args.get(request.id_at(index)), wanted)?);
+    }
+    match served {
+        0 => request.wait(ctx, args, None),
+        _ => end_streams(&mut ctx.reply, open, served),
+    }
+    Ok(())
+}
+
+/// Ends the list of streams with entries. In RESP3 it is a map.
+fn end_streams(reply: &mut ReplyWriter<'_>, open: OpenAggregate, count: usize) {
+    if reply.is_resp3() { reply.end_map(open, count) } else { reply.end_array(open, count) }
+}
+
+fn meaningless(id: &[u8]) -> CommandError {
+    CommandError::err(format_args!(
+        "The {} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+         specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set.",
+        String::from_utf8_lossy(id)
+    ))
+}
+
+/// Which entries a consumer wants.
+#[derive(Clone, Copy)]
+enum Wanted {
+    /// Those that no consumer of the group has got yet.
+    New,
+    /// Those after this id that it has got already and not acknowledged.
+    Pending(Id),
+}
+
+/// The options of both commands.
+struct Request<'a> {
+    /// Whether it is an XREADGROUP. Otherwise group and consumer are empty.
+    is_group: bool,
+    group: &'a [u8],
+    consumer: &'a [u8],
+    count: usize,
+    /// How long to wait. The inner `None`: for ever.
+    timeout_ms: Option<Option<u64>>,
+    /// Whether delivered entries do not become pending.
+    no_ack: bool,
+    /// The arguments that are keys. As many ids follow.
+    keys: Range<usize>,
+}
+
+impl<'a> Request<'a> {
+    fn parse(args: &Args<'a>, is_group: bool, now_ms: u64) -> Result<Self, CommandError> {
+        let mut request = Self {
+            is_group,
+            group: b"",
+            consumer: b"",
+            count: usize::MAX,
+            timeout_ms: None,
+            no_ack: false,
+            keys: 0..0,
+        };
+        let (mut has_group, mut at) = (false, 1);
+        while at < args.len() && request.keys.is_empty() {
+            let behind = args.len() - at - 1;
+            if args.is(at, "block") && behind > 0 {
+                request.timeout_ms = Some(timeout::whole_timeout_ms(args, at + 1, now_ms)?);
+                at += 2;
+            } else if args.is(at, "count") && behind > 0 {
+                // 0 means no limit.
+                request.count = Some(stream::count(args, at + 1)?).filter(|count| *count > 0).unwrap_or(usize::MAX);
+                at += 2;
+            } else if args.is(at, "streams") && behind > 0 {
+                if !behind.is_multiple_of(2) {
+                    return Err(unbalanced(is_group));
+                }
+                request.keys = at + 1..at + 1 + behind / 2;
+            } else if args.is(at, "group") && behind > 1 {
+                (request.group, request.consumer) = (args.get(at + 1), args.get(at + 2));
+                has_group = true;
+                at += 3;
+            } else if args.is(at, "noack") {
+                request.no_ack = true;
+                at += 1;
+            } else {
+                return Err(CommandError::Syntax);
+            }
+            if !is_group && (has_group || request.no_ack) {
+                return Err(only_for_groups(if has_group { "GROUP" } else { "NOACK" }));
+            }
+        }
+        if request.keys.is_empty() {
+            return Err(CommandError::Syntax);
+        }
+        if is_group && !has_group {
+            return Err(CommandError::err("Missing GROUP option for XREADGROUP"));
+        }
+        Ok(request)
+    }
+
+    /// The argument that is the id for a key.
+    fn id_at(&self, key_at: usize) -> usize {
+        key_at + self.keys.len()
+    }
+
+    /// Waits for entries if the client wants that. Otherwise there is nothing to return.
+    fn wait(self, ctx: &mut Ctx<'_, '_>, args: &Args<'_>, resolved: Option<OwnedArgs>) {
+        let Some(timeout_ms) = self.timeout_ms else { return ctx.reply.null_array() };
+        ctx.block_as(BlockSpec {
+            keys: self.keys.map(|index| args.get(index).into()).collect(),
+            timeout_ms,
+            on_timeout: TimeoutReply::NullArray,
+            // A consumer whose group is gone gets an error.
+            needs_keys: self.is_group,
+            resolved,
+            load: None,
+            until: None,
+        });
+    }
+
+    /// Sends the entries of one stream to the consumer. `id` is the argument for it. Returns whether the stream is part
+    /// of the reply.
+    fn read_for_group(
+        &self,
+        ctx: &mut Ctx<'_, '_>,
+        key: &Key<'_>,
+        id: &[u8],
+        wanted: Wanted,
+    ) -> Result<bool, CommandError> {
+        // Consumers that have waited for longer come first.
+        let is_behind_others = self.timeout_ms.is_some() && ctx.must_queue_for(key);
+        let now_ms = ctx.now_ms();
+        let stream = ctx.ks.object_mut::<Stream>(key)?;
+        let Some((group, log)) = stream.and_then(|stream| stream.group_mut(self.group)) else { return Ok(false) };
+        let is_served = match wanted {
+            Wanted::New => !is_behind_others && log.last_entry().is_some_and(|last| last > group.last_id),
+            Wanted::Pending(_) => true,
+        };
+        let (consumer, is_new) = group.enlist(self.consumer, now_ms);
+        let mut read = Read::default();
+        if is_served {
+            reply_name(&mut ctx.reply, key);
+            let open = ctx.reply.begin();
+            read = match wanted {
+                Wanted::New => self.deliver(&mut ctx.reply, group, log, consumer, now_ms),
+                Wanted::Pending(after) => self.repeat(&mut ctx.reply, group, log, consumer, after, now_ms),
+            };
+            ctx.reply.end_array(open, read.entries);
+        }
+        if is_new {
+            note_change(ctx, key, "xgroup-createconsumer");
+        }
+        if read.has_changed {
+            ctx.ks.count_changes(key, 1);
+            let mut digits = itoa::Buffer::new();
+            let count = digits.format(read.entries).as_bytes();
+            let mut words: Vec<&[u8]> = vec![b"XREADGROUP", b"GROUP", self.group, self.consumer, b"COUNT", count];
+            words.extend(self.no_ack.then_some(&b"NOACK"[..]));
+            words.extend([b"STREAMS", key.bytes, id]);
+            ctx.ks.effect(key, &words);
+        } else if is_new {
+            ctx.ks.effect(key, &[b"XGROUP", b"CREATECONSUMER", key.bytes, self.group, self.consumer]);
+        }
+        Ok(is_served)
+    }
+
+    /// Sends entries that no consumer of the group has got yet.
+    fn deliver(
+        &self,
+        reply: &mut ReplyWriter<'_>,
+        group: &mut Group,
+        log: &Log,
+        consumer: ConsumerKey,
+        now_ms: u64,
+    ) -> Read {
+        let from = group.last_id.next().unwrap_or(Id::MAX);
+        let mut entries = 0;
+        for entry in log.range(from..=Id::MAX).take(self.count) {
+            group.advance(log, entry.id);
+            reply_entry(reply, &entry);
+            if !self.no_ack {
+                group.assign(entry.id, Pending { consumer, delivered_ms: now_ms, deliveries: 1 });
+            }
+            entries += 1;
+        }
+        if let Some(consumer) = group.consumer_mut(consumer).filter(|_| !self.no_ack) {
+            consumer.active_ms = Some(now_ms);
+        }
+        Read { entries, has_changed: true }
+    }
+
+    /// Sends entries that the consumer has got already.
+    fn repeat(
+        &self,
+        reply: &mut ReplyWriter<'_>,
+        group: &mut Group,
+        log: &Log,
+        consumer: ConsumerKey,
+        after: Id,
+        now_ms: u64,
+    ) -> Read {
+        let pending = after.next().zip(group.consumer(consumer)).map(|(from, consumer)| consumer.pending_from(from));
+        let ids: Vec<Id> = pending.into_iter().flatten().take(self.count).collect();
+        let mut has_changed = false;
+        for id in &ids {
+            match log.get(*id) {
+                Some(entry) => {
+                    reply_entry(reply, &entry);
+                    group.deliver_again(*id, now_ms);
+                    has_changed = true;
+                }
+                None => reply_removed(reply, *id),
+            }
+        }
+        Read { entries: ids.len(), has_changed }
+    }
+}
+
+/// The entries of one stream that a consumer has got.
+#[derive(Default)]
+struct Read {
+    /// The number of entries in the reply.
+    entries: usize,
+    /// Whether the group is different now.
+    has_changed: bool,
+}
+
+fn unbalanced(is_group: bool) -> CommandError {
+    let (name, id) = if is_group { ("xreadgroup", '>') } else { ("xread", '$') };
+    CommandError::err(format_args!(
+        "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
+    ))
+}
+
+fn only_for_groups(option: &str) -> CommandError {
+    CommandError::err(format_args!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
+}

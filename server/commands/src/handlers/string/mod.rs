@@ -1,0 +1,296 @@
+//! Strings: <https://valkey.io/commands/?group=string>.
+
+#[cfg(test)]
+mod effect_tests;
+mod increment;
+mod lcs;
+pub(crate) mod protected;
+mod set;
+
+use std::borrow::Cow;
+
+use rondache_config::settings::Settings;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    key::Key,
+    keyspace::{Keyspace, Ttl},
+    object::WrongType,
+    observer::EventClass,
+    string::StringRef,
+};
+
+use self::set::{SetOptions, holds, store, store_with};
+use super::{
+    byte_range,
+    ctx::{Ctx, HandlerList},
+    expire_args::{Expiry, TtlChange},
+};
+
+/// The family's handlers.
+pub(super) const HANDLERS: HandlerList = &[
+    ("append", append),
+    ("decr", increment::decr),
+    ("decrby", increment::decrby),
+    ("delex", set::delex),
+    ("delifeq", set::delifeq),
+    ("get", get),
+    ("getdel", getdel),
+    ("getex", getex),
+    ("getrange", getrange),
+    ("getset", set::getset),
+    ("incr", increment::incr),
+    ("incrby", increment::incrby),
+    ("incrbyfloat", increment::incrbyfloat),
+    ("increx", increment::increx),
+    ("lcs", lcs::lcs),
+    ("mget", mget),
+    ("mset", mset),
+    ("msetex", msetex),
+    ("msetnx", msetnx),
+    ("psetex", set::psetex),
+    ("set", set::set),
+    ("setex", set::setex),
+    ("setnx", set::setnx),
+    ("setrange", setrange),
+    ("strlen", strlen),
+    ("substr", getrange),
+];
+
+/// Reads a string before a write, without counting an access. `None` if there is no such key.
+///
+/// # Errors
+/// The key holds a collection.
+pub(super) fn peek_string<'k>(ks: &'k Keyspace<'_>, key: &Key<'_>) -> Result<Option<StringRef<'k>>, WrongType> {
+    match ks.peek(key) {
+        None => Ok(None),
+        Some(entry) => entry.value().as_string().map(Some).ok_or(WrongType),
+    }
+}
+
+/// The sum of an offset (or a length) and a length, after a check of the limit.
+///
+/// # Errors
+/// The string would be longer than `proto-max-bulk-len` allows.
+pub(super) fn checked_len(settings: &Settings, offset: usize, len: usize) -> Result<usize, CommandError> {
+    offset
+        .checked_add(len)
+        .filter(|&total| total <= settings.bulk_len_max)
+        .ok_or(CommandError::coded("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
+}
+
+/// `GET key`
+fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_string(ctx, &ctx.key(args, 1)).map(drop)
+}
+
+/// Replies as GET does. Returns whether the client has got a live value.
+#[inline(always)]
+fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
+    let found = ctx.ks.read(key);
+    if ctx.ks.is_shield_concerned(key, found) {
+        return protected::get(ctx, key);
+    }
+    match found.map(|entry| entry.value().as_string().ok_or(WrongType)).transpose()? {
+        Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
+        None => ctx.reply.null(),
+    }
+    Ok(found.is_some())
+}
+
+/// Writes the string at a key, or nil, for a command that also changes the key. The shield is not concerned.
+fn reply_old(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
+    match ctx.ks.read_string(key)? {
+        Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
+        None => ctx.reply.null(),
+    }
+    Ok(())
+}
+
+/// `GETDEL key`
+fn getdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    reply_old(ctx, &key)?;
+    if ctx.ks.remove(&key) {
+        ctx.changed(&key, EventClass::GENERIC, "del");
+        ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+    }
+    Ok(())
+}
+
+/// `STRLEN key`
+fn strlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let len = ctx.ks.read_string(&key)?.map_or(0, StringRef::len);
+    ctx.reply.count(len);
+    Ok(())
+}
+
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
+fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let change = TtlChange::parse(args, args.len())?;
+    let expiry = match change {
+        TtlChange::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms())?),
+        TtlChange::None | TtlChange::Persist => None,
+    };
+    if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
+        reply_old(ctx, &key)?;
+        ctx.delete_as_past(&key);
+        return Ok(());
+    }
+    let has_value = reply_string(ctx, &key)?;
+    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
+    if let Some(expiry) = expiry {
+        let deadline_ms = ctx.deadline_ms(expiry);
+        ctx.expire_at(&key, deadline_ms);
+    } else if matches!(change, TtlChange::Persist)
+        && old_deadline_ms.is_some()
+        && ctx.ks.admitted_deadline_ms(&key, None).is_none()
+    {
+        ctx.ks.set_deadline(&key, None);
+        ctx.changed(&key, EventClass::GENERIC, "persist");
+        ctx.ks.effect(&key, &[b"PERSIST", key.bytes]);
+    }
+    Ok(())
+}
+
+/// `GETRANGE key start end`
+fn getrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (start, end) = (args.integer(2)?, args.integer(3)?);
+    let key = ctx.key(args, 1);
+    let value = ctx.ks.read_string(&key)?.unwrap_or_default();
+    let part = match byte_range::resolve(start, end, value.len()) {
+        Some(range) if !byte_range::is_backwards(start, end) => value.part(*range.start()..range.end() + 1),
+        _ => Cow::Borrowed(&[][..]),
+    };
+    ctx.reply.bulk(&part);
+    Ok(())
+}
+
+/// `SETRANGE key offset value`
+fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let offset = usize::try_from(args.integer(2)?).map_err(|_| CommandError::coded("ERR offset is out of range"))?;
+    let key = ctx.key(args, 1);
+    let part = args.get(3);
+    let old_len = peek_string(ctx.ks, &key)?.map_or(0, StringRef::len);
+    if part.is_empty() {
+        ctx.reply.count(old_len);
+        return Ok(());
+    }
+    let end = checked_len(ctx.settings, offset, part.len())?;
+    if end > old_len {
+        ctx.ks.resize_string(&key, end)?;
+    }
+    if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset..end)) {
+        target.copy_from_slice(part);
+    }
+    ctx.changed(&key, EventClass::STRING, "setrange");
+    ctx.reply.count(end.max(old_len));
+    Ok(())
+}
+
+/// `APPEND key value`
+fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let key = ctx.key(args, 1);
+    let tail = args.get(2);
+    let total = match peek_string(ctx.ks, &key)?.map(StringRef::len) {
+        None => {
+            ctx.ks.put_string(&key, tail, Ttl::Clear);
+            tail.len()
+        }
+        Some(old_len) => {
+            let total = checked_len(ctx.settings, old_len, tail.len())?;
+            ctx.ks.resize_string(&key, total)?;
+            if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(old_len..)) {
+                target.copy_from_slice(tail);
+            }
+            total
+        }
+    };
+    ctx.changed(&key, EventClass::STRING, "append");
+    ctx.reply.count(total);
+    Ok(())
+}
+
+/// `MGET key [key …]`
+fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    ctx.reply.array(args.len() - 1);
+    let mut hits = 0;
+    for index in 1..args.len() {
+        match reply_string(ctx, &ctx.key(args, index)) {
+            Ok(is_hit) => hits += u64::from(is_hit),
+            // A key of another type counts as missing.
+            Err(CommandError::WrongType(_)) => ctx.reply.null(),
+            Err(runs_again) => {
+                ctx.ks.forget_lookups(hits, index as u64 - 1 - hits);
+                return Err(runs_again);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// `MSET key value [key value …]`
+fn mset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    check_pairs(ctx, args)?;
+    put_all(ctx, args, false);
+    ctx.reply.ok();
+    Ok(())
+}
+
+/// `MSETNX key value [key value …]`
+fn msetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    check_pairs(ctx, args)?;
+    let any_exists = (1..args.len()).step_by(2).any(|index| ctx.ks.exists(&ctx.key(args, index)));
+    if !any_exists {
+        put_all(ctx, args, true);
+    }
+    ctx.reply.integer(i64::from(!any_exists));
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+///
+/// Each key gets its own jitter, so that keys that were stored together do not expire together.
+fn msetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    const BAD_COUNT: &str = "ERR invalid numkeys value or out of range";
+    let count = i32::try_from(args.integer_from(1, 1, BAD_COUNT)?).map_err(|_| CommandError::coded(BAD_COUNT))?;
+    let options_at = 2 + 2 * count as usize;
+    let options = SetOptions::parse(args, options_at)?;
+    if options_at > args.len() || !options.are_basic() {
+        return Err(CommandError::Syntax);
+    }
+    let expiry = options.expiry(ctx)?;
+    for index in (2..options_at).step_by(2) {
+        let key = ctx.key(args, index);
+        if !holds(ctx, &key, options.condition)? {
+            ctx.reply.integer(0);
+            return Ok(());
+        }
+    }
+    for index in (2..options_at).step_by(2) {
+        let key = ctx.key(args, index);
+        store_with(ctx, &key, args, index + 1, &options, expiry);
+    }
+    ctx.reply.integer(1);
+    Ok(())
+}
+
+fn check_pairs(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if args.len().is_multiple_of(2) {
+        return Err(CommandError::Arity(ctx.spec.name.into()));
+    }
+    Ok(())
+}
+
+/// Stores all pairs. `adds`: only because none of the keys existed.
+fn put_all(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, adds: bool) {
+    for index in (1..args.len()).step_by(2) {
+        let key = ctx.key(args, index);
+        // One effect per key, because the keys may belong to different slots.
+        store(ctx, &key, args, index + 1, Ttl::Clear, adds);
+    }
+}

@@ -1,0 +1,135 @@
+//! Measures how long commands take, without reading the clock for each.
+//!
+//! A command without the flag FAST is measured individually. FAST commands, and those on a single string (SET has no
+//! flag FAST), take less time than reading the clock twice. So they share the rest of their batch's time evenly. If the
+//! slow log has a threshold below 1 ms, or the latency monitor is on, every command is measured.
+
+use std::time::Instant;
+
+use rondache_config::settings::Settings;
+use rondache_node::{Node, report::stats::WorkerStats, session::Session};
+use rondache_protocol::command::{CommandSpec, Flags, Group};
+use rondache_request::args::Args;
+use rondache_system::clock;
+
+/// If the slow log's threshold is below this (in µs), every command is measured individually.
+const PRECISE_BELOW_US: i64 = 1000;
+
+/// FAST commands of a batch: consecutive equal counters, each with the number of commands.
+pub(crate) type SharedRuns = Vec<(u16, u32)>;
+
+/// Measures one batch.
+pub(crate) struct BatchTimer<'w> {
+    started: Instant,
+    /// The part of the time since then that `lap_ms` has already returned.
+    told_ms: u64,
+    is_precise: bool,
+    is_tracking: bool,
+    /// The time of individually measured commands in ns.
+    single_ns: u64,
+    /// A buffer of the worker.
+    shared: &'w mut SharedRuns,
+}
+
+impl<'w> BatchTimer<'w> {
+    pub(crate) fn start(settings: &Settings, shared: &'w mut SharedRuns) -> Self {
+        shared.clear();
+        Self {
+            started: Instant::now(),
+            told_ms: 0,
+            is_precise: is_precise(settings),
+            is_tracking: settings.latency_tracking,
+            single_ns: 0,
+            shared,
+        }
+    }
+
+    /// The whole ms since the batch started, or since the last call.
+    pub(crate) fn lap_ms(&mut self) -> u64 {
+        let elapsed_ms = self.started.elapsed().as_millis() as u64;
+        elapsed_ms - std::mem::replace(&mut self.told_ms, elapsed_ms)
+    }
+
+    /// Called before a command. Returns the present time if the command is measured individually.
+    #[inline]
+    pub(crate) fn begin(&self, spec: &CommandSpec) -> Option<Instant> {
+        (self.is_precise || !is_quick(spec)).then(Instant::now)
+    }
+
+    /// Called after a command that is not measured individually.
+    #[inline]
+    pub(crate) fn share(&mut self, slot: u16) {
+        match self.shared.last_mut() {
+            Some((last, count)) if *last == slot => *count += 1,
+            _ => self.shared.push((slot, 1)),
+        }
+    }
+
+    /// Called after a command that is measured individually. Returns its duration in ns.
+    pub(crate) fn end(&mut self, stats: &WorkerStats, slot: u16, began: Instant) -> u64 {
+        let ns = began.elapsed().as_nanos() as u64;
+        self.single_ns += ns;
+        stats.add_time(slot, ns, 1, self.is_tracking);
+        ns
+    }
+
+    /// Called after the batch. Distributes the rest of its time.
+    pub(crate) fn finish(self, stats: &WorkerStats) {
+        let count: u64 = self.shared.iter().map(|(_, count)| u64::from(*count)).sum();
+        if count == 0 {
+            return;
+        }
+        let each_ns = (self.started.elapsed().as_nanos() as u64).saturating_sub(self.single_ns) / count;
+        for (slot, count) in self.shared.iter() {
+            stats.add_time(*slot, each_ns, u64::from(*count), self.is_tracking);
+        }
+    }
+}
+
+/// Reports an individually measured command to the slow log and the latency monitor.
+#[inline]
+pub(crate) fn tell(
+    node: &Node,
+    settings: &Settings,
+    session: &Session,
+    spec: &'static CommandSpec,
+    args: &Args<'_>,
+    ns: u64,
+) {
+    let us = ns / 1000;
+    let is_slow = us >= settings.slow_log.amount_min();
+    let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
+    // A command for operators may have changed the thresholds. The new ones apply to it.
+    if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
+        tell_slow(node, session, spec, args, us);
+    }
+}
+
+#[cold]
+fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
+    let settings = node.settings.load();
+    let time_s = clock::unix_ms() / 1000;
+    node.command_logs.slow.offer(spec, args, &session.client, us, settings.slow_log);
+    if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
+        let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
+        node.latency.add(kind, time_s, us / 1000);
+    }
+}
+
+/// Whether a command of a script is timed by itself. The time of the others counts as their script's alone.
+#[inline]
+pub(super) fn is_timed_nested(settings: &Settings, spec: &CommandSpec) -> bool {
+    is_precise(settings) || !is_quick(spec)
+}
+
+/// Whether every command is measured individually.
+#[inline]
+fn is_precise(settings: &Settings) -> bool {
+    (0..PRECISE_BELOW_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0
+}
+
+/// Whether a command costs less than reading the clock twice.
+#[inline]
+fn is_quick(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::FAST) || spec.single_key && spec.group == Group::String
+}

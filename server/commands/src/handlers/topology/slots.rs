@@ -1,0 +1,433 @@
+//! SLOTS, SHARDS and NODES: owners and replicas of the slots, for cluster clients.
+
+use std::{fmt::Write as _, net::SocketAddr};
+
+use rondache_cluster::member::{ClientAddrs, WEIGHT_ONE};
+use rondache_config::ports::ClientPorts;
+use rondache_node::peers::status::{ClusterStatus, MemberState, MemberStatus, SlotRange};
+use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_system::clock;
+
+use super::replicas::{self, master_of};
+use crate::handlers::ctx::Ctx;
+
+/// `CLUSTER SLOTS`: owners with their redirect ports, replicas with their replica ports. Clients identify a node by its
+/// address, and do not accept a known replica as an owner. So no address may be listed as both.
+pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let status = ctx.node.cluster_status();
+    let runs = runs(&status);
+    ctx.reply.array(runs.len());
+    for (run, owner) in runs {
+        let replicas: Vec<_> = run.replicas.iter().filter_map(|place| Some((*place, status.member(*place)?))).collect();
+        ctx.reply.array(3 + replicas.len());
+        ctx.reply.integer(i64::from(run.first));
+        ctx.reply.integer(i64::from(run.last));
+        if let Some(member) = status.member(owner) {
+            let addr = redirect(ctx, &status, owner, member);
+            describe(ctx, member, addr, &member.id);
+        }
+        for (place, member) in replicas {
+            let addr = replica(ctx, &status, place, member);
+            describe(ctx, member, addr, &replicas::id(member));
+        }
+    }
+    Ok(())
+}
+
+/// A node: address, port, id, metadata.
+fn describe(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str) {
+    ctx.reply.array(4);
+    ctx.reply.bulk(addr.ip().to_string().as_bytes());
+    ctx.reply.integer(i64::from(addr.port()));
+    ctx.reply.bulk(id.as_bytes());
+    metadata(ctx, member);
+}
+/// Metadata for clients that know Rondache: the main port, which serves all keys, and the zone, by which they choose a
+/// replica. Other clients ignore it.
+fn metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
+    let addrs = member.addrs.for_clients(ctx.session.client.uses_tls());
+    let mut pairs: Vec<_> = addrs.map(|addrs| ("main-port", addrs.main.port().to_string())).into_iter().collect();
+    if !member.zone.is_empty() {
+        pairs.push(("availability-zone", member.zone.clone()));
+    }
+    if member.weight != WEIGHT_ONE {
+        pairs.push(("weight", (f64::from(member.weight) / f64::from(WEIGHT_ONE)).to_string()));
+    }
+    ctx.reply.map(pairs.len());
+    for (name, value) in pairs {
+        ctx.reply.bulk(name.as_bytes());
+        ctx.reply.bulk(value.as_bytes());
+    }
+}
+
+/// The runs of slots that have an owner, with their owners and their live replicas.
+fn runs(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
+    let lives = |place: &u16| status.member(*place).is_some_and(|member| !member.state.is_gone());
+    let mut runs: Vec<(SlotRange, u16)> = Vec::new();
+    for range in &status.ranges {
+        let Some(owner) = range.owner.filter(|owner| status.member(*owner).is_some()) else { continue };
+        let mut replicas: Vec<u16> = range.replicas.iter().copied().filter(lives).collect();
+        // Clients choose a replica themselves, so the order has no meaning. Sorting lets more neighbouring runs be
+        // merged.
+        replicas.sort_unstable();
+        match runs.last_mut() {
+            Some((run, known)) if *known == owner && run.replicas == replicas && run.last + 1 == range.first => {
+                run.last = range.last;
+            }
+            _ => runs.push((SlotRange { replicas, ..range.clone() }, owner)),
+        }
+    }
+    runs
+}
+
+/// `CLUSTER SHARDS`: every node is the master of its own shard. Only nodes that replicate all of its slots are listed
+/// as replicas.
+pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let status = ctx.node.cluster_status();
+    let complete = replicas::complete(&status);
+    ctx.reply.array(status.known_members().count());
+    for (place, member) in status.known_members() {
+        let runs: Vec<_> = status.ranges.iter().filter(|run| run.owner == Some(place)).collect();
+        let of_this = complete.iter().filter(|(_, owner)| *owner == place);
+        let replicas: Vec<_> = of_this.filter_map(|(place, _)| Some((*place, status.member(*place)?))).collect();
+        let reply = &mut ctx.reply;
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(runs.len() * 2);
+        for run in runs {
+            reply.integer(i64::from(run.first));
+            reply.integer(i64::from(run.last));
+        }
+        reply.bulk(b"nodes");
+        reply.array(1 + replicas.len());
+        let addr = redirect(ctx, &status, place, member);
+        describe_shard_member(ctx, member, addr, &member.id, "master");
+        for (place, member) in replicas {
+            let addr = replica(ctx, &status, place, member);
+            describe_shard_member(ctx, member, addr, &replicas::id(member), "replica");
+        }
+    }
+    Ok(())
+}
+
+fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str, role: &str) {
+    let ip = addr.ip().to_string();
+    let health = match member.state {
+        MemberState::Dead | MemberState::Left => "fail",
+        MemberState::Joining => "loading",
+        MemberState::Active | MemberState::Leaving | MemberState::Suspect => "online",
+    };
+    let reply = &mut ctx.reply;
+    reply.map(7);
+    let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    };
+    text(reply, "id", id);
+    reply.bulk(b"port");
+    reply.integer(i64::from(addr.port()));
+    text(reply, "ip", &ip);
+    text(reply, "endpoint", &ip);
+    text(reply, "role", role);
+    reply.bulk(b"replication-offset");
+    reply.integer(0);
+    text(reply, "health", health);
+}
+
+/// `CLUSTER NODES`
+pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let status = ctx.node.cluster_status();
+    let is_replica = replicas::master_of(ctx, &status).is_some();
+    let mut text = String::new();
+    for (place, member) in status.known_members() {
+        let addr = redirect(ctx, &status, place, member);
+        let is_myself = place == status.myself && !is_replica;
+        text.push_str(&line(&status, member, &Role { id: &member.id, addr, master: None, is_myself }));
+        for (first, last) in runs_of(&status, place) {
+            // Writing to a String cannot fail.
+            let _ = if first == last { write!(text, " {first}") } else { write!(text, " {first}-{last}") };
+        }
+        text.push('\n');
+    }
+    for (_, line) in replica_lines(ctx, &status) {
+        text.push_str(&line);
+        text.push('\n');
+    }
+    ctx.reply.verbatim(*b"txt", text.as_bytes());
+    Ok(())
+}
+
+/// `CLUSTER REPLICAS node-id`: the replicas that `CLUSTER NODES` lists.
+pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    known(ctx, args)?;
+    let status = ctx.node.cluster_status();
+    let wanted = status.place_of(&String::from_utf8_lossy(args.get(2)));
+    let mut lines = replica_lines(ctx, &status);
+    lines.retain(|(owner, _)| Some(*owner) == wanted);
+    ctx.reply.array(lines.len());
+    lines.iter().for_each(|(_, line)| ctx.reply.bulk(line.as_bytes()));
+    Ok(())
+}
+
+/// The nodes that replicate all slots of an owner, each as the owner's place and the replica's line.
+fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)> {
+    let describe = |(place, owner): (u16, u16)| {
+        let (member, master) = (status.member(place)?, status.member(owner)?);
+        let addr = replica(ctx, status, place, member);
+        let is_myself = place == status.myself && ctx.session.caller.is_on_replica_port();
+        let role = Role { id: &replicas::id(member), addr, master: Some(&master.id), is_myself };
+        Some((owner, line(status, member, &role)))
+    };
+    replicas::complete(status).into_iter().filter_map(describe).collect()
+}
+
+/// `CLUSTER COUNT-FAILURE-REPORTS node-id`
+pub(super) fn count_failure_reports(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let state = known(ctx, args)?;
+    ctx.reply.integer(i64::from(matches!(state, MemberState::Suspect | MemberState::Dead)));
+    Ok(())
+}
+
+/// The state of the member whose id is the third argument.
+fn known(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<MemberState, CommandError> {
+    let id = String::from_utf8_lossy(args.get(2));
+    let status = ctx.node.cluster_status();
+    let member = status.place_of(&id).and_then(|place| status.member(place));
+    member.map(|member| member.state).ok_or_else(|| {
+        let shown: String = id.chars().take(128).collect();
+        CommandError::err(format_args!("Unknown node {shown}"))
+    })
+}
+
+/// A node as cluster clients see it: a master at its redirect port, and a replica at its replica port.
+struct Role<'a> {
+    id: &'a str,
+    addr: SocketAddr,
+    /// The replica's master. `None` for a master.
+    master: Option<&'a str>,
+    /// Whether the client is connected to this port.
+    is_myself: bool,
+}
+
+/// A line without slots: id, address, flags, master, ping sent, pong received, epoch, link.
+fn line(status: &ClusterStatus, member: &MemberStatus, role: &Role<'_>) -> String {
+    let myself = if role.is_myself { "myself," } else { "" };
+    let kind = if role.master.is_some() { "slave" } else { "master" };
+    let health = match member.state {
+        _ if role.is_myself => "",
+        MemberState::Dead | MemberState::Left => ",fail",
+        MemberState::Suspect => ",fail?",
+        MemberState::Joining | MemberState::Active | MemberState::Leaving => "",
+    };
+    let heard_ms = if role.is_myself || member.state.is_gone() { 0 } else { clock::unix_ms() };
+    let link = if member.state.is_gone() { "disconnected" } else { "connected" };
+    format!(
+        "{} {}:{}@{} {myself}{kind}{health} {} 0 {heard_ms} {} {link}",
+        role.id,
+        role.addr.ip(),
+        role.addr.port(),
+        member.addrs.bus.port(),
+        role.master.unwrap_or("-"),
+        status.epoch,
+    )
+}
+
+/// A member's slots as the longest possible runs. The status also divides its ranges by their replicas. Nodes learn of
+/// new replicas at different times, and tools that compare the output of several nodes would report a disagreement.
+fn runs_of(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
+    let mut runs: Vec<(u16, u16)> = Vec::new();
+    for range in status.ranges.iter().filter(|range| range.owner == Some(place)) {
+        match runs.last_mut() {
+            Some((_, last)) if *last + 1 == range.first => *last = range.last,
+            _ => runs.push((range.first, range.last)),
+        }
+    }
+    runs
+}
+
+/// `ROLE`: a node is a master. Its replicas are the nodes that replicate any of its slots. Only at the replica port can
+/// it be a replica.
+pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
+    let status = ctx.node.cluster_status();
+    if let Some(master) = master_of(ctx, &status) {
+        ctx.reply.array(5);
+        ctx.reply.bulk(b"slave");
+        ctx.reply.bulk(master.ip().to_string().as_bytes());
+        ctx.reply.integer(i64::from(master.port()));
+        ctx.reply.bulk(b"connected");
+        ctx.reply.integer(0);
+        return Ok(());
+    }
+    let copiers = copiers(&status);
+    ctx.reply.array(3);
+    ctx.reply.bulk(b"master");
+    ctx.reply.integer(0);
+    ctx.reply.array(copiers.len());
+    for member in copiers {
+        ctx.reply.array(3);
+        ctx.reply.bulk(member.addrs.client.ip().to_string().as_bytes());
+        ctx.reply.bulk_integer(i64::from(member.addrs.client.port()));
+        ctx.reply.bulk(b"0");
+    }
+    Ok(())
+}
+
+/// The live members that replicate any slot of this node.
+pub(in crate::handlers) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus> {
+    let mut places: Vec<u16> = status
+        .ranges
+        .iter()
+        .filter(|range| range.owner == Some(status.myself))
+        .flat_map(|range| range.replicas.iter().copied())
+        .collect();
+    places.sort_unstable();
+    places.dedup();
+    let members = places.into_iter().filter_map(|place| status.member(place));
+    members.filter(|member| !member.state.is_gone()).collect()
+}
+
+// The addresses at which cluster clients reach members.
+//
+// A client with TLS gets the ports for TLS. If a member has no port of the client's kind, its address is that of this
+// node, which forwards the commands.
+
+/// The redirect port of the member at `place`, with the address that this client can reach.
+pub(super) fn redirect(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> SocketAddr {
+    other(ctx, status, place, member).map_or_else(|| own(ctx, |ports| ports.redirect), |addrs| addrs.redirect)
+}
+
+/// The replica port of the member at `place`, with the address that this client can reach.
+pub(super) fn replica(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> SocketAddr {
+    other(ctx, status, place, member).map_or_else(|| own(ctx, |ports| ports.replica), |addrs| addrs.replica)
+}
+
+/// The addresses of another member for this client. `None`: it has none, or the member is this node.
+fn other(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> Option<ClientAddrs> {
+    let addrs = member.addrs.for_clients(ctx.session.client.uses_tls());
+    addrs.filter(|_| place != status.myself)
+}
+
+fn own(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec<SocketAddr>) -> SocketAddr {
+    let client = &ctx.session.client;
+    let settings = ctx.node.settings.load();
+    settings.reached_at(&choose(settings.client_ports(client.uses_tls())), client.local_addr.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_node::peers::status::{MemberState, three_nodes};
+
+    use super::*;
+    use crate::executor::harness::Harness;
+
+    #[test]
+    fn single_node_owns_all_slots() {
+        let reply = Harness::redirecting().run("CLUSTER SLOTS");
+        assert!(reply.starts_with("*1|*3|:0|:16383|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
+        assert!(reply.ends_with("|*2|$9|main-port|$4|6379|"), "{reply}");
+    }
+
+    #[test]
+    fn no_address_or_id_is_both_an_owner_and_a_replica() {
+        let mut harness = Harness::redirecting();
+        harness.node().cluster.status.publish(three_nodes());
+        let reply = harness.run("CLUSTER SLOTS");
+        assert!(reply.starts_with("*3|*4|:0|:5461|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
+        assert!(reply.contains(&format!("|:10002|$40|{:032x}00000002|", 2)), "{reply}");
+        assert!(reply.contains(&format!("|:8002|$40|{:032x}00000000|", 2)), "{reply}");
+        assert!(reply.contains("|:9379|"), "its own replica port: {reply}");
+    }
+
+    #[test]
+    fn replicas_on_dead_nodes_are_left_out() {
+        let mut status = three_nodes();
+        status.members[1].state = MemberState::Dead;
+        assert!(runs(&status).iter().all(|(run, _)| !run.replicas.contains(&1)));
+    }
+
+    #[test]
+    fn runs_with_the_same_replicas_are_merged() {
+        let mut status = three_nodes();
+        let mut rest = status.ranges[0].clone();
+        (status.ranges[0].last, rest.first) = (99, 100);
+        (status.ranges[0].replicas, rest.replicas) = (vec![1, 2], vec![2, 1]);
+        status.ranges.insert(1, rest);
+        assert_eq!(runs(&status).len(), 3);
+    }
+
+    #[test]
+    fn replica_of_all_slots_is_in_the_shard_of_its_owner() {
+        let mut harness = Harness::redirecting();
+        harness.node().cluster.status.publish(three_nodes());
+        let reply = harness.run("CLUSTER SHARDS");
+        assert!(reply.starts_with("*3|*4|$5|slots|*2|:0|:5461|$5|nodes|*2|*14|$2|id|$40|"), "{reply}");
+        assert!(reply.contains("|:10002|$2|ip|$9|127.0.0.1|$8|endpoint|$9|127.0.0.1|$4|role|$7|replica|"), "{reply}");
+    }
+
+    #[test]
+    fn single_node_is_one_shard() {
+        let reply = Harness::redirecting().run("CLUSTER SHARDS");
+        assert!(reply.starts_with("*1|*4|$5|slots|*2|:0|:16383|$5|nodes|*1|*14|$2|id|$40|"), "{reply}");
+        assert!(
+            reply.contains("|$4|port|:7379|$2|ip|$9|127.0.0.1|$8|endpoint|$9|127.0.0.1|$4|role|$6|master|"),
+            "{reply}"
+        );
+    }
+
+    #[test]
+    fn single_node_is_one_line() {
+        let mut harness = Harness::redirecting();
+        let id = harness.node().cluster.identity.id.to_string();
+        let line = harness.call("CLUSTER NODES");
+        assert_eq!(
+            line,
+            format!("{id} 127.0.0.1:7379@16379 myself,master - 0 0 0 connected 0-16383\\n").replace("\\n", "\n")
+        );
+    }
+
+    #[test]
+    fn other_members_are_listed_with_their_state() {
+        let mut harness = Harness::redirecting();
+        let mut status = three_nodes();
+        status.members[2].state = rondache_node::peers::status::MemberState::Dead;
+        harness.node().cluster.status.publish(status);
+        let text = harness.call("CLUSTER NODES");
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[1].contains(" 127.0.0.1:8002@17002 master - 0 "), "{text}");
+        assert!(lines[1].ends_with(" connected 5462-10923"), "{text}");
+        assert!(lines[2].contains(" master,fail - 0 0 ") && lines[2].ends_with(" disconnected 10924-16383"), "{text}");
+    }
+
+    #[test]
+    fn slots_with_different_replicas_are_one_run() {
+        let mut harness = Harness::redirecting();
+        let mut status = three_nodes();
+        let mut rest = status.ranges[1].clone();
+        (status.ranges[1].last, rest.first, rest.replicas) = (5999, 6000, vec![0, 2]);
+        status.ranges.insert(2, rest);
+        harness.node().cluster.status.publish(status);
+        let text = harness.call("CLUSTER NODES");
+        assert!(text.contains(" connected 5462-10923"), "{text}");
+    }
+
+    #[test]
+    fn unknown_node_ids_are_refused() {
+        let mut harness = Harness::redirecting();
+        let id = harness.node().cluster.identity.id.to_string();
+        assert_eq!(harness.run(&format!("CLUSTER REPLICAS {id}")), "*0|");
+        assert_eq!(harness.run(&format!("CLUSTER COUNT-FAILURE-REPORTS {id}")), ":0|");
+        assert_eq!(harness.run("CLUSTER REPLICAS x"), "-ERR Unknown node x|");
+    }
+
+    #[test]
+    fn members_that_replicate_a_slot_are_replicas() {
+        let mut harness = Harness::redirecting();
+        assert_eq!(harness.call("ROLE"), "master :0");
+        harness.node().cluster.status.publish(three_nodes());
+        assert_eq!(harness.call("ROLE"), "master :0 127.0.0.1 7002 0");
+    }
+}

@@ -1,0 +1,369 @@
+//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD. Their sources are sorted sets and plain sets. Members
+//! of plain sets have a score of 1.
+
+use std::{borrow::Cow, ops::ControlFlow};
+
+use hashbrown::hash_map::Entry;
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+use rondache_store::{
+    entry::Value,
+    key::Key,
+    keyspace::Keyspace,
+    object::{Object, WrongType},
+    types::{
+        hashing::{Keyed, KeyedMap},
+        item::Item,
+        set::Set,
+        zset::ZSet,
+    },
+    util::number::{parse_f64, parse_i64},
+};
+
+use super::{reply_members, store};
+use crate::handlers::ctx::Ctx;
+
+/// How the scores of a member in several sets are combined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Aggregate {
+    #[default]
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    /// Combines two scores. The sum of opposite infinities is 0.
+    fn join(self, total: f64, score: f64) -> f64 {
+        match self {
+            Self::Sum => not_nan(total + score),
+            Self::Min if score < total => score,
+            Self::Max if score > total => score,
+            Self::Min | Self::Max => total,
+        }
+    }
+}
+
+/// The score, or 0 for NaN.
+fn not_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+/// The options that a command accepts.
+#[derive(Clone, Copy, Debug, Default)]
+struct Accepts {
+    /// WEIGHTS and AGGREGATE.
+    weights: bool,
+    /// WITHSCORES
+    scores: bool,
+    /// LIMIT
+    limit: bool,
+}
+
+/// The options after the keys.
+#[derive(Clone, Debug, Default)]
+struct Options {
+    /// The factor for the scores of each set. Empty if all are 1.
+    weights: Vec<f64>,
+    aggregate: Aggregate,
+    with_scores: bool,
+    /// The largest number of members to count. 0: no limit.
+    limit: usize,
+}
+
+impl Options {
+    /// Parses the options, from argument `at` on.
+    fn parse(args: &Args<'_>, mut at: usize, keys: usize, accepts: Accepts) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+        while at < args.len() {
+            let behind = args.len() - at - 1;
+            if accepts.weights && behind >= keys && args.is(at, "weights") {
+                let weight =
+                    |index| parse_f64(args.get(index)).ok_or(CommandError::coded("ERR weight value is not a float"));
+                options.weights = (at + 1..=at + keys).map(weight).collect::<Result<_, _>>()?;
+                at += keys;
+            } else if accepts.weights && behind >= 1 && args.is(at, "aggregate") {
+                at += 1;
+                options.aggregate = match args.get(at) {
+                    word if word.eq_ignore_ascii_case(b"sum") => Aggregate::Sum,
+                    word if word.eq_ignore_ascii_case(b"min") => Aggregate::Min,
+                    word if word.eq_ignore_ascii_case(b"max") => Aggregate::Max,
+                    _ => return Err(CommandError::Syntax),
+                };
+            } else if accepts.scores && args.is(at, "withscores") {
+                options.with_scores = true;
+            } else if accepts.limit && behind >= 1 && args.is(at, "limit") {
+                at += 1;
+                options.limit = parse_i64(args.get(at))
+                    .and_then(|limit| usize::try_from(limit).ok())
+                    .ok_or(CommandError::coded("ERR LIMIT can't be negative"))?;
+            } else {
+                return Err(CommandError::Syntax);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// The factor for the scores of the set with this index.
+    fn weight(&self, index: usize) -> f64 {
+        self.weights.get(index).copied().unwrap_or(1.0)
+    }
+}
+
+/// The number of keys at `count_at`. Checks that all of them exist among the arguments.
+fn number_of_keys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usize, CommandError> {
+    let count = args.integer(count_at)?;
+    if count < 1 {
+        return Err(CommandError::err(format_args!("at least 1 input key is needed for '{command}' command")));
+    }
+    usize::try_from(count).ok().filter(|&count| count < args.len() - count_at).ok_or(CommandError::Syntax)
+}
+
+/// A member. If a set stores it as an integer, its text has to be allocated.
+type Member<'a> = Cow<'a, [u8]>;
+type Members<'a> = Vec<(Member<'a>, f64)>;
+
+/// The value of one key.
+#[derive(Clone, Copy)]
+enum Held<'a> {
+    Nothing,
+    Set(&'a Set),
+    ZSet(&'a ZSet),
+}
+
+/// A source, with the factor for its scores.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    held: Held<'a>,
+    weight: f64,
+}
+
+impl<'a> Held<'a> {
+    fn read(ks: &'a Keyspace<'_>, key: &Key<'_>) -> Result<Self, WrongType> {
+        match ks.read(key).map(|entry| entry.value()) {
+            None => Ok(Self::Nothing),
+            Some(Value::Object(Object::Set(set))) => Ok(Self::Set(set)),
+            Some(Value::Object(Object::ZSet(set))) => Ok(Self::ZSet(set)),
+            Some(_) => Err(WrongType),
+        }
+    }
+
+    fn len(self) -> usize {
+        match self {
+            Self::Nothing => 0,
+            Self::Set(set) => set.len(),
+            Self::ZSet(set) => set.len(),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Nothing => None,
+            Self::Set(set) => set.contains(member).then_some(1.0),
+            Self::ZSet(set) => set.score(member),
+        }
+    }
+
+    /// Calls `visit` for all members until it breaks.
+    fn for_each(self, mut visit: impl FnMut(Member<'a>, f64) -> ControlFlow<()>) {
+        // The caller does not need to know whether `visit` broke.
+        let _ = match self {
+            Self::Nothing => ControlFlow::Continue(()),
+            Self::Set(set) => set.iter().try_for_each(|item| match item {
+                Item::Bytes(bytes) => visit(Cow::Borrowed(bytes), 1.0),
+                Item::Int(_) => visit(Cow::Owned(item.to_vec()), 1.0),
+            }),
+            Self::ZSet(set) => set.iter().try_for_each(|(member, score)| visit(Cow::Borrowed(member), score)),
+        };
+    }
+}
+
+/// The operation on sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+impl Operation {
+    fn event(self) -> &'static str {
+        match self {
+            Self::Union => "zunionstore",
+            Self::Intersection => "zinterstore",
+            Self::Difference => "zdiffstore",
+        }
+    }
+
+    /// Computes the result, sorted by score and member.
+    fn apply<'a>(self, mut sources: Vec<Source<'a>>, options: &Options) -> Members<'a> {
+        let mut result = match self {
+            Self::Difference => difference(&sources),
+            // The smallest source first. It limits the work of an intersection, and determines the order in which
+            // floating-point scores are added, as in Redis.
+            Self::Union | Self::Intersection => {
+                sources.sort_by_key(|source| source.held.len());
+                if self == Self::Union { union(&sources, options) } else { intersection(&sources, options) }
+            }
+        };
+        let order = |a: &(Member<'_>, f64), b: &(Member<'_>, f64)| {
+            a.1.partial_cmp(&b.1).unwrap_or(std::cmp::Ordering::Equal).then_with(|| a.0.cmp(&b.0))
+        };
+        result.sort_unstable_by(order);
+        result
+    }
+}
+
+fn union<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
+    let capacity = sources.last().map_or(0, |largest| largest.held.len());
+    let mut scores: KeyedMap<Member<'a>, f64> = KeyedMap::with_capacity_and_hasher(capacity, Keyed);
+    for source in sources {
+        source.held.for_each(|member, score| {
+            let score = not_nan(score * source.weight);
+            match scores.entry(member) {
+                Entry::Vacant(entry) => {
+                    entry.insert(score);
+                }
+                Entry::Occupied(mut entry) => {
+                    let total = options.aggregate.join(*entry.get(), score);
+                    entry.insert(total);
+                }
+            }
+            ControlFlow::Continue(())
+        });
+    }
+    scores.into_iter().collect()
+}
+
+fn intersection<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
+    let mut result = Vec::new();
+    let Some((first, others)) = sources.split_first() else { return result };
+    first.held.for_each(|member, score| {
+        let total = others.iter().try_fold(not_nan(score * first.weight), |total, other| {
+            Some(options.aggregate.join(total, other.held.score(&member)? * other.weight))
+        });
+        result.extend(total.map(|total| (member, total)));
+        ControlFlow::Continue(())
+    });
+    result
+}
+
+fn difference<'a>(sources: &[Source<'a>]) -> Members<'a> {
+    let mut result = Vec::new();
+    let Some((first, others)) = sources.split_first() else { return result };
+    // Check the largest sources first, because they most likely contain a member.
+    let mut others = others.to_vec();
+    others.sort_by_key(|other| std::cmp::Reverse(other.held.len()));
+    first.held.for_each(|member, score| {
+        if !others.iter().any(|other| other.held.score(&member).is_some()) {
+            result.push((member, score));
+        }
+        ControlFlow::Continue(())
+    });
+    result
+}
+
+/// Parses the keys, whose number is at `count_at`, and the options after them.
+fn read<'k>(
+    ks: &'k Keyspace<'_>,
+    args: &Args<'_>,
+    count_at: usize,
+    accepts: Accepts,
+    command: &str,
+) -> Result<(Vec<Source<'k>>, Options), CommandError> {
+    let keys = number_of_keys(args, count_at, command)?;
+    let first = count_at + 1;
+    let held = (first..first + keys).map(|at| Held::read(ks, &ks.key(args.get(at))));
+    let held = held.collect::<Result<Vec<_>, _>>()?;
+    let options = Options::parse(args, first + keys, keys, accepts)?;
+    let sources = held.into_iter().enumerate().map(|(index, held)| Source { held, weight: options.weight(index) });
+    Ok((sources.collect(), options))
+}
+
+fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
+    let accepts = Accepts { weights: operation != Operation::Difference, scores: true, limit: false };
+    let (sources, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let result = operation.apply(sources, &options);
+    let entries = result.iter().map(|(member, score)| (member.as_ref(), *score));
+    reply_members(&mut ctx.reply, entries, options.with_scores);
+    Ok(())
+}
+
+fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
+    let accepts = Accepts { weights: operation != Operation::Difference, ..Accepts::default() };
+    let (sources, options) = read(ctx.ks, args, 2, accepts, ctx.spec.name)?;
+    let mut set = ZSet::new();
+    for (member, score) in operation.apply(sources, &options) {
+        set.insert(&member, score, &ctx.settings.encoding);
+    }
+    let destination = ctx.key(args, 1);
+    store(ctx, &destination, set, operation.event());
+    Ok(())
+}
+
+/// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]`
+pub(super) fn zunion(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_combined(ctx, args, Operation::Union)
+}
+
+/// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]`
+pub(super) fn zinter(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_combined(ctx, args, Operation::Intersection)
+}
+
+/// `ZDIFF numkeys key [key …] [WITHSCORES]`
+pub(super) fn zdiff(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    reply_combined(ctx, args, Operation::Difference)
+}
+
+/// `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]`
+pub(super) fn zunionstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    store_combined(ctx, args, Operation::Union)
+}
+
+/// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]`
+pub(super) fn zinterstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    store_combined(ctx, args, Operation::Intersection)
+}
+
+/// `ZDIFFSTORE destination numkeys key [key …]`
+pub(super) fn zdiffstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    store_combined(ctx, args, Operation::Difference)
+}
+
+/// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
+pub(super) fn zintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let accepts = Accepts { limit: true, ..Accepts::default() };
+    let (mut sources, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    sources.sort_by_key(|source| source.held.len());
+    let mut count = 0;
+    if let Some((first, others)) = sources.split_first() {
+        first.held.for_each(|member, _| {
+            count += usize::from(others.iter().all(|other| other.held.score(&member).is_some()));
+            if options.limit > 0 && count == options.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+    }
+    ctx.reply.count(count);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Aggregate;
+
+    #[test]
+    fn opposite_infinities_sum_up_to_zero() {
+        assert_eq!(Aggregate::Sum.join(f64::INFINITY, f64::NEG_INFINITY), 0.0);
+    }
+
+    #[test]
+    fn min_and_max_ignore_nan() {
+        assert_eq!(Aggregate::Min.join(2.0, f64::NAN), 2.0);
+        assert_eq!(Aggregate::Max.join(2.0, f64::NAN), 2.0);
+        assert_eq!(Aggregate::Min.join(2.0, 1.0), 1.0);
+        assert_eq!(Aggregate::Max.join(2.0, 3.0), 3.0);
+    }
+}

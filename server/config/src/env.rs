@@ -1,0 +1,53 @@
+//! The environment: one `RONDACHE_…` variable for every parameter.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use crate::source::{Given, Origin};
+
+const PREFIX: &str = "RONDACHE_";
+const FILE: &str = "CONFIG";
+
+/// The settings in an environment.
+#[derive(Debug, Default)]
+pub(crate) struct Environment {
+    /// `RONDACHE_CONFIG`
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) given: Vec<Given>,
+}
+
+/// The variable of a parameter.
+pub(crate) fn variable(name: &str) -> String {
+    format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"))
+}
+
+/// The file that an environment names.
+pub fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
+    read(variables.iter().cloned()).file
+}
+
+/// Reads the variables with the prefix.
+pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
+    let mut environment = Environment::default();
+    for (variable, value) in variables {
+        let Some(name) = variable.to_str().and_then(|variable| variable.strip_prefix(PREFIX)) else { continue };
+        if name == FILE {
+            environment.file = Some(value.into());
+            continue;
+        }
+        let value = value.to_string_lossy().into_owned();
+        if is_service_link(name, &value) {
+            continue;
+        }
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        environment.given.push(Given { name, value, origin: Origin::Environment });
+    }
+    environment
+}
+
+/// Whether Kubernetes has set the variable. It does so in every pod if there is a service named `rondache`.
+fn is_service_link(name: &str, value: &str) -> bool {
+    name == "SERVICE_HOST"
+        || name.starts_with("SERVICE_PORT")
+        || name == "PORT" && value.contains("://")
+        || name.strip_prefix("PORT_").is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
+}

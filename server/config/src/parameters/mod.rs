@@ -1,0 +1,257 @@
+//! The parameter table. The command line, the environment, the file, `CONFIG` and the documentation all read it. A new
+//! parameter is one entry in one of the lists, and a field of [`Settings`].
+
+mod accepted;
+mod cluster;
+mod cluster_texts;
+mod encoding;
+mod form;
+mod memory;
+mod monitoring;
+mod network;
+mod snapshots;
+mod texts;
+mod tls;
+mod users;
+
+pub(crate) use form::{Form, Value};
+pub(crate) use texts::read_bind;
+
+use crate::settings::Settings;
+
+/// One parameter.
+#[derive(Debug)]
+pub struct Parameter {
+    /// The name. It is Redis's name if Redis has the parameter.
+    pub name: &'static str,
+    /// An older name of the same parameter.
+    pub(crate) alias: Option<&'static str>,
+    /// The form of its values.
+    pub(crate) form: Form,
+    /// Whether it cannot change while the node runs.
+    pub is_fixed: bool,
+    /// Whether all nodes of a cluster share its value: see `peers::catalog`.
+    pub is_of_cluster: bool,
+    /// The cluster version from which `CONFIG SET` may change it.
+    pub since: u16,
+    /// Whether its value must not appear in logs.
+    pub is_secret: bool,
+    /// Whether `CONFIG GET` hides it.
+    pub is_hidden: bool,
+    /// Its effect, for the documentation and `--help`.
+    pub doc: &'static str,
+    access: Access,
+}
+
+/// How a value is read and written.
+#[derive(Debug)]
+enum Access {
+    Number {
+        get: fn(&Settings) -> i64,
+        set: fn(&mut Settings, i64),
+    },
+    Text {
+        get: fn(&Settings) -> String,
+        set: fn(&mut Settings, &str) -> Result<(), String>,
+    },
+    /// No effect: the value is validated, stored and returned.
+    Accepted {
+        default: &'static str,
+    },
+}
+
+impl Parameter {
+    const fn new(name: &'static str, form: Form, doc: &'static str, access: Access) -> Self {
+        Self {
+            name,
+            alias: None,
+            form,
+            is_fixed: false,
+            is_of_cluster: false,
+            since: 0,
+            is_secret: false,
+            is_hidden: false,
+            doc,
+            access,
+        }
+    }
+
+    const fn number(
+        name: &'static str,
+        form: Form,
+        get: fn(&Settings) -> i64,
+        set: fn(&mut Settings, i64),
+        doc: &'static str,
+    ) -> Self {
+        let access = Access::Number { get, set };
+        Self::new(name, form, doc, access)
+    }
+
+    const fn text(
+        name: &'static str,
+        form: Form,
+        get: fn(&Settings) -> String,
+        set: fn(&mut Settings, &str) -> Result<(), String>,
+        doc: &'static str,
+    ) -> Self {
+        let access = Access::Text { get, set };
+        Self::new(name, form, doc, access)
+    }
+
+    const fn accepted(name: &'static str, form: Form, default: &'static str) -> Self {
+        let access = Access::Accepted { default };
+        Self::new(name, form, "", access)
+    }
+
+    const fn alias(mut self, alias: &'static str) -> Self {
+        self.alias = Some(alias);
+        self
+    }
+
+    const fn fixed(mut self) -> Self {
+        self.is_fixed = true;
+        self
+    }
+
+    const fn of_cluster(mut self) -> Self {
+        self.is_of_cluster = true;
+        self
+    }
+
+    #[cfg_attr(not(feature = "next-version"), expect(dead_code, reason = "there is only one cluster version so far"))]
+    const fn since(mut self, version: u16) -> Self {
+        self.since = version;
+        self
+    }
+
+    const fn secret(mut self) -> Self {
+        self.is_secret = true;
+        self
+    }
+
+    /// A secret that `CONFIG GET` hides, too.
+    const fn hidden(mut self) -> Self {
+        self.is_hidden = true;
+        self.secret()
+    }
+
+    /// Whether its value lives in the cluster's catalog: as a shared setting, or as users.
+    #[must_use]
+    pub fn is_in_catalog(&self) -> bool {
+        self.is_of_cluster || ["requirepass", "user"].contains(&self.name)
+    }
+
+    /// Whether the parameter has no effect, and is accepted only because clients set it.
+    #[must_use]
+    pub(crate) fn is_accepted_only(&self) -> bool {
+        matches!(self.access, Access::Accepted { .. })
+    }
+
+    /// Whether the user has chosen a value for a parameter without effect, and may rely on it.
+    #[must_use]
+    pub fn is_set_in_vain(&self, settings: &Settings) -> bool {
+        match self.access {
+            Access::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
+            _ => false,
+        }
+    }
+
+    /// The value in force, as `CONFIG GET` returns it.
+    #[must_use]
+    pub fn get(&self, settings: &Settings) -> String {
+        match &self.access {
+            Access::Number { get, .. } => self.form.show(get(settings)),
+            Access::Text { get, .. } => get(settings),
+            Access::Accepted { default } => {
+                settings.accepted.get(self.name).cloned().unwrap_or_else(|| (*default).to_owned())
+            }
+        }
+    }
+
+    /// Parses a value and puts it into force.
+    ///
+    /// # Errors
+    /// The value is invalid or out of range. The text names what is expected, in Redis's words where it has some.
+    pub fn set(&self, settings: &mut Settings, text: &str) -> Result<(), String> {
+        let value = self.form.read(text)?;
+        match (&self.access, value) {
+            (Access::Number { set, .. }, Value::Number(number)) => set(settings, number),
+            (Access::Text { set, .. }, Value::Text(text)) => set(settings, text)?,
+            (Access::Accepted { .. }, value) => {
+                let shown = match value {
+                    Value::Number(number) => self.form.show(number),
+                    Value::Text(text) => text.to_owned(),
+                };
+                settings.accepted.insert(self.name, shown);
+            }
+            // Not reachable: the tables below use numbers with forms of numbers only. A test sets every parameter to
+            // its default.
+            (Access::Number { .. } | Access::Text { .. }, _) => return Err("unreadable".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// The name, and the alias if there is one.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.name).chain(self.alias)
+    }
+}
+
+/// The lists of parameters, with their headings in the documentation.
+pub(crate) const SECTIONS: [(&str, &[Parameter]); 9] = [
+    ("Network and process", network::PARAMETERS),
+    ("TLS", tls::PARAMETERS),
+    ("Users", users::PARAMETERS),
+    ("Cluster", cluster::PARAMETERS),
+    ("Memory and expiry", memory::PARAMETERS),
+    ("Snapshots", snapshots::PARAMETERS),
+    ("Encodings", encoding::PARAMETERS),
+    ("Monitoring", monitoring::PARAMETERS),
+    ("Accepted for compatibility", accepted::PARAMETERS),
+];
+
+/// Every parameter.
+pub fn all() -> impl Iterator<Item = &'static Parameter> {
+    SECTIONS.iter().flat_map(|(_, parameters)| parameters.iter())
+}
+
+/// The parameter with this name or alias, in any case.
+#[must_use]
+pub fn lookup(name: &str) -> Option<&'static Parameter> {
+    all().find(|parameter| parameter.names().any(|known| known.eq_ignore_ascii_case(name)))
+}
+
+/// Every name and alias.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    all().flat_map(Parameter::names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_unique() {
+        let mut seen = std::collections::HashSet::new();
+        for name in names() {
+            assert!(seen.insert(name), "{name} is there twice");
+        }
+    }
+
+    #[test]
+    fn defaults_are_valid_values() {
+        let mut settings = Settings::default();
+        for parameter in all() {
+            let value = parameter.get(&settings);
+            assert_eq!(parameter.set(&mut settings, &value), Ok(()), "{} {value:?}", parameter.name);
+            assert_eq!(parameter.get(&settings), value, "{}", parameter.name);
+        }
+    }
+
+    #[test]
+    fn parameters_with_an_effect_are_documented() {
+        for parameter in all().filter(|parameter| !parameter.is_accepted_only()) {
+            assert!(parameter.doc.ends_with('.'), "{}", parameter.name);
+        }
+    }
+}

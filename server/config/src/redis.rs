@@ -1,0 +1,378 @@
+//! Redis's configuration file and command line, for a node that is started in the place of a Redis or a Valkey.
+
+use std::{
+    ffi::OsString,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use rondache_acl::rules::absent::is_absent;
+use rondache_protocol::resp::inline::split_words;
+use rondache_store::{DATABASES, rdb::Format, util::glob};
+
+use crate::{
+    parameters,
+    parameters::Parameter,
+    settings::{AsRedis, EvictionPolicy, Settings},
+    source::{ConfigError, Given, Origin, nearest},
+};
+
+/// Files may include others up to this depth.
+const INCLUDES_MAX: usize = 16;
+/// Redis's own save points.
+const POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];
+/// A save point that only a shutdown reaches.
+const AT_SHUTDOWN: (u64, u64) = (u32::MAX as u64, 1);
+
+/// A line of a file, or a flag with its values.
+struct Directive {
+    name: String,
+    words: Vec<String>,
+    origin: Origin,
+}
+
+/// A command line in the manner of Redis: a file, and then directives as flags.
+pub struct CommandLine {
+    format: Format,
+    pub(crate) file: Option<PathBuf>,
+    /// The words after the file's name.
+    pub flags: Vec<String>,
+}
+
+pub(crate) fn is_conf(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "conf")
+}
+
+impl CommandLine {
+    /// `None`: the program has its own name, and is not given a redis.conf. `named`: the file in the environment.
+    pub fn of(args: &[OsString], named: Option<&Path>) -> Option<Self> {
+        let mut words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+        let program = Path::new(&words.drain(..1.min(words.len())).next()?).file_name()?.to_owned();
+        let is_called = program == "redis-server" || program == "valkey-server";
+        if !is_called && words.first().is_some_and(|first| ["serve", "check"].contains(&first.as_str())) {
+            words.remove(0);
+        }
+        let file = match (words.first(), words.iter().position(|word| word == "--config")) {
+            (Some(first), _) if !first.starts_with('-') || first == "-" => Some(words.remove(0).into()),
+            (_, Some(at)) if at + 1 < words.len() => words.drain(at..at + 2).next_back().map(PathBuf::from),
+            _ => named.map(Path::to_owned),
+        };
+        let format = if program == "valkey-server" { Format::Valkey } else { Format::Redis };
+        (is_called || file.as_deref().is_some_and(is_conf)).then_some(Self { format, file, flags: words })
+    }
+
+    /// Gives `settings` the defaults of Redis, and returns the values of file and flags.
+    pub(crate) fn read(self, base: &Path, settings: &mut Settings) -> Result<Vec<Given>, ConfigError> {
+        settings.file = self.file.map(|path| base.join(path));
+        let mut directives = Vec::new();
+        if let Some(path) = &settings.file {
+            read_file(path, base, 0, &mut directives)?;
+        }
+        for directive in read_flags(&self.flags)? {
+            add(directive, base, 0, &mut directives)?;
+        }
+        (settings.maxmemory_policy, settings.ttl_jitter_percent) = (EvictionPolicy::NoEviction, 0);
+        settings.snapshots.points = POINTS.to_vec();
+        settings.listen = parameters::read_bind("* -::*", &settings.listen).unwrap_or_default();
+        let mut redis = AsRedis { format: self.format, ignored: Vec::new(), renamed: Vec::new() };
+        let mut given: Vec<Given> = Vec::new();
+        for directive in directives {
+            let refused = |problem| ConfigError::Refused {
+                name: directive.name.clone(),
+                origin: directive.origin.clone(),
+                problem,
+            };
+            if translate(&directive, &mut redis).map_err(refused)? {
+                merge(directive, &mut given);
+            }
+        }
+        redis.ignored.sort_unstable();
+        redis.ignored.dedup();
+        settings.as_redis = Some(redis);
+        Ok(given)
+    }
+}
+
+/// Adds a value. Repeated lines of `save` and `user` add up.
+fn merge(Directive { name, words, origin }: Directive, given: &mut Vec<Given>) {
+    let value = words.join(" ");
+    match given.iter_mut().find(|earlier| earlier.name == name) {
+        Some(earlier) if name == "user" => earlier.value = format!("{}\n{value}", earlier.value),
+        Some(earlier) if name == "save" && !value.is_empty() => earlier.value = format!("{} {value}", earlier.value),
+        Some(earlier) if name != "client-output-buffer-limit" => *earlier = Given { name, value, origin },
+        _ => given.push(Given { name, value, origin }),
+    }
+}
+
+/// Returns whether the directive sets a parameter.
+///
+/// # Errors
+/// Without the directive, data or safety would be lost. The text has the remedy.
+fn translate(Directive { name, words, .. }: &Directive, redis: &mut AsRedis) -> Result<bool, String> {
+    let value = words.join(" ").to_ascii_lowercase();
+    let is_ignored = match (name.as_str(), words.as_slice()) {
+        ("rename-command", [old, new]) => {
+            match redis.command(old.as_bytes()) {
+                Some(index) => {
+                    redis.renamed.retain(|(earlier, _)| *earlier != index);
+                    redis.renamed.push((index, new.clone()));
+                }
+                None if is_absent(old) => redis.ignored.push(format!("rename-command {old}")),
+                None => return Err(format!("there is no command '{old}'")),
+            }
+            return Ok(false);
+        }
+        ("rename-command", _) => return Err("wrong number of arguments".to_owned()),
+        ("cluster-enabled", _) if value == "yes" => {
+            return Err(
+                "nodes form a cluster by --join; 'rondache import' copies the keys of a Redis Cluster".to_owned()
+            );
+        }
+        ("sentinel", _) => return Err("nodes that --join each other replace a dead one themselves".to_owned()),
+        ("loadmodule", _) => return Err("there are no modules; remove the line if no application uses it".to_owned()),
+        ("min-replicas-to-write" | "min-slaves-to-write", _) if value != "0" => {
+            return Err("use write-acks in a cluster instead".to_owned());
+        }
+        ("databases", _) if value.parse().is_ok_and(|count: usize| count > DATABASES) => {
+            return Err(format!("there are {DATABASES}; remove the line if no application selects a higher one"));
+        }
+        ("databases", _) => value != DATABASES.to_string(),
+        ("log-format", _) if !["text", "json"].contains(&value.as_str()) => true,
+        _ => match parameters::lookup(name) {
+            Some(parameter) if words.is_empty() && parameter.name != "save" => {
+                return Err("wrong number of arguments".to_owned());
+            }
+            Some(parameter) => parameter.is_accepted_only() && parameter.set(&mut Settings::default(), &value).is_err(),
+            // Redis has some hundred directives, and new ones in each version. But a misspelt password must not be lost.
+            None => match nearest(name, parameters::all().filter(|it| !it.is_accepted_only()).map(|it| it.name)) {
+                Some(near) if strsim::damerau_levenshtein(name, near) <= 2 => {
+                    return Err(format!("unknown parameter (did you mean '{near}'?)"));
+                }
+                _ if name.contains("pass") => return Err("unknown parameter (did you mean 'requirepass'?)".to_owned()),
+                _ => true,
+            },
+        },
+    };
+    redis.ignored.extend(is_ignored.then(|| name.clone()));
+    Ok(!is_ignored)
+}
+
+fn words_of(line: &[u8]) -> Option<Vec<String>> {
+    Some(split_words(line).ok()?.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect())
+}
+
+fn read_file(path: &Path, base: &Path, depth: usize, directives: &mut Vec<Directive>) -> Result<(), ConfigError> {
+    let text = fs::read(path).map_err(|source| ConfigError::File { path: path.to_owned(), source })?;
+    for (line, text) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
+        if text.is_empty() || text.starts_with(b"#") {
+            continue;
+        }
+        let syntax = |problem: &str| ConfigError::Syntax { path: path.to_owned(), line, problem: problem.to_owned() };
+        let mut words = words_of(text).filter(|words| !words.is_empty()).ok_or_else(|| syntax("unbalanced quotes"))?;
+        if words.get(1).is_some_and(|word| word == "=") {
+            return Err(syntax("this is TOML, and a file whose name ends in .conf is read as a redis.conf"));
+        }
+        let (name, origin) = (words.remove(0).to_ascii_lowercase(), Origin::File { path: path.to_owned(), line });
+        add(Directive { name, words, origin }, base, depth, directives)?;
+    }
+    Ok(())
+}
+
+/// Adds a directive, or those of the files that it includes.
+fn add(directive: Directive, base: &Path, depth: usize, directives: &mut Vec<Directive>) -> Result<(), ConfigError> {
+    let Directive { name, words, origin } = &directive;
+    if name != "include" {
+        directives.push(directive);
+        return Ok(());
+    }
+    if depth >= INCLUDES_MAX {
+        let problem = "the files include each other".to_owned();
+        return Err(ConfigError::Refused { name: name.clone(), origin: origin.clone(), problem });
+    }
+    // Redis enters `dir` as soon as it reads that line.
+    let dir = directives.iter().rfind(|earlier| earlier.name == "dir").map(|dir| dir.words.join(" "));
+    let path = base.join(dir.unwrap_or_default()).join(words.join(" "));
+    expand(&path).iter().try_for_each(|path| read_file(path, base, depth + 1, directives))
+}
+
+/// The paths that match a pattern, in order. A path without wildcards stands for itself.
+fn expand(pattern: &Path) -> Vec<PathBuf> {
+    let has_wildcards = |path: &Path| path.to_string_lossy().contains(['*', '?', '[']);
+    let (true, Some(folder), Some(name)) = (has_wildcards(pattern), pattern.parent(), pattern.file_name()) else {
+        return vec![pattern.to_owned()];
+    };
+    let entries = expand(folder).into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let matches = |found: &[u8]| !found.starts_with(b".") && glob::matches(name.as_encoded_bytes(), found, false);
+    let mut paths: Vec<_> =
+        entries.filter(|entry| matches(entry.file_name().as_encoded_bytes())).map(|entry| entry.path()).collect();
+    paths.sort_unstable();
+    paths
+}
+
+/// A flag has the words up to the next one. The first is its value even if it begins with `--`, except after `--save`.
+fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
+    let mut directives: Vec<Directive> = Vec::new();
+    for arg in args {
+        let origin = Origin::CommandLine;
+        let refused = |name: &str, problem: &str| ConfigError::Refused {
+            name: name.to_owned(),
+            origin: Origin::CommandLine,
+            problem: problem.to_owned(),
+        };
+        let wants_value = directives.last().is_some_and(|last| last.words.is_empty() && last.name != "save");
+        match (arg.strip_prefix("--").filter(|_| !wants_value), directives.last_mut()) {
+            (Some(flag), _) => {
+                let (name, rest) = flag.split_at(flag.find([' ', '=']).unwrap_or(flag.len()));
+                let words = match rest.strip_prefix('=') {
+                    Some(value) => vec![value.to_owned()],
+                    None => words_of(rest.as_bytes()).ok_or_else(|| refused(name, "unbalanced quotes"))?,
+                };
+                directives.push(Directive { name: name.to_ascii_lowercase(), words, origin });
+            }
+            (None, Some(last)) => last.words.push(arg.clone()),
+            (None, None) => return Err(refused(arg.trim_start_matches('-'), "expected a file, and then --NAME VALUE")),
+        }
+    }
+    Ok(directives)
+}
+
+/// Completes the settings once all values are applied.
+///
+/// Redis opens one port, and firewalls rely on that. So the others are on loopback and have any free number, unless they
+/// are configured or the node is meant for a cluster.
+pub(crate) fn finish(settings: &mut Settings) {
+    let asks_to_save =
+        |name| settings.accepted.get(name).is_some_and(|words| words.split(' ').any(|word| word == "save"));
+    if settings.snapshots.points.is_empty()
+        && (asks_to_save("shutdown-on-sigterm") || asks_to_save("shutdown-on-sigint"))
+    {
+        settings.snapshots.points.push(AT_SHUTDOWN);
+    }
+    if !settings.is_closed_redis() {
+        return;
+    }
+    let (cluster, tls) = (&mut settings.cluster, &mut settings.tls);
+    let for_clients = [&mut cluster.redirect_listen, &mut cluster.replica_listen, &mut tls.redirect_listen];
+    for addrs in
+        for_clients.into_iter().chain([&mut tls.replica_listen, &mut cluster.admin_listen, &mut cluster.bus_listen])
+    {
+        if addrs.is_empty() {
+            addrs.push(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        }
+    }
+}
+
+/// CONFIG REWRITE: replaces the lines of the parameters whose values differ from those in `started`.
+pub(crate) fn rewritten(text: &str, started: &Settings, settings: &Settings) -> String {
+    let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !it.name.starts_with("cluster-");
+    let changed: Vec<_> =
+        parameters::all().filter(may_change).filter(|it| it.get(started) != it.get(settings)).collect();
+    let is_replaced = |line: &&str| {
+        let parameter = line.split_ascii_whitespace().next().and_then(parameters::lookup);
+        parameter.is_some_and(|parameter| changed.iter().any(|it| it.name == parameter.name))
+    };
+    let mut lines: Vec<String> = text.lines().filter(|line| !is_replaced(line)).map(str::to_owned).collect();
+    for parameter in changed {
+        let (name, value) = (parameter.name, parameter.get(settings));
+        let is_plain =
+            |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte) || byte == b' ' && !parameter.is_secret;
+        let quoted = |line: &str| match line.bytes().all(is_plain) && !line.is_empty() {
+            true => format!("{name} {line}"),
+            false => format!("{name} \"{}\"", line.as_bytes().escape_ascii()),
+        };
+        lines.extend(value.split('\n').filter(|line| name != "user" || !line.is_empty()).map(quoted));
+    }
+    lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn started(files: &[(&str, &str)], args: &[&str]) -> Result<Settings, String> {
+        let dir = tempfile::tempdir().unwrap();
+        files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
+        Settings::from_sources_in(dir.path(), args.iter().map(OsString::from), []).map_err(|error| error.to_string())
+    }
+
+    fn get(settings: &Settings, name: &str) -> String {
+        parameters::lookup(name).unwrap().get(settings)
+    }
+
+    #[test]
+    fn program_with_the_name_of_redis_has_its_defaults_and_one_public_port() {
+        let settings = started(&[], &["/usr/bin/redis-server"]).unwrap();
+        let values = ["maxmemory-policy", "ttl-jitter", "save"].map(|name| get(&settings, name));
+        assert_eq!(values, ["noeviction", "0", "3600 1 300 100 60 10000"]);
+        assert!(settings.listen[0].ip().is_unspecified() && settings.admin_addrs()[0].ip().is_loopback());
+        assert!(started(&[], &["rondache", "--save", "60", "1"]).unwrap().as_redis.is_none());
+    }
+
+    #[test]
+    fn file_has_includes_quotes_and_repeated_lines() {
+        let main = "# a 'comment\nPORT 7000\nsave 900 1\r\nsave 300 10\ninclude *.part\nbind 127.0.0.1 -192.0.2.1\n\
+                    requirepass \"a b\\x21\"\nrename-command KEYS \"\"\noom-score-adj no\nhz 9999\n\
+                    client-output-buffer-limit normal 1 0 0\nclient-output-buffer-limit pubsub 2 0 0\n\
+                    user a on nopass +get\nuser b off\n";
+        let files = [("redis.conf", main), ("1.part", "maxmemory 1mb"), ("2.part", "maxmemory 2mb")];
+        let settings = started(&files, &["rondache", "redis.conf"]).unwrap();
+        let values = ["listen", "save", "maxmemory"].map(|name| get(&settings, name));
+        assert_eq!(values, ["127.0.0.1:7000", "900 1 300 10", "2097152"]);
+        assert!(
+            settings.users.has_password("a b!")
+                && settings.users.get("a").is_some()
+                && settings.users.get("b").is_some()
+        );
+        assert_eq!((settings.output_limits.normal.hard_bytes, settings.output_limits.pubsub.hard_bytes), (1, 2));
+        assert_eq!(
+            (settings.command(b"keys"), settings.command(b"get")),
+            (None, rondache_protocol::command::lookup(b"get"))
+        );
+        assert_eq!(settings.as_redis.unwrap().ignored, ["hz", "oom-score-adj"]);
+    }
+
+    #[test]
+    fn flags_have_several_words_or_are_one_word() {
+        let args = ["valkey-server", "--save", "60", "1", "--loglevel warning", "--requirepass", "--x", "--port=1"];
+        let settings = started(&[], &args).unwrap();
+        assert_eq!(["save", "loglevel", "port"].map(|name| get(&settings, name)), ["60 1", "warning", "1"]);
+        assert!(settings.users.has_password("--x"));
+        for args in [&["--save", ""][..], &["--save", "--port", "1"], &["--save 1 1", "--save \"\""]] {
+            assert_eq!(get(&started(&[], &[&["redis-server"], args].concat()).unwrap(), "save"), "", "{args:?}");
+        }
+    }
+
+    #[test]
+    fn directive_whose_loss_would_cost_data_or_safety_is_refused_with_its_line() {
+        for (line, remedy) in [
+            ("replicaof 10.0.0.1 6379", "import --follow"),
+            ("cluster-enabled yes", "--join"),
+            ("loadmodule /json.so", "no modules"),
+            ("min-replicas-to-write 1", "write-acks"),
+            ("databases 64", "there are 16"),
+            ("requirepas secret", "did you mean 'requirepass'"),
+            ("requirepass \"secret", "unbalanced quotes"),
+            ("password secret", "did you mean 'requirepass'"),
+            ("rename-command FLUSHAL \"\"", "no command 'FLUSHAL'"),
+            ("include redis.conf", "include each other"),
+        ] {
+            let error = started(&[("redis.conf", &format!("\n{line}"))], &["rondache", "redis.conf"]).unwrap_err();
+            assert!(error.contains("redis.conf:2") && error.contains(remedy) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn rewritten_file_keeps_other_lines_and_gives_the_same_settings() {
+        let (text, args) = ("# mine\nsave 1 1\nsave 2 2\nsyslog-enabled no\n", ["rondache", "redis.conf"]);
+        let before = started(&[("redis.conf", text)], &args).unwrap();
+        let mut after = before.clone();
+        for (name, value) in [("save", ""), ("timeout", "7"), ("requirepass", "a \"b")] {
+            parameters::lookup(name).unwrap().set(&mut after, value).unwrap();
+        }
+        let text = rewritten(text, &before, &after);
+        assert!(text.starts_with("# mine\nsyslog-enabled no\n"), "{text}");
+        let again = started(&[("redis.conf", &text)], &args).unwrap();
+        assert!(again.snapshots.points.is_empty() && again.idle_timeout_s == 7 && again.users.has_password("a \"b"));
+    }
+}

@@ -1,0 +1,532 @@
+//! The settings in force. Most can change while the node runs. `config::parameters` holds their names, and which of
+//! them are fixed.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use rondache_acl::users::{Users, UsersError};
+use rondache_protocol::command;
+use rondache_store::{
+    keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules, types::limits::EncodingLimits,
+};
+
+use crate::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings};
+
+/// Which keys are evicted when memory is short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvictionPolicy {
+    /// Scan-resistant eviction over all keys (after S3-FIFO, SOSP 2023): the default.
+    AllKeysS3Fifo,
+    /// The same, but only over keys with a TTL.
+    VolatileS3Fifo,
+    /// Least recently used of all keys.
+    AllKeysLru,
+    /// Least recently used of the keys with a TTL.
+    VolatileLru,
+    /// Least frequently used of all keys.
+    AllKeysLfu,
+    /// Least frequently used of the keys with a TTL.
+    VolatileLfu,
+    /// Any key.
+    AllKeysRandom,
+    /// Any key with a TTL.
+    VolatileRandom,
+    /// The key with the nearest deadline.
+    VolatileTtl,
+    /// None: writes that need memory fail.
+    NoEviction,
+}
+
+impl EvictionPolicy {
+    /// Whether keys without a TTL are evicted, too.
+    pub const fn evicts_all(self) -> bool {
+        matches!(self, Self::AllKeysS3Fifo | Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom)
+    }
+
+    /// Every policy with its name, as `maxmemory-policy` has it.
+    pub const NAMED: [(Self, &'static str); 10] = [
+        (Self::AllKeysS3Fifo, "allkeys-s3fifo"),
+        (Self::VolatileS3Fifo, "volatile-s3fifo"),
+        (Self::AllKeysLru, "allkeys-lru"),
+        (Self::VolatileLru, "volatile-lru"),
+        (Self::AllKeysLfu, "allkeys-lfu"),
+        (Self::VolatileLfu, "volatile-lfu"),
+        (Self::AllKeysRandom, "allkeys-random"),
+        (Self::VolatileRandom, "volatile-random"),
+        (Self::VolatileTtl, "volatile-ttl"),
+        (Self::NoEviction, "noeviction"),
+    ];
+
+    /// The name, as `maxmemory-policy` has it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        Self::NAMED.iter().find(|(policy, _)| *policy == self).map_or("", |(_, name)| name)
+    }
+
+    /// Whether the policy uses the frequency of accesses.
+    #[must_use]
+    pub(crate) fn is_lfu(self) -> bool {
+        matches!(self, Self::AllKeysLfu | Self::VolatileLfu)
+    }
+}
+
+/// How many bytes of replies may wait for a client of some class before the client is closed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OutputLimit {
+    /// Closed at once beyond this many bytes; 0: no limit.
+    pub hard_bytes: u64,
+    /// Closed if more bytes than this wait for `soft_s` seconds. 0: no limit.
+    pub soft_bytes: u64,
+    /// See `soft_bytes`.
+    pub soft_s: u64,
+}
+
+/// `client-output-buffer-limit`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutputLimits {
+    /// All other clients.
+    pub normal: OutputLimit,
+    /// Replicas. Stored, but no client of Rondache has this class.
+    pub replica: OutputLimit,
+    /// Clients that receive pushed data: pub/sub messages, invalidations, the output of MONITOR.
+    pub pubsub: OutputLimit,
+}
+
+impl Default for OutputLimits {
+    fn default() -> Self {
+        const MIB: u64 = 1024 * 1024;
+        Self {
+            normal: OutputLimit::default(),
+            replica: OutputLimit { hard_bytes: 256 * MIB, soft_bytes: 64 * MIB, soft_s: 60 },
+            pubsub: OutputLimit { hard_bytes: 32 * MIB, soft_bytes: 8 * MIB, soft_s: 60 },
+        }
+    }
+}
+
+/// Which clients may use DEBUG, whose subcommands can harm the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DebugCommand {
+    /// None.
+    #[default]
+    No,
+    /// Every client.
+    Yes,
+    /// Clients on the node's own machine.
+    Local,
+}
+
+/// How log lines are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// All settings. A worker uses one snapshot for a whole batch. A change replaces the snapshot.
+#[derive(Clone)]
+pub struct Settings {
+    /// `listen`: where clients connect without TLS, if `has_plain_port`. Other ports get their IP addresses from here.
+    pub listen: Vec<SocketAddr>,
+    /// Whether clients can connect without TLS. `port 0` turns that off.
+    pub has_plain_port: bool,
+    /// `unixsocket`: the path of the socket for clients on this machine; empty: none.
+    pub unix_socket: String,
+    /// `unixsocketperm`: the socket's mode; 0: as the process's umask has it.
+    pub unix_socket_mode: u32,
+    /// The settings of TLS.
+    pub tls: TlsSettings,
+    /// `threads`: the number of workers.
+    pub threads: usize,
+    /// The file that settings were read from, if any.
+    pub file: Option<PathBuf>,
+    /// `dir`: the directory for files.
+    pub dir: String,
+    /// `log-format`
+    pub log_format: LogFormat,
+    /// `loglevel`: an index into `LOG_LEVELS`.
+    pub log_level: usize,
+    /// `tcp-backlog`: connections that the kernel queues before they are accepted.
+    pub tcp_backlog: i32,
+    /// `tcp-keepalive` in seconds; 0: off.
+    pub tcp_keepalive_s: u64,
+    /// `shutdown-timeout`: how long a shutdown waits for clients to read their replies, in seconds.
+    pub shutdown_timeout_s: u64,
+    /// `client-output-buffer-limit`
+    pub output_limits: OutputLimits,
+    /// `tracking-table-max-keys`; 0: no limit.
+    pub tracking_keys_max: usize,
+    /// `latency-tracking`: whether execution times are recorded for percentiles.
+    pub latency_tracking: bool,
+    /// `latency-tracking-info-percentiles`
+    pub latency_percentiles: Vec<f64>,
+    /// Values of Redis parameters without an effect here, if they were set: see `config::parameters::accepted`.
+    pub accepted: BTreeMap<&'static str, String>,
+    /// `ttl-jitter`: the largest share, in percent, by which a relative TTL is shortened.
+    pub ttl_jitter_percent: u8,
+    /// `ttl-jitter-min`: shorter TTLs are not changed (ms).
+    pub ttl_jitter_min_ms: u64,
+    /// `ttl-jitter-min-size`: the TTLs of shorter values are not changed, unless a rule applies.
+    pub ttl_jitter_min_bytes: usize,
+    /// `shield-rules`
+    pub shield: Rules,
+    /// `maxmemory` in bytes; 0: no limit.
+    pub maxmemory_bytes: u64,
+    /// `maxmemory-clients`: bytes, or the negative of a percentage of `maxmemory`; 0: no limit.
+    pub maxmemory_clients: i64,
+    /// `maxmemory-policy`
+    pub maxmemory_policy: EvictionPolicy,
+    /// `lfu-log-factor`
+    pub lfu_log_factor: u32,
+    /// `lfu-decay-time` in minutes.
+    pub lfu_decay_minutes: u32,
+    /// `maxclients`
+    pub clients_max: usize,
+    /// `timeout`: seconds after which an idle client is closed; 0: never.
+    pub idle_timeout_s: u64,
+    /// `requirepass-file`: where the password was read from, if it was.
+    pub password_file: SecretFile,
+    /// The users. `requirepass` and `user` set them.
+    pub users: Arc<Users>,
+    /// `aclfile`: the file with all users; empty: none.
+    pub acl_file: String,
+    /// `acl-pubsub-default`: whether new users may use all channels.
+    pub allows_channels: bool,
+    /// `acllog-max-len`
+    pub acl_log_len_max: usize,
+    /// `audit-log`: a path, or `stdout`; empty: none.
+    pub audit_log: String,
+    /// `audit-log-keys`
+    pub audits_keys: bool,
+    /// `protected-mode`
+    pub protected_mode: bool,
+    /// `enable-debug-command`
+    pub debug_command: DebugCommand,
+    /// `admin-hosts`: patterns of host names.
+    pub admin_hosts: Vec<String>,
+    /// `proto-max-bulk-len` in bytes.
+    pub bulk_len_max: usize,
+    /// `client-query-buffer-limit` in bytes.
+    pub query_buffer_len_max: usize,
+    /// `notify-keyspace-events`
+    pub notify_events: EventClass,
+    /// `slowlog-log-slower-than` in µs, and `slowlog-max-len`.
+    pub slow_log: LogLimits,
+    /// `commandlog-request-larger-than` in bytes, and `commandlog-large-request-max-len`.
+    pub request_log: LogLimits,
+    /// `commandlog-reply-larger-than` in bytes, and `commandlog-large-reply-max-len`.
+    pub reply_log: LogLimits,
+    /// `busy-reply-threshold` in ms; 0: off.
+    pub busy_reply_ms: u64,
+    /// `latency-monitor-threshold` in ms; 0: off.
+    pub latency_threshold_ms: u64,
+    /// `compression`
+    pub compresses: bool,
+    /// `lazyfree-lazy-expire`
+    pub frees_expired_lazily: bool,
+    /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
+    pub payload_checks: rdb::Checks,
+    /// `hll-sparse-max-bytes`
+    pub hll_sparse_bytes_max: usize,
+    /// Thresholds of the compact encodings.
+    pub encoding: EncodingLimits,
+    /// The settings as a member of a cluster.
+    pub cluster: ClusterSettings,
+    /// The settings of snapshots.
+    pub snapshots: SnapshotSettings,
+    /// `daemonize`, `pidfile` and `logfile`. Only the program uses them.
+    pub process: ProcessSettings,
+    /// Set if the node was started in the place of a Redis.
+    pub as_redis: Option<AsRedis>,
+}
+
+/// The settings of snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotSettings {
+    /// `save`: pairs of seconds and changes.
+    pub points: Vec<(u64, u64)>,
+    /// `appendonly`
+    pub wants_log: bool,
+    /// `dbfilename`
+    pub file_name: String,
+    /// `restore-wait` in ms.
+    pub restore_wait_ms: u64,
+    /// `restore-max-age` in ms.
+    pub restore_age_ms_max: u64,
+    /// `restore-prefixes`
+    pub restore_prefixes: Vec<String>,
+}
+
+/// How the program runs. An empty path is none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProcessSettings {
+    /// `daemonize`
+    pub is_daemon: bool,
+    /// `pidfile`
+    pub pid_file: String,
+    /// `logfile`
+    pub log_file: String,
+}
+
+/// The extra settings of a node that was started as `redis-server`, as `valkey-server`, or with a redis.conf.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AsRedis {
+    /// The format of its snapshots, if they have hashes with field deadlines.
+    pub format: rdb::Format,
+    /// The directives that have no meaning here.
+    pub ignored: Vec<String>,
+    /// `rename-command`: the index of each command, and its new name. Empty: it has none.
+    pub renamed: Vec<(u16, String)>,
+}
+
+impl AsRedis {
+    #[inline(never)]
+    pub(crate) fn command(&self, name: &[u8]) -> Option<u16> {
+        let renamed = self.renamed.iter().find(|(_, new)| !new.is_empty() && new.as_bytes().eq_ignore_ascii_case(name));
+        let is_kept = |index: &u16| self.renamed.iter().all(|(old, _)| old != index);
+        renamed.map(|(index, _)| *index).or_else(|| command::lookup(name).filter(is_kept))
+    }
+}
+
+impl fmt::Debug for Settings {
+    /// Prints no values, because some are secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings").finish_non_exhaustive()
+    }
+}
+
+/// The values of `loglevel`, from the most to the least output, with Redis's names.
+pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
+
+impl Settings {
+    /// The index of the command that clients call by this name.
+    #[inline]
+    pub fn command(&self, name: &[u8]) -> Option<u16> {
+        match &self.as_redis {
+            None => command::lookup(name),
+            Some(redis) => redis.command(name),
+        }
+    }
+
+    /// Whether the node stands in for one Redis, and was given nothing for a cluster.
+    pub fn is_closed_redis(&self) -> bool {
+        self.as_redis.is_some() && self.cluster.join.is_empty() && self.cluster.secret.is_empty()
+    }
+
+    /// The memory limit of all clients' buffers, in bytes. 0: no limit.
+    #[must_use]
+    pub fn client_bytes_max(&self) -> u64 {
+        /// Below this no client could connect to raise the limit.
+        const LEAST: u64 = 128 * 1024;
+        let bytes = match u64::try_from(self.maxmemory_clients) {
+            Ok(bytes) => bytes,
+            Err(_) => (self.maxmemory_bytes / 100).saturating_mul(self.maxmemory_clients.unsigned_abs()),
+        };
+        if bytes == 0 { 0 } else { bytes.max(LEAST) }
+    }
+
+    /// Sets the password of the default user, which clients without a user name log in with. Empty: none is needed.
+    ///
+    /// # Errors
+    /// There are too many rules.
+    pub fn set_password(&mut self, password: &str) -> Result<(), UsersError> {
+        Arc::make_mut(&mut self.users).set_password(password)
+    }
+
+    /// The record that an access leaves, under the eviction policy in force.
+    #[must_use]
+    pub fn access_policy(&self) -> AccessPolicy {
+        if self.maxmemory_policy.is_lfu() {
+            AccessPolicy::Lfu { log_factor: self.lfu_log_factor, decay_minutes: self.lfu_decay_minutes }
+        } else {
+            AccessPolicy::Clock
+        }
+    }
+}
+
+/// The limits of a log of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogLimits {
+    /// The duration or size from which a command is logged. Negative: none is.
+    pub threshold: i64,
+    /// The largest number of entries.
+    pub len_max: usize,
+}
+
+impl LogLimits {
+    /// The threshold, or a number that no command reaches.
+    #[inline]
+    #[must_use]
+    pub fn amount_min(self) -> u64 {
+        u64::try_from(self.threshold).unwrap_or(u64::MAX)
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            listen: vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 6379))],
+            has_plain_port: true,
+            unix_socket: String::new(),
+            unix_socket_mode: 0,
+            tls: TlsSettings::default(),
+            threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            file: None,
+            dir: std::env::current_dir().map_or_else(|_| ".".to_owned(), |dir| dir.to_string_lossy().into_owned()),
+            log_format: LogFormat::Text,
+            log_level: 2,
+            tcp_backlog: 511,
+            tcp_keepalive_s: 300,
+            shutdown_timeout_s: 10,
+            output_limits: OutputLimits::default(),
+            tracking_keys_max: 1_000_000,
+            latency_tracking: true,
+            latency_percentiles: vec![50.0, 99.0, 99.9],
+            accepted: BTreeMap::new(),
+            ttl_jitter_percent: 10,
+            ttl_jitter_min_ms: 10_000,
+            ttl_jitter_min_bytes: 512,
+            shield: Rules::default(),
+            maxmemory_bytes: 0,
+            maxmemory_clients: 0,
+            maxmemory_policy: EvictionPolicy::AllKeysS3Fifo,
+            lfu_log_factor: 10,
+            lfu_decay_minutes: 1,
+            clients_max: 10_000,
+            idle_timeout_s: 0,
+            password_file: SecretFile::default(),
+            users: Arc::default(),
+            acl_file: String::new(),
+            allows_channels: false,
+            acl_log_len_max: 128,
+            audit_log: String::new(),
+            audits_keys: false,
+            protected_mode: true,
+            debug_command: DebugCommand::No,
+            admin_hosts: Vec::new(),
+            bulk_len_max: 512 * 1024 * 1024,
+            query_buffer_len_max: 1024 * 1024 * 1024,
+            notify_events: EventClass::empty(),
+            slow_log: LogLimits { threshold: 10_000, len_max: 128 },
+            request_log: LogLimits { threshold: 1 << 20, len_max: 128 },
+            reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
+            busy_reply_ms: 5000,
+            latency_threshold_ms: 0,
+            compresses: true,
+            frees_expired_lazily: true,
+            payload_checks: rdb::Checks::ALL,
+            hll_sparse_bytes_max: 3000,
+            encoding: EncodingLimits::default(),
+            cluster: ClusterSettings::default(),
+            snapshots: SnapshotSettings {
+                points: Vec::new(),
+                wants_log: false,
+                file_name: "dump.rdb".to_owned(),
+                restore_wait_ms: 30_000,
+                restore_age_ms_max: 3_600_000,
+                restore_prefixes: Vec::new(),
+            },
+            process: ProcessSettings::default(),
+            as_redis: None,
+        }
+    }
+}
+
+/// The settings in force. If nothing has changed, reading them is one relaxed load.
+#[derive(Debug)]
+pub struct SettingsCell {
+    version: AtomicU64,
+    /// Guards the snapshot. Held only to clone or replace the `Arc`, and while listeners are called after a change.
+    current: Mutex<Arc<Settings>>,
+    listeners: Mutex<Listeners>,
+}
+
+/// Callbacks of components that keep their own copy of some settings, because they need them very often.
+#[derive(Default)]
+struct Listeners(Vec<Listener>);
+
+type Listener = Box<dyn Fn(&Settings) + Send>;
+
+impl std::fmt::Debug for Listeners {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} listeners", self.0.len())
+    }
+}
+
+/// A worker's snapshot of the settings.
+#[derive(Clone, Debug)]
+pub struct SettingsView {
+    version: u64,
+    settings: Arc<Settings>,
+}
+
+impl SettingsCell {
+    /// A cell that holds `settings`.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        Self { version: AtomicU64::new(0), current: Mutex::new(Arc::new(settings)), listeners: Mutex::default() }
+    }
+
+    /// Calls `listener` now, and after every change. It must be fast, and must not access the settings.
+    pub fn on_change(&self, listener: impl Fn(&Settings) + Send + 'static) {
+        let current = self.current.lock();
+        listener(&current);
+        self.listeners.lock().0.push(Box::new(listener));
+    }
+
+    /// The settings in force.
+    #[must_use]
+    pub fn load(&self) -> Arc<Settings> {
+        self.current.lock().clone()
+    }
+
+    /// A snapshot that [`SettingsView::refresh`] updates cheaply.
+    #[must_use]
+    pub fn view(&self) -> SettingsView {
+        let current = self.current.lock();
+        SettingsView { version: self.version.load(Ordering::Acquire), settings: current.clone() }
+    }
+
+    /// Changes several settings at once. `change` works on a copy, which takes effect only if it returns `Ok`.
+    ///
+    /// # Errors
+    /// The error of `change`.
+    pub fn update<T, E>(&self, change: impl FnOnce(&mut Settings) -> Result<T, E>) -> Result<T, E> {
+        let mut current = self.current.lock();
+        let mut settings = Settings::clone(&current);
+        let changed = change(&mut settings)?;
+        *current = Arc::new(settings);
+        self.listeners.lock().0.iter().for_each(|listener| listener(&current));
+        self.version.fetch_add(1, Ordering::Release);
+        Ok(changed)
+    }
+}
+
+impl SettingsView {
+    /// Takes a new snapshot if the settings have changed.
+    #[inline]
+    pub fn refresh(&mut self, cell: &SettingsCell) {
+        if cell.version.load(Ordering::Relaxed) != self.version {
+            *self = cell.view();
+        }
+    }
+}
+
+impl std::ops::Deref for SettingsView {
+    type Target = Settings;
+    #[inline]
+    fn deref(&self) -> &Settings {
+        &self.settings
+    }
+}

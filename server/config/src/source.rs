@@ -1,0 +1,332 @@
+//! The sources of settings, in order of precedence: the command line, the environment, the file, the defaults.
+
+use std::{
+    ffi::OsString,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use crate::{cli, env, file, parameters, parameters::Parameter, redis, settings::Settings};
+
+/// The source of a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A flag of the command line.
+    CommandLine,
+    /// An environment variable.
+    Environment,
+    /// A line of the file.
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// The line number, from 1.
+        line: usize,
+    },
+}
+
+/// A value that was given but not parsed yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Given {
+    pub(crate) name: String,
+    pub(crate) value: String,
+    pub(crate) origin: Origin,
+}
+
+/// Why the configuration cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// No parameter has this name.
+    #[error("{}: unknown parameter{}", At(origin, name), hint(name, parameters::names()))]
+    Unknown {
+        /// The name.
+        name: String,
+        /// Its source.
+        origin: Origin,
+    },
+    /// A directive of Redis cannot be followed.
+    #[error("{}: {problem}", At(origin, name))]
+    Refused {
+        /// Its name.
+        name: String,
+        /// Its source.
+        origin: Origin,
+        /// The reason, and the remedy.
+        problem: String,
+    },
+    /// A value is invalid.
+    #[error(transparent)]
+    Unreadable(Box<Unreadable>),
+    /// The file cannot be read.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// The file is not TOML.
+    #[error("{}:{line}: {problem}", path.display())]
+    Syntax {
+        /// The file.
+        path: PathBuf,
+        /// The line number, from 1.
+        line: usize,
+        /// The TOML parser's message.
+        problem: String,
+    },
+    /// Wrong usage of the command line, or a request for help. clap writes the text.
+    #[error(transparent)]
+    Usage(#[from] clap::Error),
+}
+
+/// An invalid value.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {problem} (expected {expected}, got '{got}')", At(origin, name))]
+pub struct Unreadable {
+    /// The parameter.
+    pub name: String,
+    /// The value's source.
+    pub(crate) origin: Origin,
+    /// The mistake.
+    pub(crate) problem: String,
+    /// The expected form.
+    pub expected: String,
+    /// The value, unless it is a secret.
+    pub(crate) got: String,
+}
+
+/// A parameter's name, in the notation of its source.
+struct At<'a>(&'a Origin, &'a str);
+
+impl fmt::Display for At<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Origin::CommandLine => write!(f, "--{}", self.1),
+            Origin::Environment => write!(f, "{}", env::variable(self.1)),
+            Origin::File { path, line } => write!(f, "{}:{line}: {}", path.display(), self.1),
+        }
+    }
+}
+
+impl Settings {
+    /// The settings that result from a command line, an environment, and the file that one of them names.
+    ///
+    /// # Errors
+    /// A name is unknown, or a value or the file cannot be read.
+    pub fn from_sources(
+        args: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        Self::from_sources_in(&std::env::current_dir().unwrap_or_default(), args, environment)
+    }
+
+    /// As `Settings::from_sources`, for a program that was started in the directory `base`.
+    ///
+    /// # Errors
+    /// As `Settings::from_sources`.
+    pub fn from_sources_in(
+        base: &Path,
+        args: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let (args, environment) = (Vec::from_iter(args), env::read(environment));
+        let mut settings = Self::default();
+        let sources = match redis::CommandLine::of(&args, environment.file.as_deref()) {
+            // The environment is that of an image, whose defaults must not outrank a `bind` in the file.
+            Some(command_line) => vec![environment.given, command_line.read(base, &mut settings)?],
+            None => {
+                let command_line = cli::read(args)?;
+                settings.file = command_line.file.or(environment.file).map(|path| base.join(path));
+                let in_file = settings.file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+                vec![in_file, environment.given, command_line.given]
+            }
+        };
+        for mut given in sources {
+            // These are looked at before the node changes to `dir`.
+            let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
+            for Given { value, .. } in given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
+            {
+                *value = base.join(&value).to_string_lossy().into_owned();
+            }
+            settings.apply(given)?;
+        }
+        if settings.as_redis.is_some() {
+            redis::finish(&mut settings);
+        }
+        Ok(settings)
+    }
+
+    /// Applies a TOML file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or contains an invalid setting.
+    #[cfg(test)]
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+        self.apply(file::read(path)?)?;
+        self.file = Some(path.to_owned());
+        Ok(())
+    }
+
+    fn apply(&mut self, mut given: Vec<Given>) -> Result<(), ConfigError> {
+        // Apply the values in the table's order, so that `port` and `bind` change `listen` and not the other way round.
+        given.sort_by_key(|given| parameters::all().position(|parameter| is_named(parameter, &given.name)));
+        for Given { name, value, origin } in given {
+            let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };
+            if let Err(problem) = parameter.set(self, &value) {
+                let got = if parameter.is_secret { "(hidden)".to_owned() } else { value };
+                let expected = parameter.form.describe();
+                let unreadable = Unreadable { name, origin, problem, expected, got };
+                return Err(ConfigError::Unreadable(Box::new(unreadable)));
+            }
+            self.cluster.configured.push(parameter.name);
+        }
+        Ok(())
+    }
+}
+
+fn is_named(parameter: &Parameter, name: &str) -> bool {
+    parameter.names().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// The candidate most similar to `name`, if any is similar enough.
+///
+/// A third of the letters may differ. Two swapped letters are always accepted.
+#[must_use]
+pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// Longer inputs are not typing mistakes, and the cost grows with the product of the lengths.
+    const LEN_MAX: usize = 64;
+    let length = name.chars().count();
+    if length > LEN_MAX {
+        return None;
+    }
+    let name = name.to_ascii_lowercase();
+    let distance_max = (length / 3).clamp(1, 4);
+    // Every unknown command comes here. An edit adds one letter and removes one at most, which is much faster to check.
+    let letters_of = |word: &str| word.chars().fold(0_u64, |set, letter| set | 1 << (u32::from(letter) % 64));
+    let letters = letters_of(&name);
+    candidates
+        .into_iter()
+        .filter(|candidate| candidate.len().abs_diff(length) <= distance_max)
+        .filter(|candidate| (letters_of(candidate) ^ letters).count_ones() as usize <= 2 * distance_max)
+        .map(|candidate| (strsim::damerau_levenshtein(&name, candidate), candidate))
+        .filter(|(distance, candidate)| *distance <= distance_max && *distance < candidate.len())
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+/// The suggestion as the end of a sentence, or nothing.
+#[must_use]
+pub fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    nearest(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    fn from(args: &[&str], environment: &[(&str, &str)]) -> Result<Settings, ConfigError> {
+        let args = std::iter::once("rondache").chain(args.iter().copied()).map(OsString::from);
+        Settings::from_sources(args, environment.iter().map(|(name, value)| (name.into(), value.into())))
+    }
+
+    fn file_with(text: &str) -> tempfile::NamedTempFile {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        file
+    }
+
+    #[test]
+    fn precedence_is_command_line_then_environment_then_file() {
+        let file = file_with("maxclients = 1\ntimeout = 1\nhz = 1\n");
+        let path = file.path().to_str().unwrap();
+        let settings =
+            from(&["--config", path, "--maxclients", "3"], &[("RONDACHE_MAXCLIENTS", "2"), ("RONDACHE_TIMEOUT", "2")])
+                .unwrap();
+        assert_eq!((settings.clients_max, settings.idle_timeout_s), (3, 2));
+        assert_eq!(parameters::lookup("hz").unwrap().get(&settings), "1");
+        assert_eq!(settings.ttl_jitter_percent, Settings::default().ttl_jitter_percent);
+    }
+
+    #[test]
+    fn invalid_value_in_the_file_is_reported_with_line_and_key() {
+        let file = file_with("# a comment\nmaxclients = 10\n\nttl-jitter = 300\n");
+        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        let expected = format!(
+            "{}:4: ttl-jitter: argument must be between 0 and 100 inclusive (expected an integer from 0 to 100, got '300')",
+            file.path().display()
+        );
+        assert_eq!(error, expected);
+    }
+
+    #[test]
+    fn unknown_key_in_the_file_suggests_a_similar_one() {
+        let file = file_with("maxclients = 10\nmaxmemry = \"1gb\"\n");
+        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        assert!(error.ends_with(":2: maxmemry: unknown parameter (did you mean 'maxmemory'?)"), "{error}");
+    }
+
+    #[test]
+    fn syntax_error_in_the_file_is_reported_with_its_line() {
+        let file = file_with("maxclients = 10\nmaxmemory 1gb\n");
+        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err();
+        assert!(matches!(error, ConfigError::Syntax { line: 2, .. }), "{error}");
+    }
+
+    #[test]
+    fn invalid_variable_is_reported_by_its_name() {
+        let error = from(&[], &[("RONDACHE_TTL_JITTER", "x")]).unwrap_err().to_string();
+        assert!(error.starts_with("RONDACHE_TTL_JITTER: "), "{error}");
+        let error = from(&[], &[("RONDACHE_TTL_JITER", "1")]).unwrap_err().to_string();
+        assert_eq!(error, "RONDACHE_TTL_JITER: unknown parameter (did you mean 'ttl-jitter'?)");
+    }
+
+    #[test]
+    fn variables_of_kubernetes_are_ignored() {
+        let injected = [
+            ("RONDACHE_SERVICE_HOST", "10.0.0.1"),
+            ("RONDACHE_SERVICE_PORT", "6379"),
+            ("RONDACHE_SERVICE_PORT_RESP", "6379"),
+            ("RONDACHE_PORT", "tcp://10.0.0.1:6379"),
+            ("RONDACHE_PORT_6379_TCP_ADDR", "10.0.0.1"),
+        ];
+        assert_eq!(from(&[], &injected).unwrap().listen, Settings::default().listen);
+    }
+
+    #[test]
+    fn errors_do_not_contain_secrets() {
+        let file = file_with("requirepass = [\"top\", { secret = 1 }]\n");
+        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        assert!(!error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn port_changes_the_listen_address() {
+        let settings = from(&["--port", "7000", "--listen", "127.0.0.2:1"], &[]).unwrap();
+        assert_eq!(settings.listen, ["127.0.0.2:7000".parse().unwrap()]);
+    }
+
+    #[test]
+    fn serve_is_optional() {
+        assert_eq!(from(&["serve", "--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
+        assert_eq!(from(&["--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
+        assert!(from(&["sreve"], &[]).is_err());
+    }
+
+    const NAMES: [&str; 4] = ["maxmemory", "maxmemory-policy", "maxclients", "ttl-jitter"];
+
+    #[test]
+    fn typing_mistake_finds_the_intended_name() {
+        assert_eq!(nearest("maxmemry", NAMES), Some("maxmemory"));
+        assert_eq!(nearest("TTL-JITER", NAMES), Some("ttl-jitter"));
+        assert_eq!(nearest("maxmemory-polcy", NAMES), Some("maxmemory-policy"));
+    }
+
+    #[test]
+    fn unrelated_name_finds_nothing() {
+        assert_eq!(nearest("colour", NAMES), None);
+        assert_eq!(nearest("x", ["y", "z"]), None);
+        assert_eq!(nearest(&"m".repeat(1000), NAMES), None);
+    }
+}

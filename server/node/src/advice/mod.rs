@@ -1,0 +1,387 @@
+//! Turns the samples of all members into a prediction for other sizes of the cluster, and into advice.
+//!
+//! The miniatures of [`rondache_store::sample`] give the *change* of the misses at another size. It is added to the misses
+//! that were really counted, because the sample's own hit ratio depends on which hot keys it happens to contain.
+
+mod sentences;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use rondache_store::sample::{self, SIZES, Simulated};
+use serde::{Deserialize, Serialize};
+
+pub use self::sentences::{count, percent, size};
+use crate::memory::DIVISIBLE_BYTES_MIN;
+
+/// A prediction needs this many reads …
+const READS_MIN: u64 = 10_000;
+/// … and, once keys are evicted, a sample of this many stored keys.
+const SAMPLED_KEYS_MIN: u64 = 24;
+/// The sample's changes are scaled by the ratio of real to sampled misses, but no further than this. A greater difference
+/// is due to a hot key that is always missing, and that no size would change.
+const CALIBRATION_MAX: f64 = 1.33;
+/// If the sample has this part of the reads as further misses, it does not behave as the cache does. Redis's sampled LRU
+/// on a loop is such a case.
+const DISAGREEMENT_SHARE: u64 = 5;
+/// The largest number of families in a report.
+const FAMILIES_MAX: usize = 100;
+
+/// A size of the cluster. Each has one miniature, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Size {
+    /// A quarter of the memory.
+    Quarter,
+    /// Half of the memory.
+    Half,
+    /// One node fewer.
+    OneFewer,
+    /// The present size.
+    Now,
+    /// One more node.
+    OneMore,
+    /// Two more nodes.
+    TwoMore,
+    /// Twice the memory.
+    Double,
+    /// Room for all keys.
+    Unlimited,
+}
+
+impl Size {
+    /// In the order of the miniatures.
+    pub const ALL: [Self; SIZES] = [
+        Self::Quarter,
+        Self::Half,
+        Self::OneFewer,
+        Self::Now,
+        Self::OneMore,
+        Self::TwoMore,
+        Self::Double,
+        Self::Unlimited,
+    ];
+
+    /// Its name in JSON and metrics.
+    pub const fn name(self) -> &'static str {
+        ["quarter", "half", "one_fewer", "now", "one_more", "two_more", "double", "unlimited"][self as usize]
+    }
+
+    /// The factor for each node's `maxmemory`.
+    pub const fn memory(self) -> f64 {
+        match self {
+            Self::Quarter => 0.25,
+            Self::Half => 0.5,
+            Self::Double => 2.0,
+            Self::Unlimited => f64::INFINITY,
+            Self::OneFewer | Self::Now | Self::OneMore | Self::TwoMore => 1.0,
+        }
+    }
+}
+
+const _: () = assert!(Size::Unlimited as usize == sample::UNLIMITED);
+
+/// The number of nodes that hold keys, and `replicas`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shape {
+    pub(crate) nodes: usize,
+    pub(crate) replicas: usize,
+}
+
+impl Shape {
+    const fn nodes_at(self, size: Size) -> usize {
+        match size {
+            Size::OneFewer => self.nodes.saturating_sub(1),
+            Size::OneMore => self.nodes + 1,
+            Size::TwoMore => self.nodes + 2,
+            _ => self.nodes,
+        }
+    }
+
+    /// The factor by which the number of nodes changes the room for keys. The first nodes after one only add replicas.
+    pub fn room_by_nodes(self, size: Size) -> f64 {
+        let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
+        room(self.nodes_at(size)) / room(self.nodes)
+    }
+}
+
+/// What a node has counted and simulated since its size last changed, for at most an hour.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observed {
+    pub(crate) window_ms: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) evicted: u64,
+    pub(crate) simulated: Simulated,
+    /// The memory in use.
+    pub(crate) used_bytes: u64,
+    /// `maxmemory`. 0: no limit.
+    pub(crate) limit_bytes: u64,
+    /// Whether its policy lets it evict.
+    pub evicts: bool,
+    /// Whether it may evict keys without a TTL, too.
+    pub(crate) evicts_all: bool,
+}
+
+/// The result at one size.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Scenario {
+    /// The size.
+    pub name: Size,
+    /// The size in words.
+    pub label: String,
+    /// Its memory for keys, relative to the present one. `None`: no limit.
+    pub(crate) capacity: Option<f64>,
+    /// The predicted share of reads that find their key, from 0 to 1.
+    pub hit_ratio: f64,
+    /// The predicted misses, each of which is a load from the origin.
+    pub loads_per_s: f64,
+}
+
+/// Why keys miss, as shares of the misses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Causes {
+    pub(crate) evicted: f64,
+    pub(crate) expired: f64,
+    pub(crate) deleted: f64,
+    pub(crate) never_stored: f64,
+    /// The misses of families of which the sample has no key.
+    pub(crate) unknown: f64,
+}
+
+impl Causes {
+    /// Each family's misses are divided as those of its sampled keys.
+    fn of<'a>(families: impl Iterator<Item = &'a sample::Family>) -> Self {
+        let mut sums = [0.0; 5];
+        for family in families {
+            match family.causes.iter().sum::<u64>() {
+                0 => sums[4] += family.misses as f64,
+                all => (0..4).for_each(|at| sums[at] += family.misses as f64 * family.causes[at] as f64 / all as f64),
+            }
+        }
+        let all = sums.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        let [evicted, expired, deleted, never_stored, unknown] = sums.map(|sum| sum / all);
+        Self { evicted, expired, deleted, never_stored, unknown }
+    }
+
+    /// The shares with their names.
+    pub const fn named(self) -> [(&'static str, f64); 5] {
+        let Self { evicted, expired, deleted, never_stored, unknown } = self;
+        [
+            ("evicted", evicted),
+            ("expired", expired),
+            ("deleted", deleted),
+            ("never stored", never_stored),
+            ("unknown", unknown),
+        ]
+    }
+}
+
+/// Estimates for the keys with one prefix, in the whole cluster. See [`sample::Family`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Family {
+    /// The prefix, and `*`.
+    pub name: String,
+    /// The stored keys, estimated from the sample.
+    pub keys: u64,
+    /// Their memory.
+    pub bytes: u64,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Stored keys that never expire.
+    pub keys_without_ttl: u64,
+    /// Stored keys that no client has read.
+    pub keys_never_read: u64,
+    /// How often several clients loaded the same missing key.
+    pub stampedes: u64,
+    pub(crate) causes: Causes,
+    pub(crate) is_shielded: bool,
+}
+
+/// How urgent a sentence is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// Nothing needs to be done.
+    Ok,
+    /// An operator should look at it.
+    Warn,
+    /// Clients are affected.
+    Bad,
+}
+
+/// One piece of advice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sentence {
+    pub(crate) level: Level,
+    /// One or more whole sentences.
+    pub text: String,
+    /// The command that follows the advice.
+    pub command: Option<String>,
+}
+
+/// The report of `rondache advise`. docs/console.md describes its fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Advice {
+    /// The time that the counts cover.
+    pub window_s: u64,
+    /// The reads in that time.
+    pub reads: u64,
+    /// The number of nodes.
+    pub nodes: usize,
+    pub(crate) replicas: usize,
+    /// The memory that the nodes have.
+    pub memory_bytes: u64,
+    /// The memory that they use.
+    pub used_bytes: u64,
+    /// Whether `maxmemory` limits them.
+    pub is_limited: bool,
+    pub(crate) evicted_keys: u64,
+    #[serde(skip)]
+    evicts_all: bool,
+    /// The share of reads that found their key. `None` without reads.
+    pub hit_ratio: Option<f64>,
+    pub(crate) loads_per_s: f64,
+    /// Why there are no scenarios.
+    pub lacking: Option<String>,
+    /// The predictions for each size.
+    pub scenarios: Vec<Scenario>,
+    /// Why keys were missing.
+    pub causes: Causes,
+    /// The families of keys that the reader may see.
+    pub families: Vec<Family>,
+    /// The number of the other families.
+    pub hidden_families: usize,
+    /// The conclusions, in words.
+    pub advice: Vec<Sentence>,
+    /// The names of the members whose samples are missing.
+    pub silent_members: Vec<String>,
+}
+
+/// The circumstances of a report.
+pub(crate) struct Reader<'a> {
+    /// Whether the user may see this name.
+    pub(crate) may_see: &'a dyn Fn(&str) -> bool,
+    /// Whether a rule of the shield protects the keys with this prefix.
+    pub(crate) is_shielded: &'a dyn Fn(&str) -> bool,
+    /// The address at which a new node can join.
+    pub(crate) seed: String,
+}
+
+impl Advice {
+    /// The prediction, without families and sentences.
+    pub fn predict(shape: Shape, members: &[Observed]) -> Self {
+        let sum = |of: fn(&Observed) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
+        let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));
+        let is_limited = members.iter().all(|member| member.limit_bytes > 0);
+        let mut advice = Self {
+            window_s: members.iter().map(|member| member.window_ms / 1000).max().unwrap_or(0),
+            reads,
+            nodes: shape.nodes,
+            replicas: shape.replicas,
+            memory_bytes: if is_limited { sum(|it| it.limit_bytes) } else { sum(|it| it.used_bytes) },
+            used_bytes: sum(|it| it.used_bytes),
+            is_limited,
+            evicted_keys: sum(|it| it.evicted),
+            evicts_all: members.iter().all(|member| member.evicts_all),
+            hit_ratio: (reads > 0).then(|| hits as f64 / reads as f64),
+            loads_per_s: members.iter().map(|it| it.misses as f64 * 1000.0 / it.window_ms.max(1000) as f64).sum(),
+            ..Self::default()
+        };
+        if reads < READS_MIN {
+            let (seen, wanted) = (count(reads), count(READS_MIN));
+            advice.lacking =
+                Some(format!("Not enough data yet: {seen} of {wanted} reads since the size last changed."));
+        } else if advice.evicted_keys > 0 && sum(|it| it.simulated.keys) < SAMPLED_KEYS_MIN {
+            advice.lacking = Some("Not enough data yet: the cache holds too few keys for a sample.".to_owned());
+        } else if sum(|it| it.simulated.misses[Size::Now as usize]).saturating_sub(reads - hits)
+            > reads / DISAGREEMENT_SHARE
+        {
+            advice.lacking = Some("No prediction: the sample misses far more often than the real cache.".to_owned());
+        } else {
+            advice.scenarios = advice.scenarios_of(shape, members);
+        }
+        advice
+    }
+
+    fn scenarios_of(&self, shape: Shape, members: &[Observed]) -> Vec<Scenario> {
+        let sum = |of: &dyn Fn(&Observed) -> u64| members.iter().map(|member| of(member) as f64).sum::<f64>();
+        let simulated = |size: Size| sum(&|member| member.simulated.misses[size as usize]);
+        let (reads, misses, now) = (self.reads as f64, sum(&|member| member.misses), simulated(Size::Now));
+        let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_MAX, CALIBRATION_MAX);
+        let reads_per_s: f64 =
+            members.iter().map(|it| (it.hits as f64 + it.misses as f64) * 1000.0 / it.window_ms.max(1000) as f64).sum();
+        let capacity = |size: Size| size.memory() * shape.room_by_nodes(size);
+        let exists = |size: &Size| match size {
+            Size::Now => true,
+            // Without eviction a full node refuses writes, which no miniature knows.
+            _ if !members.iter().all(|member| member.evicts) => false,
+            Size::Quarter | Size::Half => {
+                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= DIVISIBLE_BYTES_MIN)
+            }
+            _ => self.is_limited && shape.nodes_at(*size) > 0,
+        };
+        let sizes = Size::ALL.into_iter().filter(exists);
+        // The miniatures lag behind keys that a failover brings at once, and evict some that the real cache has.
+        let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
+        let change = |size: Size| calibration * (simulated(size) - now);
+        let scenario = |size: Size| {
+            // Noise must not make a larger cache look worse than a smaller one.
+            let is_between = |other: &Size| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
+            let nearer = sizes.clone().filter(is_between).chain([size]).map(change);
+            let change = match capacity(size).total_cmp(&1.0) {
+                std::cmp::Ordering::Less => nearer.fold(0.0, f64::max),
+                std::cmp::Ordering::Greater if !has_spare_room => nearer.fold(0.0, f64::min),
+                _ => 0.0,
+            };
+            let miss_ratio = ((misses + change) / reads).clamp(0.0, 1.0);
+            Scenario {
+                name: size,
+                label: sentences::label(size, shape.nodes_at(size)),
+                capacity: Some(capacity(size)).filter(|capacity| capacity.is_finite()),
+                hit_ratio: 1.0 - miss_ratio,
+                loads_per_s: miss_ratio * reads_per_s,
+            }
+        };
+        let mut scenarios: Vec<Scenario> = sizes.clone().map(scenario).collect();
+        scenarios.sort_by(|a, b| capacity(a.name).total_cmp(&capacity(b.name)));
+        scenarios
+    }
+
+    /// Adds the families of all members, and the sentences.
+    pub(crate) fn explain<'a>(&mut self, families: impl Iterator<Item = &'a sample::Family>, reader: &Reader<'_>) {
+        let mut merged = BTreeMap::<&str, sample::Family>::new();
+        families.for_each(|family| merged.entry(&family.prefix).or_default().add(family));
+        self.causes = Causes::of(merged.values());
+        // The sampled reads are scaled to the counted ones.
+        let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
+        let scale =
+            |real: f64, of: fn(&sample::Family) -> u64| real / merged.values().map(of).sum::<u64>().max(1) as f64;
+        let (per_hit, per_miss) = (scale(hits, |it| it.hits), scale(self.reads as f64 - hits, |it| it.misses));
+        let family = |(prefix, family): (&&str, &sample::Family)| Family {
+            name: format!("{prefix}*"),
+            keys: family.keys,
+            bytes: family.bytes,
+            hits: (family.hits as f64 * per_hit).round() as u64,
+            misses: (family.misses as f64 * per_miss).round() as u64,
+            keys_without_ttl: family.keys_without_ttl,
+            keys_never_read: family.keys_never_read,
+            stampedes: family.stampedes,
+            causes: Causes::of([family].into_iter()),
+            is_shielded: (reader.is_shielded)(prefix),
+        };
+        self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();
+        self.hidden_families = merged.len() - self.families.len();
+        self.families.sort_by_key(|family| std::cmp::Reverse((family.bytes, family.hits + family.misses)));
+        let bytes = merged.values().map(|family| family.bytes).sum();
+        self.advice = sentences::all(self, bytes, &reader.seed);
+        self.families.truncate(FAMILIES_MAX);
+    }
+
+    fn at(&self, size: Size) -> Option<&Scenario> {
+        self.scenarios.iter().find(|scenario| scenario.name == size)
+    }
+}

@@ -1,0 +1,126 @@
+//! The queue of a link for invalidations, and for replies to requests that have waited.
+
+use std::task::{Context, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
+use rondache_protocol::bus::{
+    forward::{Invalidation, ReplyEncoder, Status, kind},
+    frame,
+};
+use rondache_request::encode::FRAME_LEN_MAX;
+
+/// Bytes of invalidations that wait for a link's socket. Beyond that, one invalidation of all keys replaces them.
+const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Frames for a link's socket from other tasks than the one that serves it.
+///
+/// Bound: one reply per waiting client, one frame per waiting batch of the other node, and [`INVALIDATIONS_BYTES_MAX`].
+/// No other lock is taken while this one is held; shards may be locked already.
+#[derive(Debug, Default)]
+pub struct Late(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    frames: Vec<u8>,
+    invalidations: Vec<u8>,
+    waker: Option<Waker>,
+}
+
+impl Late {
+    /// Moves the waiting frames to `out`, and registers the task to be woken for more.
+    pub fn take(&self, cx: &Context<'_>, out: &mut Vec<u8>) {
+        let mut queue = self.0.lock();
+        out.append(&mut queue.frames);
+        out.append(&mut queue.invalidations);
+        queue.invalidations.shrink_to(INVALIDATIONS_BYTES_MAX / 64);
+        match &mut queue.waker {
+            Some(waker) => waker.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
+        }
+    }
+
+    /// Queues the reply to the remote request `id`.
+    pub fn push(&self, id: u64, status: Status, reply: &[u8]) {
+        self.push_frame(|frames| {
+            let begun = frame::begin(frames, kind::REPLY, 0);
+            let mut encoder = ReplyEncoder::begin(frames, id, 1);
+            frames.extend_from_slice(reply);
+            encoder.end_reply(frames, status);
+            encoder.finish(frames, status);
+            // The reply of a blocked command is one value that arrived in a request, so it fits into a frame.
+            let _ = frame::finish(frames, begun, FRAME_LEN_MAX);
+        });
+    }
+
+    /// Queues the frames that `write` appends.
+    pub fn push_frame(&self, write: impl FnOnce(&mut Vec<u8>)) {
+        let mut queue = self.0.lock();
+        write(&mut queue.frames);
+        wake(queue);
+    }
+
+    /// Queues an invalidation for the peer's clients, which use client-side caching.
+    pub fn invalidate(&self, stale: Invalidation<'_>) {
+        let mut queue = self.0.lock();
+        let queue_len = queue.invalidations.len();
+        let (stale, is_full) = match stale {
+            Invalidation::Key(key) | Invalidation::KeyBy(_, key) | Invalidation::ReadBy(_, key)
+                if queue_len + key.len() > INVALIDATIONS_BYTES_MAX =>
+            {
+                (Invalidation::All, true)
+            }
+            stale => (stale, stale == Invalidation::All),
+        };
+        if is_full {
+            // It covers all earlier invalidations.
+            queue.invalidations.clear();
+        }
+        write_invalidation(stale, &mut queue.invalidations);
+        wake(queue);
+    }
+}
+
+fn wake(mut queue: MutexGuard<'_, Queue>) {
+    let waker = queue.waker.take();
+    drop(queue);
+    if let Some(waker) = waker {
+        waker.wake();
+    }
+}
+
+/// Appends a frame.
+pub fn write_invalidation(stale: Invalidation<'_>, out: &mut Vec<u8>) {
+    let begun = frame::begin(out, kind::INVALIDATE, 0);
+    stale.encode(out);
+    // The key was part of a request, so it fits into a frame.
+    let _ = frame::finish(out, begun, FRAME_LEN_MAX);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(late: &Late) -> Vec<Vec<u8>> {
+        let mut bytes = Vec::new();
+        late.take(&Context::from_waker(Waker::noop()), &mut bytes);
+        let (mut from, mut payloads) = (0, Vec::new());
+        while let Ok(Some((frame, len))) = frame::decode(&bytes[from..], FRAME_LEN_MAX) {
+            payloads.push(frame.payload.to_vec());
+            from += len;
+        }
+        payloads
+    }
+
+    #[test]
+    fn peer_that_is_too_far_behind_is_told_that_all_keys_are_stale() {
+        let late = Late::default();
+        let key = vec![b'k'; INVALIDATIONS_BYTES_MAX / 4];
+        (0..5).for_each(|_| late.invalidate(Invalidation::Key(&key)));
+        late.invalidate(Invalidation::Key(b"last"));
+        let told = told(&late);
+        let told: Vec<_> = told.iter().map(|payload| Invalidation::decode(payload).unwrap()).collect();
+        assert_eq!(told[0], Invalidation::All);
+        assert_eq!(told.last(), Some(&Invalidation::Key(b"last")));
+        assert!(told.len() <= 3, "{}", told.len());
+    }
+}

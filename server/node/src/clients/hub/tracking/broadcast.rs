@@ -1,0 +1,130 @@
+//! CLIENT TRACKING … BCAST: clients that get an invalidation for every change of a key with one of their prefixes.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use rondache_config::settings::OutputLimit;
+use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
+use rondache_store::types::hashing::KeyedMap;
+
+use super::{
+    Change,
+    tracker::{Stale, Tracker},
+};
+
+/// The largest number of changed keys that wait for the end of the batch. Further ones are sent at once.
+const PENDING_KEYS_MAX: usize = 1024;
+
+/// Prefixes with their clients.
+///
+/// Changed keys are collected until the end of the batch that has changed them, and are then sent in one message per
+/// client.
+#[derive(Debug, Default)]
+pub(super) struct Broadcast {
+    len: AtomicUsize,
+    has_pending: AtomicBool,
+    /// One lock for all prefixes, because a key is compared with each of them.
+    prefixes: Mutex<BTreeMap<Box<[u8]>, Prefix>>,
+}
+
+#[derive(Debug, Default)]
+struct Prefix {
+    trackers: HashMap<u64, Arc<Tracker>>,
+    /// The changed keys, with the last change of each.
+    changed: KeyedMap<Box<[u8]>, Change>,
+}
+
+impl Broadcast {
+    /// Adds a client to a prefix. Replaces an earlier tracker of the same client.
+    pub(super) fn add(&self, prefix: &[u8], tracker: &Arc<Tracker>) {
+        let mut prefixes = self.prefixes.lock();
+        prefixes.entry(prefix.into()).or_default().trackers.insert(tracker.client.id, tracker.clone());
+        self.len.store(prefixes.len(), Ordering::Relaxed);
+    }
+
+    /// Removes a client from a prefix.
+    pub(super) fn remove(&self, prefix: &[u8], client_id: u64) {
+        let mut prefixes = self.prefixes.lock();
+        if let Some(entry) = prefixes.get_mut(prefix) {
+            entry.trackers.remove(&client_id);
+            if entry.trackers.is_empty() {
+                prefixes.remove(prefix);
+            }
+        }
+        self.len.store(prefixes.len(), Ordering::Relaxed);
+    }
+
+    /// The number of prefixes.
+    pub(super) fn len(&self) -> usize {
+        self.len.load(Ordering::Relaxed)
+    }
+
+    /// Records a change of `key`.
+    pub(super) fn note(&self, key: &[u8], change: Change, limit: &OutputLimit) {
+        if self.len() == 0 {
+            return;
+        }
+        for (prefix, entry) in self.prefixes.lock().iter_mut() {
+            if key.starts_with(prefix) {
+                entry.changed.insert(key.into(), change);
+                self.has_pending.store(true, Ordering::Release);
+                if entry.changed.len() >= PENDING_KEYS_MAX {
+                    entry.send(limit);
+                }
+            }
+        }
+    }
+
+    /// Whether [`Broadcast::flush`] has something to send.
+    #[inline]
+    pub(super) fn has_pending(&self) -> bool {
+        self.has_pending.load(Ordering::Acquire)
+    }
+
+    /// Sends the recorded changes.
+    pub(super) fn flush(&self, limit: &OutputLimit) {
+        let mut prefixes = self.prefixes.lock();
+        self.has_pending.store(false, Ordering::Release);
+        prefixes.values_mut().for_each(|entry| entry.send(limit));
+    }
+}
+
+impl Prefix {
+    fn send(&mut self, limit: &OutputLimit) {
+        if self.changed.is_empty() {
+            return;
+        }
+        let changed = std::mem::take(&mut self.changed);
+        let all = encode_keys(changed.keys());
+        for (id, tracker) in &self.trackers {
+            let is_told = |change: &Change| {
+                (change.is_here || !tracker.gets_local_changes_only)
+                    && !(tracker.options.noloop && change.origin == *id)
+            };
+            if changed.values().all(is_told) {
+                tracker.send(Stale::Keys(&all), limit);
+                continue;
+            }
+            let others: Vec<_> = changed.iter().filter(|(_, change)| is_told(change)).map(|(key, _)| key).collect();
+            if !others.is_empty() {
+                tracker.send(Stale::Keys(&encode_keys(others.into_iter())), limit);
+            }
+        }
+    }
+}
+
+/// Encodes an array of keys, which is the same in both protocol versions.
+fn encode_keys<'a>(keys: impl ExactSizeIterator<Item = &'a Box<[u8]>>) -> Vec<u8> {
+    let mut buf = Vec::new();
+    let mut reply = ReplyWriter::new(&mut buf, RespVersion::V3);
+    reply.array(keys.len());
+    keys.for_each(|key| reply.bulk(key));
+    buf
+}

@@ -1,0 +1,436 @@
+//! CLIENT TRACKING: see [Client-side caching](https://valkey.io/topics/client-side-caching/).
+//!
+//! When a client reads a key, the key is recorded while its shard is still locked. A change checks these records while
+//! it holds the same lock. So no change can be missed between a read and its recording. Without tracking clients this
+//! costs one bit test per change: see [`Interest`](rondache_store::observer::Interest).
+//!
+//! **In a cluster**, other nodes own most keys. A node with tracking clients follows all other nodes: each of them
+//! sends an invalidation for every key that changes there. A key of another node is recorded before the read is sent.
+//! Invalidations are written to the client only after the replies that it waits for. So an invalidation for a change
+//! after the read always follows the read's reply. Where that is not enough (scripts, NOLOOP), the owner also reports
+//! the read, in order with its invalidations.
+//!
+//! When a connection to another node ends, or a new one starts to send invalidations, changes may have been missed.
+//! Then the clients must drop all cached keys. This also covers the death of an owner, and the writes that were lost
+//! with it. A slot that moves needs nothing special, because its new owner is followed, too.
+
+mod broadcast;
+mod table;
+mod tracker;
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use dashmap::DashMap;
+use parking_lot::{Mutex, RwLock};
+use rondache_protocol::bus::forward::Invalidation;
+use tokio::sync::Notify;
+
+pub use self::tracker::{Options, Tracker};
+use self::{broadcast::Broadcast, table::Table, tracker::Stale};
+use super::{Live, late::Late};
+
+/// How many keys are removed by a read that exceeds the table's limit.
+const TRIM_PER_READ: usize = 16;
+
+/// How many keys housekeeping removes at once, after the limit was lowered.
+const TRIM_PER_TICK: usize = 50_000;
+
+/// A connection's state for CLIENT TRACKING.
+#[derive(Debug)]
+pub struct TrackingState {
+    /// The part that other threads can access.
+    pub tracker: Arc<Tracker>,
+    /// Whether CLIENT CACHING applies to the next command.
+    pub caching: bool,
+    /// The prefixes of BCAST.
+    pub prefixes: BTreeSet<Box<[u8]>>,
+}
+
+impl TrackingState {
+    /// Whether keys that are read now must be recorded.
+    #[must_use]
+    pub fn remembers(&self) -> bool {
+        let options = &self.tracker.options;
+        !options.broadcast && if options.optin { self.caching } else { !(options.optout && self.caching) }
+    }
+}
+
+/// A change of a key.
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    /// The client of this node that has made it. 0: none.
+    origin: u64,
+    /// Whether this node has made the change, and not another one that owns the key.
+    is_here: bool,
+}
+
+/// All tracking clients, and the keys that they may have cached.
+#[derive(Debug)]
+pub struct Tracking {
+    trackers: DashMap<u64, Arc<Tracker>>,
+    /// Guards the number of trackers, and the bit that changes test.
+    trackers_len: Mutex<usize>,
+    table: Table,
+    broadcast: Broadcast,
+    /// Whether the table may still contain ids of clients that have left.
+    has_leftovers: AtomicBool,
+    /// See [`Tracking::expect_reads`].
+    expects_reads: AtomicBool,
+    /// Other nodes with tracking clients.
+    followers: Followers,
+    /// Clients of other nodes that want no invalidations for their own writes.
+    writers: Writers,
+    /// Notified when the first client starts to track. Then other nodes must be followed.
+    begun: Notify,
+    live: Arc<Live>,
+}
+
+impl Tracking {
+    pub(super) fn new(live: Arc<Live>) -> Self {
+        Self {
+            trackers: DashMap::new(),
+            trackers_len: Mutex::default(),
+            table: Table::default(),
+            broadcast: Broadcast::default(),
+            has_leftovers: AtomicBool::new(false),
+            expects_reads: AtomicBool::new(false),
+            followers: Followers::default(),
+            writers: Writers::default(),
+            begun: Notify::new(),
+            live,
+        }
+    }
+
+    /// Starts tracking for a connection, or changes its options. `prefixes` are added to the existing ones.
+    pub(crate) fn enable<'a>(
+        &self,
+        tracker: Tracker,
+        before: Option<Box<TrackingState>>,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+    ) -> Box<TrackingState> {
+        let tracker = Arc::new(tracker);
+        let Tracker { client, redirect, options, .. } = &*tracker;
+        {
+            let mut facts = client.facts.lock();
+            (facts.is_tracking, facts.is_broadcast) = (true, options.broadcast);
+            facts.redirect = redirect.as_ref().map_or(0, |redirect| redirect.id);
+        }
+        client.has_broken_redirect.store(false, Ordering::Relaxed);
+        let mut all = before.map_or_else(BTreeSet::new, |state| state.prefixes);
+        all.extend(prefixes.map(Box::from));
+        if options.broadcast && all.is_empty() {
+            all.insert(Box::default());
+        }
+        {
+            let mut len = self.trackers_len.lock();
+            *len += usize::from(self.trackers.insert(tracker.client.id, tracker.clone()).is_none());
+            self.live.interest.set_tracking(true);
+        }
+        self.begun.notify_one();
+        all.iter().for_each(|prefix| self.broadcast.add(prefix, &tracker));
+        Box::new(TrackingState { tracker, caching: false, prefixes: all })
+    }
+
+    /// Ends tracking for a connection. [`Tracking::tidy`] removes its ids from the table later. Until then changes must
+    /// still be checked: if the client starts again, its old records must not be outdated.
+    pub(crate) fn disable(&self, state: &TrackingState) {
+        let client = &state.tracker.client;
+        {
+            let mut facts = client.facts.lock();
+            (facts.is_tracking, facts.is_broadcast, facts.redirect) = (false, false, 0);
+        }
+        state.prefixes.iter().for_each(|prefix| self.broadcast.remove(prefix, client.id));
+        *self.trackers_len.lock() -= usize::from(self.trackers.remove(&client.id).is_some());
+        self.has_leftovers.store(true, Ordering::Relaxed);
+    }
+
+    /// Records the keys that a client has read. Their shards must be locked.
+    pub fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
+        keys.for_each(|key| self.table.insert(key, client_id));
+        self.trim(TRIM_PER_READ);
+    }
+
+    /// Has a key recorded at the node of the client that has read it. The key's shard must be locked.
+    pub fn report_read(&self, reader: Writer, key: &[u8]) {
+        if !self.remember_if_own(reader, key) {
+            self.followers.send(Invalidation::ReadBy(reader, key));
+        }
+    }
+
+    /// Records a key that a client has read, if that is a client of this node. Returns whether it is.
+    pub fn remember_if_own(&self, reader: Writer, key: &[u8]) -> bool {
+        let id = self.writers.own_client(reader);
+        if self.trackers.contains_key(&id) {
+            self.remember(id, std::iter::once(key));
+        }
+        id != 0
+    }
+
+    /// Records that another node may report reads. If its link has a gap, clients may have keys that are not recorded.
+    pub fn expect_reads(&self) {
+        self.expects_reads.store(true, Ordering::Relaxed);
+    }
+
+    /// Sends invalidations for a change of `key` by `origin` (0: by no client), also to other nodes. The key's shard
+    /// must be locked.
+    pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
+        if !self.followers.is_empty() {
+            self.followers.send(match self.writers.of(origin) {
+                Some(writer) => Invalidation::KeyBy(writer, key),
+                None => Invalidation::Key(key),
+            });
+        }
+        self.invalidate_for(Change { origin, is_here: true }, key);
+    }
+
+    /// Sends invalidations to this node's clients for a key that was changed at another node.
+    pub fn invalidate_for_peer(&self, writer: Option<Writer>, key: &[u8]) {
+        let origin = writer.map_or(0, |writer| self.writers.own_client(writer));
+        self.invalidate_for(Change { origin, is_here: false }, key);
+    }
+
+    fn invalidate_for(&self, change: Change, key: &[u8]) {
+        let (limit, origin) = (self.live.push_limit(), change.origin);
+        self.broadcast.note(key, change, &limit);
+        if let Some(ids) = self.table.remove(key) {
+            self.invalidate_readers(&ids, origin, key);
+        }
+    }
+
+    fn invalidate_readers(&self, ids: &[u64], origin: u64, key: &[u8]) {
+        let limit = self.live.push_limit();
+        for id in ids {
+            // Cloning releases the registry's guard before the mailbox is locked.
+            let Some(tracker) = self.trackers.get(id).map(|entry| entry.value().clone()) else { continue };
+            let is_own = tracker.options.noloop && *id == origin;
+            if !tracker.options.broadcast && !is_own {
+                tracker.send(Stale::Key(key), &limit);
+            }
+        }
+    }
+
+    /// Sends the collected invalidations of broadcast mode. Called at the end of a batch.
+    #[inline]
+    pub fn flush(&self) {
+        if self.broadcast.has_pending() {
+            self.broadcast.flush(&self.live.push_limit());
+        }
+    }
+
+    /// Tells all tracking clients to drop all cached keys. Must be called after the keys were removed, so that values
+    /// that were read in between are dropped, too.
+    pub(super) fn invalidate_all(&self) {
+        self.followers.send(Invalidation::All);
+        self.invalidate_clients(|_| true);
+    }
+
+    /// Tells this node's clients to drop all cached keys, because another node has removed its keys.
+    pub fn invalidate_all_for_peer(&self) {
+        self.invalidate_clients(|tracker| !tracker.gets_local_changes_only);
+    }
+
+    fn invalidate_clients(&self, is_affected: impl Fn(&Tracker) -> bool) {
+        let limit = self.live.push_limit();
+        self.table.clear();
+        for entry in self.trackers.iter().filter(|entry| is_affected(entry.value())) {
+            entry.value().send(Stale::All, &limit);
+        }
+    }
+
+    /// Tells clients with cached keys to drop them, because changes at other nodes may have been missed.
+    pub fn invalidate_after_gap(&self) {
+        if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.keys() > 0 || self.broadcast.len() > 0 {
+            self.invalidate_all_for_peer();
+        }
+    }
+
+    /// Until [`Tracking::forget_writer`], changes under this id belong to a client of another node that wants no
+    /// invalidations for its own writes.
+    pub fn note_writer(&self, id: u64, writer: Writer) {
+        self.writers.add(id, writer);
+    }
+
+    /// Ends the assignment, because the request is complete.
+    pub fn forget_writer(&self, id: u64) {
+        self.writers.remove(id);
+    }
+
+    /// Registers an origin under which other nodes may name this node's clients.
+    pub fn add_origin(&self, origin: u64) {
+        self.writers.add_origin(origin);
+    }
+
+    /// Sends all further changes to another node.
+    pub fn add_follower(&self, follower: &Arc<Late>) {
+        let len = self.trackers_len.lock();
+        self.followers.add(follower);
+        self.live.interest.set_tracking(true);
+        drop(len);
+    }
+
+    /// Sends no further changes to another node.
+    pub fn remove_follower(&self, follower: &Arc<Late>) {
+        if self.followers.remove(follower) {
+            self.has_leftovers.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until a client has started to track since the last call.
+    pub async fn wait_begun(&self) {
+        self.begun.notified().await;
+    }
+
+    /// Housekeeping: removes keys beyond the limit, and the ids of clients that have left.
+    pub fn tidy(&self) {
+        self.flush();
+        self.trim(TRIM_PER_TICK);
+        if self.has_leftovers.swap(false, Ordering::Relaxed) {
+            // Check each id, even if no client tracks at present: the records of a client that starts at this moment
+            // must stay.
+            self.table.retain_clients(|id| self.trackers.contains_key(&id));
+            let len = self.trackers_len.lock();
+            self.live.interest.set_tracking(*len > 0 || !self.followers.is_empty());
+        }
+    }
+
+    /// Removes at most `effort` keys while there are more than `tracking-table-max-keys`. Their clients get
+    /// invalidations, as if the keys had changed.
+    fn trim(&self, effort: usize) {
+        let keys_max = self.live.tracked_keys_max.load(Ordering::Relaxed);
+        if keys_max == 0 {
+            return;
+        }
+        for _ in 0..effort {
+            if !self.table.exceeds(keys_max) {
+                return;
+            }
+            let Some((key, ids)) = self.table.remove_any(fastrand::usize(..)) else { return };
+            self.invalidate_readers(&ids, 0, &key);
+        }
+    }
+
+    /// The number of tracking clients.
+    #[must_use]
+    pub fn clients(&self) -> usize {
+        *self.trackers_len.lock()
+    }
+
+    /// The number of recorded keys.
+    #[must_use]
+    pub fn keys(&self) -> usize {
+        self.table.keys()
+    }
+
+    /// The number of recorded pairs of a key and a client.
+    #[must_use]
+    pub fn items(&self) -> usize {
+        self.table.items()
+    }
+
+    /// The number of prefixes.
+    #[must_use]
+    pub fn prefixes(&self) -> usize {
+        self.broadcast.len()
+    }
+}
+
+/// The connections over which invalidations are sent.
+///
+/// Bound: one per other node.
+#[derive(Debug, Default)]
+struct Followers {
+    len: AtomicUsize,
+    /// Lock order: after a shard, before the connections' own locks.
+    links: RwLock<Vec<Arc<Late>>>,
+}
+
+impl Followers {
+    fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Acquire) == 0
+    }
+
+    /// Adds a connection, if it is not there yet.
+    fn add(&self, link: &Arc<Late>) {
+        let mut links = self.links.write();
+        if !links.iter().any(|known| Arc::ptr_eq(known, link)) {
+            links.push(link.clone());
+        }
+        self.len.store(links.len(), Ordering::Release);
+    }
+
+    /// Removes a connection. Returns `false` if it was not there.
+    fn remove(&self, link: &Arc<Late>) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let mut links = self.links.write();
+        let before = links.len();
+        links.retain(|known| !Arc::ptr_eq(known, link));
+        self.len.store(links.len(), Ordering::Release);
+        links.len() < before
+    }
+
+    fn send(&self, stale: Invalidation<'_>) {
+        if !self.is_empty() {
+            self.links.read().iter().for_each(|link| link.invalidate(stale));
+        }
+    }
+}
+
+// Recognises the own writes of clients that want no invalidations for them (NOLOOP), if the write happens at another
+// node than the client's.
+
+/// A client: the origin that numbers its requests, and its id at its own node.
+pub(crate) type Writer = (u64, u64);
+
+/// Stands for any origin of this node. It is never sent to another.
+pub const OWN_ORIGIN: u64 = 0;
+
+/// The clients of other nodes that write here, and the origins of this node.
+///
+/// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
+#[derive(Debug, Default)]
+struct Writers {
+    len: AtomicUsize,
+    /// By the id under which the client writes here.
+    of_others: DashMap<u64, Writer>,
+    /// The origins of this node's workers.
+    origins: RwLock<Vec<u64>>,
+}
+
+impl Writers {
+    fn add(&self, id: u64, writer: Writer) {
+        if self.of_others.insert(id, writer).is_none() {
+            self.len.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn remove(&self, id: u64) {
+        if self.len.load(Ordering::Relaxed) > 0 && self.of_others.remove(&id).is_some() {
+            self.len.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The client of another node that writes here under this id, if it wants no invalidations for its own writes.
+    fn of(&self, id: u64) -> Option<Writer> {
+        if self.len.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        self.of_others.get(&id).map(|entry| *entry.value())
+    }
+
+    fn add_origin(&self, origin: u64) {
+        self.origins.write().push(origin);
+    }
+
+    /// The id of a client of this node. 0 if it belongs to another node.
+    fn own_client(&self, (origin, client): Writer) -> u64 {
+        if origin == OWN_ORIGIN || self.origins.read().contains(&origin) { client } else { 0 }
+    }
+}

@@ -1,0 +1,140 @@
+//! CLIENT PAUSE: delays commands for some time.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Which commands are delayed, and until when.
+#[derive(Debug, Default)]
+pub struct Pause {
+    /// When the pause ends (Unix time in ms). 0: no pause. The only field that is read if there is no pause.
+    until_ms: AtomicU64,
+    /// Whether all commands are delayed, and not only writes.
+    holds_all: AtomicBool,
+    /// Makes a change of the two fields above atomic.
+    change: Mutex<()>,
+    /// Notified if the pause ends early, or becomes less strict.
+    relaxed: Notify,
+    /// The number of connections with a delayed command.
+    waiting: AtomicUsize,
+}
+
+impl Pause {
+    /// Delays writes, or all commands, until `until_ms`. If there is already a pause, the later end and the stricter
+    /// mode apply.
+    pub fn begin(&self, until_ms: u64, all: bool, now_ms: u64) {
+        let _change = self.change.lock();
+        let old_until_ms = self.until_ms.load(Ordering::Relaxed);
+        let is_running = old_until_ms > now_ms;
+        self.holds_all.store(all || is_running && self.holds_all.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.until_ms.store(until_ms.max(if is_running { old_until_ms } else { 0 }), Ordering::Release);
+    }
+
+    /// Ends the pause.
+    pub fn end(&self) {
+        let _change = self.change.lock();
+        self.until_ms.store(0, Ordering::Release);
+        self.relaxed.notify_waiters();
+    }
+
+    /// Whether there is a pause, or one whose end was not noticed yet.
+    #[inline]
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.until_ms.load(Ordering::Relaxed) != 0
+    }
+
+    /// The remaining time in ms, or `None` if there is no pause.
+    pub fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
+        let until_ms = self.until_ms.load(Ordering::Acquire);
+        if until_ms > now_ms {
+            return Some(until_ms - now_ms);
+        }
+        if until_ms != 0 {
+            let _change = self.change.lock();
+            // If another pause has started in the meantime, leave it.
+            let _ = self.until_ms.compare_exchange(until_ms, 0, Ordering::AcqRel, Ordering::Relaxed);
+        }
+        None
+    }
+
+    /// Whether a command must wait.
+    #[must_use]
+    pub fn holds(&self, writes: bool, now_ms: u64) -> bool {
+        self.is_set() && self.remaining_ms(now_ms).is_some() && (writes || self.holds_all.load(Ordering::Relaxed))
+    }
+
+    /// Whether no key may change at present, not even by expiry or eviction.
+    #[inline]
+    #[must_use]
+    pub fn holds_writes(&self, now_ms: u64) -> bool {
+        self.is_set() && self.remaining_ms(now_ms).is_some()
+    }
+
+    /// Resolves when delayed commands may try again.
+    pub async fn wait(&self, now_ms: u64) {
+        let relaxed = self.relaxed.notified();
+        tokio::pin!(relaxed);
+        // Register before reading the deadline. Otherwise an end in between would be missed.
+        relaxed.as_mut().enable();
+        let Some(remaining_ms) = self.remaining_ms(now_ms) else { return };
+        tokio::select! {
+            biased;
+            () = relaxed => {}
+            () = tokio::time::sleep(Duration::from_millis(remaining_ms)) => {}
+        }
+    }
+
+    /// Counts a connection with a delayed command, as long as the returned value exists.
+    pub fn enter(&self) -> Waiting<'_> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        Waiting(&self.waiting)
+    }
+
+    /// The number of connections with a delayed command.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+}
+
+/// A connection with a delayed command.
+#[derive(Debug)]
+pub struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_writes_lets_reads_pass_and_ends_by_itself() {
+        let pause = Pause::default();
+        pause.begin(100, false, 0);
+        assert!(pause.holds(true, 99));
+        assert!(!pause.holds(false, 99));
+        assert!(!pause.holds(true, 100));
+        assert!(!pause.is_set());
+    }
+
+    #[test]
+    fn the_longer_and_the_stricter_of_two_pauses_hold() {
+        let pause = Pause::default();
+        pause.begin(200, true, 0);
+        pause.begin(20, false, 10);
+        assert!(pause.holds(false, 150));
+        pause.end();
+        pause.begin(300, false, 160);
+        assert!(!pause.holds(false, 200));
+        assert!(pause.holds(true, 200));
+    }
+}

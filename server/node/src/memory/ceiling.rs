@@ -1,0 +1,96 @@
+//! Keeps the process below its container's memory limit.
+//!
+//! `maxmemory` bounds what is allocated, but the kernel kills for what is resident. When values change their size, new
+//! ones need new pages while the old pages are still partly in use. That can double the resident memory within a second,
+//! which is faster than `limit` reacts. So near the container's limit the keys may only grow by what is left below it:
+//!
+//! ```text
+//! cap = memory of the keys + ceiling − resident memory
+//! ```
+//!
+//! The threads that write measure this themselves, after every [`STEP_BYTES`]. A replica cannot evict its owner's keys.
+//! If the process has used up half of the reserve above the ceiling, it drops the slots whose effects need memory.
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use rondache_system::os;
+
+use super::Memory;
+
+/// The ceiling is this part of the container's limit below it, and at least this many bytes. They are for the program's
+/// code, for sockets, and for what arrives between two measurements.
+const RESERVE_SHARE: u64 = 16;
+const RESERVE_BYTES_MIN: u64 = 40 * 1024 * 1024;
+/// The bytes that may be written between two measurements.
+const STEP_BYTES: u64 = 1024 * 1024;
+
+/// The ceiling, and what has happened since the last measurement.
+#[derive(Debug, Default)]
+pub(super) struct Ceiling {
+    /// Not set if the node has no container, or shares its process.
+    bytes_and_reserve: OnceLock<(u64, u64)>,
+    is_breached: AtomicBool,
+    /// The memory of the keys at the last measurement, and the bytes that were written since.
+    measured_at_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+}
+
+impl Ceiling {
+    pub(super) fn fit(&self, container_bytes: u64) {
+        let reserve = (container_bytes / RESERVE_SHARE).max(RESERVE_BYTES_MIN).min(container_bytes / 4);
+        self.bytes_and_reserve.get_or_init(|| (container_bytes - reserve, reserve));
+    }
+}
+
+impl Memory {
+    /// Records bytes for which keys have to be evicted, or that an owner has sent.
+    pub fn note_written(&self, bytes: u64) {
+        let ceiling = &self.ceiling;
+        let has_grown = || {
+            ceiling.bytes_and_reserve.get().is_some()
+                && self.held().by_keys() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES
+        };
+        if self.is_limited() && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= STEP_BYTES || has_grown()) {
+            ceiling.written_bytes.store(0, Relaxed);
+            self.compaction.thread.get().inspect(|thread| thread.unpark());
+            self.measure_ceiling();
+        }
+    }
+
+    /// Whether replicas must not grow, because the kernel would soon kill the process.
+    #[inline]
+    pub fn is_breached(&self) -> bool {
+        self.ceiling.is_breached.load(Relaxed) && self.is_limited()
+    }
+
+    /// Sets the cap by the resident memory. A lower limit applies at once.
+    pub(super) fn measure_ceiling(&self) {
+        let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
+            return;
+        };
+        // Another thread is measuring, or will at the next step.
+        let Some(mut limit) = self.limit.try_lock() else { return };
+        let Some(mut resident) = os::private_bytes() else { return };
+        if let Some(allocator) = self.allocator.get().filter(|_| resident > ceiling) {
+            // A huge page is resident as a whole, also if only a part of it is in use.
+            os::allow_huge_pages(false);
+            allocator.return_free_pages(true);
+            resident = os::private_bytes().unwrap_or(resident);
+        }
+        self.ceiling.is_breached.store(resident > ceiling + reserve / 2, Relaxed);
+        let used = self.held().by_keys();
+        self.ceiling.measured_at_bytes.store(used, Relaxed);
+        let cap = (used + ceiling).saturating_sub(resident).max(ceiling / RESERVE_SHARE);
+        limit.set_cap(cap);
+        let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());
+        self.limit_bytes.store(if limit.bytes() == 0 { 0 } else { in_force.min(cap) }, Relaxed);
+    }
+
+    /// Whether the node may hold fewer keys than `maxmemory` allows, because of its container's limit.
+    pub fn is_capped(&self) -> bool {
+        self.limit.lock().is_capped()
+    }
+}

@@ -1,0 +1,339 @@
+//! Decides what the store's compactor has to do, and how much processor time it gets.
+//!
+//! ```text
+//! keys, of the limit:      0 ───────────── 70 % ────────── 80 % ─────────── 100 %
+//! compressed are:              nothing        replicas' strings   all strings   and keys are evicted
+//! ```
+//! Blocks are moved while the process is larger than `maxmemory` allows. If it still grows, clients that send much have to
+//! wait for that: eviction frees no page while a single block of it stays in use.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+    thread::Thread,
+    time::Duration,
+};
+
+use rondache_config::settings::Settings;
+use rondache_store::{
+    SHARDS,
+    compact::{Pages, STRIPES, Strings, Task, UnknownPages, Work},
+};
+use rondache_system::os;
+
+use super::Memory;
+
+const REPLICAS_FROM_PERCENT: u64 = 70;
+const ALL_FROM_PERCENT: u64 = 80;
+/// From this percentage of the limit on, transfers to this node pause for its compressor …
+const BEHIND_FROM_PERCENT: u64 = 85;
+/// … but no longer than this. Then it is clients that keep the node full, and keys are evicted in any case.
+const BEHIND_MS_MAX: u64 = 3_000;
+
+/// Blocks are moved if the process has more than this percentage of `maxmemory` …
+const DEFRAGMENT_FROM_PERCENT: u64 = 102;
+/// … and the gaps in its pages are more than 1 % of it and these bytes. Each size class has a few partly filled pages.
+const GAP_BYTES_MIN: u64 = 2 * 1024 * 1024;
+/// From this percentage on, a connection waits after a turn in which it has received this many bytes …
+const SLOW_FROM_PERCENT: u64 = 105;
+/// Clients that send less in one turn are never slowed down.
+pub const SLOWED_BYTES_MIN: u64 = 4096;
+/// … at most this many times for a millisecond.
+const SLOWED_MS_MAX: usize = 20;
+/// The process may grow by this many bytes between two measurements of its gaps.
+const SLACK_BYTES: u64 = 1024 * 1024;
+/// Huge pages are turned off if the process has this much more than its blocks and gaps, and a 32nd of `maxmemory`.
+const UNEXPLAINED_BYTES_MAX: u64 = 12 * 1024 * 1024;
+/// Each byte that is moved allows to visit this many more, because one small block can free a whole run of pages …
+const MOVE_CREDIT_FACTOR: u64 = 1000;
+/// … up to this many bytes. When they are used up, the remaining gaps are tolerated for a while.
+const MOVE_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const MOVE_STEP_BYTES_MAX: u64 = 16 * 1024;
+const TOLERATED_MS: u64 = 10_000;
+
+/// Each byte that compression saves allows to visit this many at full pace …
+const SAVE_CREDIT_FACTOR: u64 = 40;
+/// … up to a whole round. The walk also gets a round when the keys have grown by this part of the limit.
+const GROWTH_SHARE: u64 = 64;
+/// A step counts as at least this many visited bytes.
+const STEP_BYTES_MIN: u64 = 64;
+/// Without that credit the walk rests this many times as long as it has worked …
+const FRUITLESS_REST_FACTOR: u32 = 200;
+/// … but no longer than this. The time of the work includes the time that other threads had the processor.
+const REST_MAX: Duration = Duration::from_millis(200);
+/// The budget is this part of the workers' threads, and at most one processor.
+const THREADS_SHARE: u32 = 2;
+
+/// The compactor's state and counters, for other threads.
+#[derive(Debug, Default)]
+pub struct Compaction {
+    /// Whether compression may still make room. `false` without a compactor.
+    pub may_gain: AtomicBool,
+    /// Whether it has been behind for longer than [`BEHIND_MS_MAX`].
+    is_outrun: AtomicBool,
+    /// Whether blocks are being moved out of half-empty pages.
+    pub is_defragmenting: AtomicBool,
+    /// Whether the process grows faster than it is defragmented.
+    is_overgrown: AtomicBool,
+    /// Unparked when keys are evicted, because the process may be growing.
+    pub thread: OnceLock<Thread>,
+    /// How often the compactor has published its state.
+    decisions: AtomicU64,
+    /// The blocks that were moved since the start.
+    pub moved_blocks: AtomicU64,
+    /// The compactor's working time since the start.
+    pub busy_us: AtomicU64,
+}
+
+impl Memory {
+    /// The allocator, if the process belongs to this node.
+    pub fn pages(&self) -> Option<&'static dyn super::Allocator> {
+        self.allocator.get().copied()
+    }
+
+    /// Whether clients that send much have to call [`Memory::await_defragmentation`].
+    #[inline]
+    pub fn is_overgrown(&self) -> bool {
+        self.compaction.is_overgrown.load(Relaxed)
+    }
+
+    /// Waits for a moment, so that the compactor can catch up.
+    pub async fn await_defragmentation(&self) {
+        for _ in (0..SLOWED_MS_MAX).take_while(|_| self.is_overgrown()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Whether transfers to this node should pause. The compactor may not have seen the latest writes yet.
+    pub fn is_compression_behind(&self) -> bool {
+        let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
+        let is_full = limit_bytes > 0 && self.held().by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
+        state.thread.get().filter(|_| is_full).inspect(|thread| thread.unpark());
+        is_full && state.may_gain.load(Relaxed) && !state.is_outrun.load(Relaxed)
+    }
+
+    /// Blocks the thread until there is room, or until the compactor has seen that it can make none. Returns which.
+    pub fn await_compression(&self) -> bool {
+        const WAITS_MAX: usize = 10_000;
+        let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
+        let may_gain = || state.decisions.load(Acquire) < asked_at + 2 || state.may_gain.load(Relaxed);
+        for _ in (0..WAITS_MAX).take_while(|_| self.room_bytes() == 0 && may_gain()) {
+            state.thread.get().inspect(|thread| thread.unpark());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.room_bytes() > 0
+    }
+
+    /// The bytes that can be allocated without an eviction.
+    pub fn room_bytes(&self) -> u64 {
+        match self.limit_bytes.load(Relaxed) {
+            0 => u64::MAX,
+            bytes if self.pressure.has_owners() => bytes - super::pressure::margin_bytes(bytes),
+            bytes => bytes,
+        }
+        .saturating_sub(self.held().by_keys())
+    }
+}
+
+/// The node's allocator may become known after the compactor has started.
+impl Pages for Memory {
+    fn is_sparse(&self, block: *const u8) -> bool {
+        self.pages().is_some_and(|pages| pages.is_sparse(block))
+    }
+
+    fn allocate_beside(&self, block: *const u8) {
+        self.pages().map_or(&UnknownPages as &dyn Pages, |pages| pages).allocate_beside(block);
+    }
+}
+
+/// The compactor's policy. It learns from the work that was done.
+#[derive(Debug, Default)]
+pub struct Policy {
+    /// The bytes that the walk may visit at full pace without a further gain by compression.
+    save_credit: u64,
+    /// Since the walk last got a round: the least memory of the keys, and whether it has saved any.
+    least_bytes: u64,
+    has_saved: bool,
+    /// The bytes that it may visit without moving a block. `None`: it does not defragment.
+    move_credit: Option<u64>,
+    /// The size of the process when its gaps were last found small enough.
+    calm_bytes: u64,
+    /// Gaps that could not be closed, and until when they are tolerated (ms).
+    stuck: (u64, u64),
+    /// When the compressor fell behind (ms).
+    behind_since_ms: Option<u64>,
+}
+
+/// The visited bytes of a round on a full node, with a margin.
+fn round_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes.saturating_add(limit_bytes / 8 + (STRIPES * SHARDS) as u64 * STEP_BYTES_MIN)
+}
+
+impl Policy {
+    /// Decides on the task at this moment, and publishes the compactor's state.
+    pub fn task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> Task {
+        let (held, state) = (memory.held(), &memory.compaction);
+        let (limit_bytes, is_capped) = {
+            let limit = memory.limit.lock();
+            (Some(limit.bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX), limit.is_capped())
+        };
+        let percent = held.by_keys() * 100 / limit_bytes;
+        let strings = match percent {
+            _ if !settings.compresses => Strings::None,
+            ALL_FROM_PERCENT.. => Strings::All,
+            REPLICAS_FROM_PERCENT.. if memory.pressure.has_owners() => Strings::OfReplicas,
+            _ => Strings::None,
+        };
+        self.least_bytes = self.least_bytes.min(held.by_keys());
+        let has_grown = self.has_saved && held.by_keys() > self.least_bytes + limit_bytes / GROWTH_SHARE;
+        // Nothing is known about the strings that have come, or will come.
+        if has_grown || percent < REPLICAS_FROM_PERCENT {
+            (self.save_credit, self.least_bytes, self.has_saved) = (round_bytes(limit_bytes), held.by_keys(), false);
+        }
+        state.may_gain.store(settings.compresses && (strings != Strings::All || self.save_credit > 0), Relaxed);
+
+        let is_saving = strings == Strings::All && self.save_credit > 0;
+        let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
+        let was_paused = self.behind_since_ms.is_some() && !state.is_outrun.load(Relaxed);
+        self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
+        let is_outrun = self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
+        state.is_outrun.store(is_outrun, Relaxed);
+        if was_paused != (is_behind && !is_outrun) {
+            memory.pressure.repeat_demand();
+        }
+        if is_saving {
+            memory.follow_compression();
+        }
+
+        let is_measured = settings.maxmemory_bytes > 0 && memory.pages().is_some();
+        let process_bytes = is_measured.then(os::private_bytes).flatten().unwrap_or(0);
+        // A container that is nearly full allows no more than the keys' present limit.
+        let allowed = if is_capped { limit_bytes } else { settings.maxmemory_bytes };
+        let process_bytes = process_bytes.saturating_sub(held.total - held.by_keys());
+        let gaps = || {
+            let gap_bytes = super::gap_bytes()?;
+            if process_bytes > held.by_keys() + gap_bytes + allowed / 32 + UNEXPLAINED_BYTES_MAX {
+                // The kernel fills the pages that were freed again, to make huge ones of them.
+                os::allow_huge_pages(false);
+            }
+            Some(gap_bytes)
+        };
+        let is_overgrown = self.judge(process_bytes, allowed, gaps, now_ms);
+        state.is_overgrown.store(is_overgrown, Relaxed);
+        // While compression makes room, no key is evicted for the sake of a reserve.
+        if is_overgrown && !state.may_gain.load(Relaxed) {
+            memory.limit.lock().hold_reserve();
+        }
+        state.is_defragmenting.store(self.move_credit.is_some(), Relaxed);
+        state.decisions.fetch_add(1, Release);
+        Task { strings, defragments: self.move_credit.is_some(), limit_bytes }
+    }
+
+    /// Decides whether to defragment. Returns whether to slow clients. Measuring the gaps takes some 50 µs.
+    fn judge(
+        &mut self,
+        process_bytes: u64,
+        allowed_bytes: u64,
+        gaps: impl FnOnce() -> Option<u64>,
+        now_ms: u64,
+    ) -> bool {
+        if self.stuck.0 > 0 && now_ms >= self.stuck.1 {
+            (self.stuck, self.calm_bytes) = Default::default();
+        }
+        self.calm_bytes = self.calm_bytes.min(process_bytes + SLACK_BYTES);
+        let is_grown = self.move_credit.is_some() || process_bytes > self.calm_bytes + SLACK_BYTES;
+        let is_large = is_grown && process_bytes > allowed_bytes / 100 * DEFRAGMENT_FROM_PERCENT;
+        let Some(gap_bytes) = is_large.then(gaps).flatten() else {
+            self.move_credit = None;
+            return false;
+        };
+        if self.move_credit == Some(0) {
+            self.stuck = (gap_bytes + SLACK_BYTES, now_ms + TOLERATED_MS);
+        }
+        let gap_bytes_max = (allowed_bytes / 100 + GAP_BYTES_MIN).max(self.stuck.0);
+        if gap_bytes <= gap_bytes_max {
+            (self.move_credit, self.calm_bytes) = (None, process_bytes);
+            return false;
+        }
+        self.move_credit.get_or_insert(MOVE_CREDIT_BYTES_MAX.min(allowed_bytes));
+        gap_bytes > gap_bytes_max + SLACK_BYTES && process_bytes > allowed_bytes / 100 * SLOW_FROM_PERCENT
+    }
+
+    /// Records a step.
+    pub fn note(&mut self, task: Task, work: &Work) {
+        // An empty table costs time, too.
+        let spent = work.visited_bytes.max(STEP_BYTES_MIN);
+        let earned = (work.saved_bytes + work.sampled_bytes) * SAVE_CREDIT_FACTOR;
+        self.save_credit =
+            self.save_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
+        self.has_saved |= work.saved_bytes > 0;
+        if let Some(credit) = &mut self.move_credit {
+            // The entries of collections are small, but a round must cost about the limit for them, too.
+            let spent = spent.max((task.limit_bytes / (STRIPES * SHARDS) as u64).min(MOVE_STEP_BYTES_MAX));
+            *credit =
+                (*credit + work.moved_bytes * MOVE_CREDIT_FACTOR).saturating_sub(spent).min(MOVE_CREDIT_BYTES_MAX);
+        }
+    }
+
+    /// Records that the walk has seen all strings, and has ended.
+    pub fn give_up(&mut self) {
+        self.save_credit = 0;
+    }
+
+    /// How long to rest after work that took `worked`, on a node with so many threads for requests.
+    pub fn rest(&self, task: Task, worked: Duration, threads: usize) -> Duration {
+        let threads = threads.clamp(1, THREADS_SHARE as usize) as u32;
+        let is_worthwhile = self.save_credit > 0 || task.defragments;
+        if is_worthwhile { worked * (THREADS_SHARE - threads) / threads } else { worked * FRUITLESS_REST_FACTOR }
+            .min(REST_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const TASK: Task = Task { strings: Strings::All, defragments: false, limit_bytes: 200 * MIB };
+
+    /// Whether the policy defragments, and whether it slows clients, at a limit of 200 MiB.
+    fn verdict(policy: &mut Policy, process_mib: u64, gap_mib: u64, now_ms: u64) -> (bool, bool) {
+        let slows = policy.judge(process_mib * MIB, 200 * MIB, || Some(gap_mib * MIB), now_ms);
+        (policy.move_credit.is_some(), slows)
+    }
+
+    #[test]
+    fn only_gaps_of_a_large_process_are_closed() {
+        for (process_mib, gap_mib, wanted) in
+            [(150, 50, (false, false)), (220, 3, (false, false)), (208, 7, (true, false)), (214, 9, (true, true))]
+        {
+            assert_eq!(verdict(&mut Policy::default(), process_mib, gap_mib, 0), wanted);
+        }
+    }
+
+    #[test]
+    fn stuck_gaps_slow_no_client_and_are_retried_later() {
+        let mut policy = Policy::default();
+        assert_eq!(verdict(&mut policy, 230, 25, 0), (true, true));
+        policy.note(TASK, &Work { visited_bytes: MOVE_CREDIT_BYTES_MAX, ..Work::default() });
+        assert_eq!(verdict(&mut policy, 230, 25, 100), (false, false));
+        assert_eq!(verdict(&mut policy, 230, 25, TOLERATED_MS), (false, false));
+        assert_eq!(verdict(&mut policy, 230, 25, 100 + TOLERATED_MS), (true, true));
+    }
+
+    #[test]
+    fn walk_keeps_to_its_budget_and_nearly_stops_without_gains() {
+        let (mut policy, worked) = (Policy::default(), Duration::from_micros(500));
+        assert_eq!(policy.rest(TASK, worked, 2), worked * FRUITLESS_REST_FACTOR);
+        policy.note(TASK, &Work { visited_bytes: 8000, saved_bytes: 500, ..Work::default() });
+        assert_eq!(
+            [1, 2, 64].map(|threads| policy.rest(TASK, worked, threads)),
+            [worked, Duration::ZERO, Duration::ZERO]
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! Frees flushed keys and large collections on a separate thread.
+//!
+//! The keys disappear at once, but their memory is freed a little later. If a write needs memory in the meantime, it
+//! waits for this memory, and does not evict new keys instead.
+
+use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use rondache_store::databases::Flushed;
+
+use super::Memory;
+
+/// If this many removals wait for the thread, further ones are freed by their callers.
+const WAITING_MAX: usize = 64;
+
+/// The thread ends after this time without work.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// How long a write waits before it checks again whether there is room.
+const PROGRESS_WAIT: Duration = Duration::from_millis(1);
+
+/// The background thread that frees memory.
+#[derive(Debug, Default)]
+pub(super) struct Freeing {
+    work: Mutex<Work>,
+    arrived: Condvar,
+    progressed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Work {
+    /// Bound: [`WAITING_MAX`].
+    waiting: VecDeque<Flushed>,
+    has_thread: bool,
+    /// The keys that wait, or are being freed.
+    pending_keys: usize,
+    freed_keys: usize,
+}
+
+impl Freeing {
+    pub(super) fn is_running(&self) -> bool {
+        self.work.lock().pending_keys > 0
+    }
+
+    /// Waits for a moment, or until more memory was freed. Returns `false` if nothing is being freed.
+    pub(super) fn await_progress(&self) -> bool {
+        let mut work = self.work.lock();
+        if work.pending_keys == 0 {
+            return false;
+        }
+        self.progressed.wait_for(&mut work, PROGRESS_WAIT);
+        true
+    }
+}
+
+impl Memory {
+    /// Frees keys on a separate thread, if that takes long. Otherwise frees them at once.
+    pub fn free_in_background(self: &Arc<Self>, flushed: Flushed) {
+        if !flushed.is_slow_to_free() {
+            return;
+        }
+        let mut work = self.freeing.work.lock();
+        if !work.has_thread {
+            let memory = self.clone();
+            match thread::Builder::new().name("free".to_owned()).spawn(move || memory.free_until_idle()) {
+                Ok(_) => work.has_thread = true,
+                Err(error) => tracing::warn!(%error, "removed keys are freed on the spot"),
+            }
+        }
+        if work.has_thread && work.waiting.len() < WAITING_MAX {
+            work.pending_keys += flushed.len();
+            work.waiting.push_back(flushed);
+            self.freeing.arrived.notify_one();
+        }
+    }
+
+    fn free_until_idle(&self) {
+        let _visit = self.visit();
+        let report = || {
+            self.publish();
+            self.freeing.progressed.notify_all();
+        };
+        let mut work = self.freeing.work.lock();
+        loop {
+            self.freeing.arrived.wait_while_for(&mut work, |work| work.waiting.is_empty(), IDLE_MAX);
+            let Some(flushed) = work.waiting.pop_front() else { break };
+            let keys = flushed.len();
+            MutexGuard::unlocked(&mut work, || flushed.free(report));
+            work.pending_keys -= keys;
+            work.freed_keys += keys;
+            report();
+        }
+        work.has_thread = false;
+    }
+
+    /// The numbers of keys that the thread has yet to free, and that it has freed.
+    pub fn keys_in_background(&self) -> (usize, usize) {
+        let work = self.freeing.work.lock();
+        (work.pending_keys, work.freed_keys)
+    }
+
+    /// Resets the number of freed keys (`CONFIG RESETSTAT`).
+    pub fn reset_freed_keys(&self) {
+        self.freeing.work.lock().freed_keys = 0;
+    }
+}

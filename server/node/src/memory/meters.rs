@@ -1,0 +1,292 @@
+//! Measures the memory that the node's threads have allocated.
+//!
+//! jemalloc counts the allocated and freed bytes of each thread. The sum over the node's threads is the node's memory:
+//! entries, tables, buffers and everything else. It is exact at any time, and needs no shared counter on the hot path.
+//!
+//! A block may be allocated on one thread and freed on another. So the sum is only right if *every* thread that uses
+//! the node's memory has a meter. Therefore [`Memory::spawn`] and [`Memory::runtime`] are the only ways to start a
+//! thread. A test checks this in the source code. Threads of a service that embeds the node are only metered while they
+//! run its commands ([`Memory::visit`]), so that the service's own memory does not count.
+
+use std::{
+    cell::Cell,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+};
+
+use crossbeam_utils::CachePadded;
+use rondache_store::replicate::outgoing::Backlog;
+use tikv_jemalloc_ctl::thread as allocator;
+
+use super::Memory;
+
+/// The stack size of each thread. Only used pages take memory. The size allows for scripts that read JSON with 1000
+/// nested levels.
+const STACK_LEN: usize = 8 * 1024 * 1024;
+
+/// The number of threads with their own counters. Further threads share one.
+const PLACES: usize = 256;
+
+/// The counters of a thread.
+#[derive(Debug, Default)]
+struct MeterCell {
+    /// Its allocated bytes minus its freed bytes. May be negative, because it may free blocks of other threads.
+    held: AtomicI64,
+    /// The changes in size of the clients' buffers that this thread has counted.
+    clients: AtomicI64,
+}
+
+/// The counters of all threads.
+#[derive(Debug)]
+pub(super) struct Meters {
+    places: Box<[CachePadded<MeterCell>]>,
+    taken: AtomicUsize,
+    /// The counters of all threads without their own place.
+    shared: CachePadded<MeterCell>,
+    /// The queues of the replication streams …
+    pub(super) backlog: Arc<Backlog>,
+    /// … and other buffers that pass: the queues of remote requests, and the compactor's sample.
+    passing_bytes: AtomicUsize,
+}
+
+/// The allocator's counters of one thread.
+#[derive(Clone, Copy)]
+struct Counters {
+    allocated: allocator::ThreadLocal<u64>,
+    deallocated: allocator::ThreadLocal<u64>,
+}
+
+#[derive(Clone, Copy)]
+enum Meter {
+    /// The thread lives as long as the node, and has its own place.
+    Own { place: usize, counters: Counters },
+    /// The thread adds its allocations since the last time to the shared place.
+    Shared { counters: Counters },
+}
+
+thread_local! {
+    static METER: Cell<Option<Meter>> = const { Cell::new(None) };
+    /// The part of this thread's memory that is already in the shared place, or does not belong to the node.
+    static SHARED_SEEN: Cell<i64> = const { Cell::new(0) };
+    /// Cached, because looking them up by name takes longer than a command.
+    static COUNTERS: Cell<Option<Counters>> = const { Cell::new(None) };
+    /// The size of the buffer for replies that this thread's clients share.
+    static REPLY_BUFFER: Cell<usize> = const { Cell::new(0) };
+}
+
+impl Counters {
+    /// Returns `None` if the allocator is not jemalloc.
+    fn of_this_thread() -> Option<Self> {
+        if let Some(known) = COUNTERS.get() {
+            return Some(known);
+        }
+        let allocated = allocator::allocatedp::read().ok()?;
+        let deallocated = allocator::deallocatedp::read().ok()?;
+        let counters = Self { allocated, deallocated };
+        COUNTERS.set(Some(counters));
+        Some(counters)
+    }
+
+    #[inline]
+    fn net(self) -> i64 {
+        self.allocated.get().wrapping_sub(self.deallocated.get()) as i64
+    }
+}
+
+impl Default for Meters {
+    fn default() -> Self {
+        Self {
+            places: (0..PLACES).map(|_| CachePadded::default()).collect(),
+            taken: AtomicUsize::new(0),
+            shared: CachePadded::default(),
+            backlog: Arc::default(),
+            passing_bytes: AtomicUsize::new(0),
+        }
+    }
+}
+
+/// The node's memory at one moment, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Held {
+    /// All of it.
+    pub(super) total: u64,
+    /// The buffers of clients.
+    pub(super) clients: u64,
+    /// Data that waits to be sent to other nodes, or for the training of a dictionary.
+    queued: u64,
+}
+
+impl Held {
+    /// The part that `maxmemory` limits.
+    pub(super) fn by_keys(self) -> u64 {
+        self.total.saturating_sub(self.clients + self.queued)
+    }
+}
+
+impl Meters {
+    pub(super) fn sum(&self) -> Held {
+        let taken = self.taken.load(Relaxed).min(PLACES);
+        let (mut total, mut clients) = (0, 0);
+        for place in self.places[..taken].iter().chain([&self.shared]) {
+            total += place.held.load(Relaxed);
+            clients += place.clients.load(Relaxed);
+        }
+        let queued = (self.backlog.bytes() + self.passing_bytes.load(Relaxed)) as u64;
+        Held { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
+    }
+
+    /// The bytes that this thread has allocated, and not freed, since it last published its count.
+    pub(super) fn unpublished(&self) -> u64 {
+        let grown = match METER.get() {
+            Some(Meter::Own { place, counters }) => counters.net() - self.places[place].held.load(Relaxed),
+            Some(Meter::Shared { counters }) => counters.net() - SHARED_SEEN.get(),
+            None => 0,
+        };
+        grown.max(0) as u64
+    }
+
+    fn own_place(&self) -> Option<&MeterCell> {
+        match METER.get() {
+            Some(Meter::Own { place, .. }) => Some(&self.places[place]),
+            _ => None,
+        }
+    }
+
+    /// Meters the calling thread from its first allocation to its end.
+    fn meter_for_life(&self) {
+        let Some(counters) = Counters::of_this_thread() else { return };
+        let place = self.taken.fetch_add(1, Relaxed);
+        METER.set(Some(if place < PLACES { Meter::Own { place, counters } } else { Meter::Shared { counters } }));
+        self.publish();
+    }
+
+    #[inline]
+    fn publish(&self) {
+        match METER.get() {
+            Some(Meter::Own { place, counters }) => self.places[place].held.store(counters.net(), Relaxed),
+            Some(Meter::Shared { counters }) => {
+                let net = counters.net();
+                self.shared.held.fetch_add(net - SHARED_SEEN.replace(net), Relaxed);
+            }
+            None => {}
+        }
+    }
+}
+
+/// While this exists, the memory that its thread allocates counts as the node's.
+pub struct Visit<'a> {
+    memory: &'a Memory,
+}
+
+impl Drop for Visit<'_> {
+    fn drop(&mut self) {
+        self.memory.publish();
+        METER.set(None);
+    }
+}
+
+impl Memory {
+    /// Starts a thread that lives as long as the node. Its memory counts as the node's.
+    ///
+    /// # Errors
+    /// The system's error for starting a thread.
+    pub fn spawn(
+        self: &Arc<Self>,
+        name: impl Into<String>,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<thread::JoinHandle<()>> {
+        let memory = self.clone();
+        thread::Builder::new().name(name.into()).stack_size(STACK_LEN).spawn(move || {
+            memory.meters.meter_for_life();
+            work();
+            memory.publish();
+        })
+    }
+
+    /// Creates a runtime for one of the node's threads. Its helper threads, for example for name resolution, are
+    /// metered, too. A thread publishes its counters before it waits for work, because no other thread can read them.
+    ///
+    /// # Errors
+    /// The system's error for creating the runtime.
+    pub fn runtime(self: &Arc<Self>) -> io::Result<tokio::runtime::Runtime> {
+        let (starting, ending, pausing) = (self.clone(), self.clone(), self.clone());
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .on_thread_start(move || METER.set(starting.visiting_meter()))
+            .on_thread_stop(move || ending.publish())
+            .on_thread_park(move || pausing.publish())
+            .build()
+    }
+
+    /// Meters a thread that does not belong to the node, as long as the returned value exists. Returns `None` if the
+    /// thread already has a meter.
+    pub fn visit(&self) -> Option<Visit<'_>> {
+        if METER.get().is_some() {
+            return None;
+        }
+        METER.set(Some(self.visiting_meter()?));
+        Some(Visit { memory: self })
+    }
+
+    fn visiting_meter(&self) -> Option<Meter> {
+        let counters = Counters::of_this_thread()?;
+        SHARED_SEEN.set(counters.net());
+        Some(Meter::Shared { counters })
+    }
+
+    /// Makes the calling thread's allocations visible to other threads. Called after every batch.
+    #[inline]
+    pub fn publish(&self) {
+        self.meters.publish();
+    }
+
+    /// The memory of the node in bytes. This is the whole process, unless a service embeds the node.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.held().total
+    }
+
+    /// The memory of the clients' buffers in bytes.
+    #[must_use]
+    pub fn client_bytes(&self) -> u64 {
+        self.held().clients
+    }
+
+    #[inline]
+    pub(super) fn held(&self) -> Held {
+        self.publish();
+        self.meters.sum()
+    }
+
+    /// Records that the size of a client's buffers has changed.
+    pub fn count_client_buffers(&self, before: usize, now: usize) {
+        let place = self.meters.own_place().unwrap_or(&self.meters.shared);
+        place.clients.fetch_add(now as i64 - before as i64, Relaxed);
+    }
+
+    /// The memory of the replication streams' queues. No keys are evicted for it.
+    pub fn backlog(&self) -> &Arc<Backlog> {
+        &self.meters.backlog
+    }
+
+    /// Records that the size of a passing buffer of this thread has changed. No keys are evicted for it.
+    pub fn count_passing(&self, before: usize, now: usize) {
+        // In this order no other thread takes the difference for keys, not even for a moment.
+        self.meters.passing_bytes.fetch_add(now.saturating_sub(before), Relaxed);
+        self.publish();
+        self.meters.passing_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
+    }
+
+    /// Records the size of the buffer for replies that this worker's clients share.
+    #[inline]
+    pub fn count_reply_buffer(&self, bytes: usize) {
+        // Threads of a service that embeds the node pass their buffers to each other.
+        if REPLY_BUFFER.get() != bytes && self.meters.own_place().is_some() {
+            self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Measures the node's memory, and makes room when it reaches its limit.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `meters` | how much memory the node's threads have allocated |
+//! | `limit` | how much they may allocate |
+//! | `ceiling` | keeps the process below its container's limit |
+//! | `pressure` | divides eviction between the node's own keys and its replicas |
+//! | `compaction` | when strings are compressed and blocks are moved, and at what pace |
+//! | `freeing` | frees flushed keys and large collections in the background |
+//!
+//! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
+//! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
+//! the control thread evicts keys (`runtime/evicting.rs`).
+
+mod ceiling;
+pub mod compaction;
+mod freeing;
+mod limit;
+mod meters;
+pub mod pressure;
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rondache_config::settings::{EvictionPolicy, Settings};
+use rondache_protocol::{
+    bus::identity::Identity,
+    resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
+};
+use rondache_store::{
+    Store,
+    compact::Pages,
+    evict::{Candidates, Scope, sampled::Criterion},
+    keyspace::Keyspace,
+};
+use rondache_system::os;
+use tikv_jemalloc_ctl::{epoch, stats};
+
+use self::{
+    ceiling::Ceiling, compaction::Compaction, freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure,
+};
+
+/// The number of keys that a sampled policy compares for each eviction.
+const SAMPLES: usize = 16;
+
+/// See [`Memory::long_evictions`].
+const LONG_EVICTION_KEYS: u64 = 1024;
+
+/// The largest step by which the limit in force falls.
+const PORTION_BYTES: u64 = 256 * 1024;
+
+/// A lower limit waits this many ticks for compression to make progress.
+const GRACE_TICKS: u64 = 10;
+
+/// Writes that wait for replicas may use this part of `maxmemory` in addition to it …
+const BACKLOG_SHARE: u64 = 8;
+/// … and at least this many bytes.
+pub const BACKLOG_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
+/// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
+const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
+
+/// A node without a limit that uses less has no smaller size worth simulating.
+pub(crate) const DIVISIBLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
+/// A reply may always have this many bytes.
+pub(crate) const REPLY_BYTES_ALLOWED: usize = 64 * 1024 * 1024;
+
+/// The allocator of a process that belongs to one node.
+pub trait Allocator: Pages + Sync + std::fmt::Debug {
+    /// Returns free pages to the system: those that have been free for a moment, or all.
+    fn return_free_pages(&self, returns_all: bool);
+    /// Makes the calling thread return each freed block to its page. It would otherwise get the same block again.
+    fn bypass_thread_cache(&self);
+}
+
+/// The node's memory.
+#[derive(Debug, Default)]
+pub struct Memory {
+    meters: Meters,
+    freeing: Freeing,
+    pressure: Pressure,
+    ceiling: Ceiling,
+    limit: Mutex<Limit>,
+    /// The limit in force. 0: no limit. Only written while `limit` is locked.
+    limit_bytes: AtomicU64,
+    /// For so many more ticks a lower limit waits for compression.
+    grace_ticks: AtomicU64,
+    /// The limit for the buffers of all clients together. 0: no limit.
+    client_bytes_max: AtomicU64,
+    /// Whether the last attempt to evict a key has failed.
+    lacks_victims: AtomicBool,
+    /// Grows while a single write evicts very many keys, which is progress although no command ends.
+    pub(crate) long_evictions: AtomicU64,
+    /// The highest measured use, for INFO.
+    peak_bytes: AtomicU64,
+    /// Whether huge pages are to be enabled once the node uses enough memory.
+    awaits_huge_pages: AtomicBool,
+    /// Not set if the node shares its process.
+    allocator: OnceLock<&'static dyn Allocator>,
+    /// The state of compression and defragmentation.
+    pub compaction: Compaction,
+}
+
+impl Memory {
+    /// The highest use that `Memory::tick` has seen.
+    #[must_use]
+    pub fn peak_bytes(&self) -> u64 {
+        self.peak_bytes.load(Relaxed).max(self.used_bytes())
+    }
+
+    /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.
+    pub fn apply(&self, store: &Store, settings: &Settings) {
+        self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
+        self.backlog().set_limit(match settings.maxmemory_bytes {
+            0 => 0,
+            bytes => (bytes / BACKLOG_SHARE).max(BACKLOG_BYTES_MIN) as usize,
+        });
+        {
+            let mut limit = self.limit.lock();
+            limit.set_maxmemory(settings.maxmemory_bytes);
+            let (wanted, used) = (limit.bytes(), self.held().by_keys());
+            let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
+            let now = match self.limit_bytes.load(Relaxed) {
+                _ if wanted == 0 || !evicts => wanted,
+                0 => wanted.max(used),
+                before => wanted.max(used.min(before)),
+            };
+            self.limit_bytes.store(now, Relaxed);
+            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+        }
+        let scope = match settings.maxmemory_policy {
+            EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
+            EvictionPolicy::VolatileS3Fifo => Some(Scope::Volatile),
+            _ => None,
+        };
+        store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
+    }
+
+    /// The room for keys if `maxmemory` were multiplied by a factor, relative to what they use now. `empty_bytes` is
+    /// the node's use without keys. Without a limit a lower factor applies to the present use.
+    pub fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
+        let used = self.held().by_keys() as f64;
+        let limit = self
+            .limit
+            .lock()
+            .bytes_at(factor)
+            .unwrap_or(if factor < 1.0 && used >= DIVISIBLE_BYTES_MIN as f64 { used * factor } else { f64::INFINITY });
+        (limit - empty_bytes as f64).max(0.0) / (used - empty_bytes as f64).max(1.0)
+    }
+
+    /// Whether `maxmemory` is set.
+    #[inline]
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.limit_bytes.load(Relaxed) != 0
+    }
+
+    /// Whether a write may use more memory.
+    #[inline]
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        limit_bytes == 0 || self.held().by_keys() <= limit_bytes
+    }
+
+    /// Whether the keys use more than the limit and a part of it: with 8, an eighth more.
+    pub fn exceeds_limit_by(&self, part: u64) -> bool {
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        limit_bytes != 0 && self.held().by_keys() > limit_bytes + limit_bytes / part
+    }
+
+    /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
+    /// moments, too.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.lacks_victims.load(Relaxed) && !self.has_room()
+    }
+
+    /// Whether the clients' buffers exceed `maxmemory-clients`.
+    #[inline]
+    #[must_use]
+    pub fn clients_have_too_much(&self) -> bool {
+        let bytes_max = self.client_bytes_max.load(Relaxed);
+        bytes_max != 0 && self.client_bytes() > bytes_max
+    }
+
+    /// A writer for a command's reply, within the node's limit.
+    #[inline]
+    pub fn reply_writer<'a>(&'a self, out: &'a mut Vec<u8>, version: RespVersion) -> ReplyWriter<'a> {
+        ReplyWriter::new(out, version).limited(REPLY_BYTES_ALLOWED, Some(self))
+    }
+
+    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`.
+    pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
+        let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished());
+        limit_bytes != 0 && grown > bytes && self.meters.sum().by_keys() + grown > limit_bytes
+    }
+
+    /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
+    /// will make room.
+    #[must_use]
+    pub(crate) fn must_evict(&self) -> bool {
+        !self.has_room() && !self.freeing.is_running()
+    }
+
+    /// Evicts keys until there is room. Returns `false` if the policy permits no further eviction. `ks` must not hold a
+    /// shard.
+    pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
+        if self.has_room() {
+            return true;
+        }
+        self.note_written(self.held().by_keys().saturating_sub(self.limit_bytes.load(Relaxed)));
+        for count in (1_u64..).take_while(|_| !self.has_room()) {
+            if count.is_multiple_of(LONG_EVICTION_KEYS) {
+                self.long_evictions.fetch_add(1, Relaxed);
+            }
+            if self.freeing.await_progress() {
+                continue;
+            }
+            let has_failed = !evict_one(ks, settings, None, rng);
+            if has_failed && self.pressure.has_owners() && scope_of(settings.maxmemory_policy) == Some(Scope::All) {
+                // All its keys are replicas, whose owners are about to evict.
+                return true;
+            }
+            if self.lacks_victims.load(Relaxed) != has_failed {
+                self.lacks_victims.store(has_failed, Relaxed);
+            }
+            if has_failed {
+                return false;
+            }
+            self.pressure.note_evicted_by_write();
+        }
+        true
+    }
+
+    /// Records the present use as that of an empty node. It does not count against a small `maxmemory`.
+    pub fn note_empty(&self) {
+        let mut limit = self.limit.lock();
+        limit.set_empty(self.held().by_keys());
+        self.limit_bytes.store(limit.bytes(), Relaxed);
+    }
+
+    /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
+    /// huge pages are disabled, and are to be enabled when they are useful.
+    pub fn own_process(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
+        os::container_bytes().into_iter().for_each(|bytes| self.ceiling.fit(bytes));
+        self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
+        self.allocator.get_or_init(|| allocator);
+    }
+
+    /// Measures the used and the resident memory. Called every 100 ms.
+    pub fn tick(&self) {
+        let held = self.held();
+        self.peak_bytes.fetch_max(held.total, Relaxed);
+        if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
+            // The node works without them, too.
+            os::allow_huge_pages(true);
+        }
+        if let Some(allocator) = self.allocator.get() {
+            allocator.return_free_pages(false);
+        }
+        self.measure_ceiling();
+        self.tick_pressure();
+        let Some(gap_bytes) = self.is_limited().then(gap_bytes).flatten() else { return };
+        let mut limit = self.limit.lock();
+        limit.look(held.by_keys() + gap_bytes);
+        // A lower limit takes effect in steps: see `lower_limit`.
+        self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+    }
+
+    /// Lowers the limit in force by the room that compression has made. As long as that goes on, no key is evicted for a
+    /// lower `maxmemory`.
+    fn follow_compression(&self) {
+        let limit = self.limit.lock();
+        let now = self.limit_bytes.load(Relaxed);
+        let margin = if self.pressure.has_owners() { 2 * pressure::margin_bytes(now) } else { 0 };
+        let next = (self.held().by_keys() + margin).max(limit.bytes());
+        if next < now {
+            self.limit_bytes.store(next, Relaxed);
+            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+        }
+    }
+
+    /// Lowers the limit in force by one step. Returns whether the caller has to evict, and then to call this again.
+    pub fn lower_limit(&self) -> bool {
+        let limit = self.limit.lock();
+        let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
+        if now <= wanted {
+            return false;
+        }
+        if self.compaction.may_gain.load(Relaxed)
+            && self.grace_ticks.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        {
+            return false;
+        }
+        if self.pressure.has_owners() {
+            // One step per tick, within the margin, so that the owners evict their shares.
+            let margin = pressure::margin_bytes(now);
+            let next = now.min(self.held().by_keys() + margin).saturating_sub(margin / 2);
+            self.limit_bytes.store(next.max(wanted), Relaxed);
+            return false;
+        }
+        let next = now.min(self.held().by_keys()).saturating_sub(PORTION_BYTES).max(wanted);
+        self.limit_bytes.store(next, Relaxed);
+        true
+    }
+}
+
+/// A short request can name a large value many times. A reply that repeats nothing is hardly larger than the node's
+/// data, so that is its limit, unless `maxmemory-clients` is lower.
+impl ReplyLimit for Memory {
+    fn len_max(&self) -> usize {
+        // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
+        let data_bytes = self.meters.sum().by_keys();
+        let bytes = match self.client_bytes_max.load(Relaxed) {
+            0 => data_bytes,
+            client_bytes_max => data_bytes.min(client_bytes_max),
+        };
+        REPLY_BYTES_ALLOWED.saturating_add(bytes as usize)
+    }
+}
+
+/// The free bytes in the allocator's pages that are in use.
+fn gap_bytes() -> Option<u64> {
+    epoch::advance().ok()?;
+    Some(stats::active::read().ok()?.saturating_sub(stats::allocated::read().ok()?) as u64)
+}
+
+/// The keys that a policy may evict. `None`: it evicts nothing.
+fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
+    use EvictionPolicy::*;
+    match policy {
+        NoEviction => None,
+        AllKeysS3Fifo | AllKeysLru | AllKeysLfu | AllKeysRandom => Some(Scope::All),
+        VolatileS3Fifo | VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl => Some(Scope::Volatile),
+    }
+}
+
+/// Evicts one key by the policy. `replica`: see [`Candidates`].
+fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
+    use EvictionPolicy::*;
+    let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+    let candidates = Candidates { scope, replica };
+    let (criterion, samples) = match settings.maxmemory_policy {
+        NoEviction => return false,
+        AllKeysS3Fifo | VolatileS3Fifo => return ks.evict_s3fifo(candidates, rng),
+        AllKeysLru | VolatileLru => (Criterion::Idle, SAMPLES),
+        AllKeysLfu | VolatileLfu => (Criterion::Rare(settings.lfu_decay_minutes), SAMPLES),
+        AllKeysRandom | VolatileRandom => (Criterion::Random, 1),
+        VolatileTtl => (Criterion::Deadline, SAMPLES),
+    };
+    ks.evict_sampled(candidates, criterion, samples, rng)
+}

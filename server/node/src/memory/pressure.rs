@@ -1,0 +1,215 @@
+//! Divides eviction between a node's own keys and those that it holds as a replica.
+//!
+//! Only an owner may evict. If a full node evicted just its own keys, the replicas would displace them. So a node with
+//! replicas starts a little below its limit, and has the same *share* of all its keys evicted:
+//!
+//! ```text
+//! share = excess / used memory − the share that the owners have not deleted yet
+//!    ├─► this node evicts that share of its own keys
+//!    └─► Ack::Shed on every incoming stream ─► each owner evicts that share ─► UNLINK effects arrive
+//! ```
+//!
+//! Keys then live equally long on every owner. The margin below the limit takes the writes that arrive meanwhile.
+//! If the policy lets an owner evict nothing, it refuses writes to the slots of a full replica.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use rondache_config::settings::Settings;
+use rondache_protocol::bus::{identity::Identity, replicate::SHARE_ALL};
+use rondache_store::{
+    evict::{Candidates, Scope},
+    keyspace::Keyspace,
+};
+use tokio::sync::watch;
+
+use super::{Memory, evict_one, scope_of};
+
+/// A node with replicas starts to evict this far below its limit, in percent.
+const MARGIN_PERCENT: u64 = 2;
+/// A smaller share is not worth a message, unless it is [`ROUND_KEYS_MAX`] keys.
+const SHARE_MIN: f64 = 0.001;
+/// The largest share of one round.
+const SHARE_MAX: f64 = 0.05;
+/// The largest number of the node's keys in one round, which limits how long a worker evicts.
+const ROUND_KEYS_MAX: f64 = 4096.0;
+/// The part of the awaited deletions that is still awaited one tick later. An owner may have died, or have no key to
+/// evict.
+const AWAITED_PER_TICK: f64 = 0.95;
+/// From this percentage of its own limit on, an owner would soon have to evict anyway.
+const NEARLY_FULL_PERCENT: u64 = 90;
+
+/// A node's request to the owners of its replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Demand {
+    /// The sum of all shares so far, in parts of [`SHARE_ALL`].
+    pub shares: u64,
+    /// Whether the node has no room for further writes.
+    pub is_full: bool,
+}
+
+/// The state of the division.
+#[derive(Debug, Default)]
+pub(super) struct Pressure {
+    /// Each incoming stream has a receiver.
+    demand: watch::Sender<Demand>,
+    /// No other lock is taken while it is held.
+    balance: Mutex<Balance>,
+    /// The keys that writes have evicted since the last round, because the margin was used up.
+    evicted_by_writes: AtomicU64,
+    has_full_replica: AtomicBool,
+}
+
+/// Evictions that were decided and have not happened yet, in keys.
+#[derive(Debug, Default)]
+struct Balance {
+    /// Those of other owners.
+    awaited: f64,
+    /// Those of this node. Negative if its writes have evicted more than their share.
+    own: f64,
+}
+
+impl Balance {
+    /// Starts a round, so that the part `excess` of the memory becomes free. Returns its share, and the number of own
+    /// keys to evict.
+    fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
+        let share_max = SHARE_MAX.min(ROUND_KEYS_MAX / held_keys);
+        let share = (excess - self.awaited / held_keys).min(share_max);
+        if share < SHARE_MIN.min(share_max) {
+            return None;
+        }
+        self.awaited += share * (held_keys - own_keys);
+        self.own = self.own.max(-own_keys / 4.0) + share * own_keys;
+        let count = self.own.max(0.0).floor();
+        self.own -= count;
+        Some((share, count as usize))
+    }
+}
+
+impl Pressure {
+    /// Whether other nodes send their writes to this one.
+    pub(super) fn has_owners(&self) -> bool {
+        self.demand.receiver_count() > 0
+    }
+
+    /// Lets each incoming stream tell its owner of this node's state.
+    pub(super) fn repeat_demand(&self) {
+        self.demand.send_modify(|_| {});
+    }
+
+    pub(super) fn note_evicted_by_write(&self) {
+        if self.has_owners() {
+            self.evicted_by_writes.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// The room below a limit for the writes of other owners.
+pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes / 100 * MARGIN_PERCENT
+}
+
+impl Memory {
+    /// Registers an incoming stream. It must call [`Memory::relieve`] after it has applied records, and after every
+    /// change of the demand.
+    pub fn demand(&self) -> watch::Receiver<Demand> {
+        self.pressure.demand.subscribe()
+    }
+
+    /// Records that owners have deleted keys.
+    pub fn note_deleted_by_owners(&self, keys: usize) {
+        if keys > 0 && self.is_limited() {
+            let mut balance = self.pressure.balance.lock();
+            balance.awaited = (balance.awaited - keys as f64).max(0.0);
+        }
+    }
+
+    /// The part of the used memory that is in the margin, or beyond it.
+    fn excess(&self) -> Option<f64> {
+        let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
+        let used_bytes = self.held().by_keys();
+        let excess_bytes = used_bytes.checked_sub(limit_bytes - margin_bytes(limit_bytes))?;
+        (!self.freeing.is_running()).then(|| excess_bytes as f64 / used_bytes as f64)
+    }
+
+    /// Wakes the incoming streams while memory is short, because they may all be idle.
+    pub(super) fn tick_pressure(&self) {
+        self.pressure.balance.lock().awaited *= AWAITED_PER_TICK;
+        let is_short = self.excess().is_some();
+        self.pressure.demand.send_if_modified(|demand| is_short || demand.is_full);
+    }
+
+    /// Whether [`Memory::relieve`] has something to do.
+    pub fn needs_relief(&self) -> bool {
+        self.excess().is_some() || self.pressure.demand.borrow().is_full
+    }
+
+    /// Evicts this node's share, and updates the demand.
+    pub fn relieve(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
+        let (share, is_full) = match scope_of(settings.maxmemory_policy) {
+            Some(scope) => (self.run_round(scope, ks, settings, rng), self.must_evict()),
+            None => (None, self.excess().is_some()),
+        };
+        self.pressure.demand.send_if_modified(|demand| {
+            demand.shares += (share.unwrap_or(0.0) * f64::from(SHARE_ALL)) as u64;
+            std::mem::replace(&mut demand.is_full, is_full) != is_full || share.is_some()
+        });
+    }
+
+    /// Returns the round's share, or `None` if no round is needed.
+    fn run_round(
+        &self,
+        scope: Scope,
+        ks: &mut Keyspace<'_>,
+        settings: &Settings,
+        rng: &mut fastrand::Rng,
+    ) -> Option<f64> {
+        let census = ks.census(Candidates { scope, replica: None });
+        let excess = self.excess().filter(|_| census.held_keys > census.keys)?;
+        let (share, count) = {
+            let mut balance = self.pressure.balance.lock();
+            balance.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
+            balance.start_round(excess, census.keys as f64, census.held_keys as f64)?
+        };
+        (0..count).all(|_| evict_one(ks, settings, None, rng));
+        Some(share)
+    }
+
+    /// Evicts a share of the keys that `replica` holds for this node. Returns whether this node is less than half full.
+    pub fn shed(
+        &self,
+        ks: &mut Keyspace<'_>,
+        settings: &Settings,
+        replica: Identity,
+        share: f64,
+        rng: &mut fastrand::Rng,
+    ) -> bool {
+        let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+        // The policy chooses best among all keys. But an owner with room keeps the keys of its other slots.
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        let has_room = limit_bytes == 0 || self.held().by_keys() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
+        let replica = has_room.then_some(replica);
+        let keys = ks.census(Candidates { scope, replica }).keys;
+        // Rounded at random, so that a small share of a few large keys is right on average.
+        let count = (share * keys as f64 + rng.f64()) as usize;
+        (0..count).all(|_| evict_one(ks, settings, replica, rng));
+        limit_bytes == 0 || self.held().by_keys() < limit_bytes / 2
+    }
+
+    /// Whether a replica of one of this node's slots is full, and eviction cannot help it.
+    #[inline]
+    pub fn has_full_replica(&self) -> bool {
+        self.pressure.has_full_replica.load(Relaxed)
+    }
+
+    /// Records whether a replica of this node's slots is short of memory.
+    pub fn set_has_full_replica(&self, has_one: bool) {
+        self.pressure.has_full_replica.store(has_one, Relaxed);
+    }
+}
+
+/// Whether the policy lets this node make room at a replica.
+pub fn can_shed(ks: &mut Keyspace<'_>, settings: &Settings, replica: Identity) -> bool {
+    scope_of(settings.maxmemory_policy)
+        .is_some_and(|scope| scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica) }))
+}

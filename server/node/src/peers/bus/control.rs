@@ -1,0 +1,191 @@
+//! The messages of the cluster layer.
+//!
+//! Messages may be lost when a link breaks, and the link never repeats them. The sender repeats important messages, and
+//! regular comparisons of the states make up for the others. Messages on one link keep their order.
+
+use std::cmp::Reverse;
+
+use rondache_cluster::{
+    coordinator::message::CoordinatorMessage,
+    member::MemberInfo,
+    membership::{
+        exchange::{Exchange, MemberRecord},
+        seal::DatagramKey,
+    },
+};
+use rondache_protocol::bus::{
+    changes::Change,
+    codec::{self, CodecError, MESSAGE_LEN_MAX},
+    frame::{self, FrameError, KINDS_FROM},
+    hello::VERSIONS,
+    identity::{ClusterId, Identity},
+};
+use rondache_script::busy::Kind;
+use serde::{Deserialize, Serialize};
+
+use super::credentials::ClusterFacts;
+use crate::peers::{
+    restart::RestartMessage, shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage, version,
+};
+
+/// The kind of the frames that carry a [`Control`].
+pub const CONTROL_KIND: u8 = KINDS_FROM;
+/// The kind of the frames that carry a [`Question`] or an [`Answer`].
+pub const QUESTION_KIND: u8 = KINDS_FROM + 1;
+
+/// Messages between members. CONTRIBUTING.md says how to add one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Control {
+    /// Push-pull of the membership.
+    Members(Exchange),
+    /// Coordinators: which node owns which slot.
+    Coordinator(CoordinatorMessage),
+    /// Settings, users, rules and code.
+    Catalog(CatalogMessage),
+    /// The state of the sender: keys, memory, lag.
+    Report(Box<Report>),
+    /// The datagram keys that the sender knows.
+    DatagramKeys(Vec<DatagramKey>),
+    /// SCRIPT KILL or FUNCTION KILL.
+    Kill(Kind),
+    /// A script runs for too long at the sender. It is repeated while that is so.
+    Busy,
+    /// The copy of a gossip datagram, for networks that do not carry UDP.
+    Datagram(Vec<u8>),
+    /// The sender cannot connect to this member. The receiver should try it, too.
+    Doubt(Identity),
+    /// The cluster merges into this one.
+    Yield(Box<Introduction>),
+    /// The stop of the whole cluster, and its restart.
+    Restart(RestartMessage),
+    /// What the console and `rondache advise` show.
+    Survey(SurveyMessage),
+    /// Stands for the message of a later release.
+    #[cfg(feature = "testing")]
+    Next,
+}
+
+impl Control {
+    /// Whether every member of a cluster with this version knows the message. 0: the version is not known yet.
+    pub const fn is_known_in(&self, version: u16) -> bool {
+        let since = match self {
+            Self::Members(_)
+            | Self::Coordinator(_)
+            | Self::Catalog(_)
+            | Self::Report(_)
+            | Self::DatagramKeys(_)
+            | Self::Kill(_)
+            | Self::Busy
+            | Self::Datagram(_)
+            | Self::Doubt(_)
+            | Self::Yield(_)
+            | Self::Restart(_)
+            | Self::Survey(_) => version::FIRST,
+            #[cfg(feature = "testing")]
+            Self::Next => 2,
+        };
+        since <= version || since <= VERSIONS.0
+    }
+}
+
+/// A cluster, as one of its members describes it to a node that is not a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    /// Its id and hash seed.
+    pub facts: ClusterFacts,
+    /// The answering member. If it is a seed of a node outside its cluster, all other live members follow.
+    pub members: Vec<MemberInfo>,
+    /// How many members count for its quorum.
+    pub(crate) counted: usize,
+    /// When its oldest live member started (Unix time in ms).
+    pub(crate) since_ms: u64,
+    /// The other clusters that the answering member has found among its seeds.
+    pub(crate) at_seeds: Vec<ClusterId>,
+    /// Its cluster version, if the answering member knows it.
+    pub(crate) version: Option<u16>,
+}
+
+impl Introduction {
+    /// Of two clusters that merge, the one with the higher rank stays: the larger one, else the older one.
+    #[must_use]
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        (self.counted, Reverse(self.since_ms), self.facts.id.0)
+    }
+}
+
+/// What clients have replaced or deleted in a cluster that merges into the receiver's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    /// The seed of the keys' hashes.
+    pub hash_seed: u64,
+    /// The changes of each slot.
+    pub slots: Vec<(u16, Vec<Change>)>,
+}
+
+/// A question on a connection of its own. It may be the node's first connection to the cluster, or one after the others
+/// have declared it dead.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Question {
+    /// Asks for the receiver's cluster.
+    Introduce {
+        /// Whether the sender's `join` names the receiver.
+        is_seed: bool,
+    },
+    /// Asks to join this cluster.
+    Join(ClusterId, Box<MemberInfo>),
+    /// Asks the receiver to delete these keys in the slots that it owns.
+    Outdate(Outdated),
+    /// As [`Control::Datagram`], for a node to which there is no control link. It gets no answer.
+    Datagram(Vec<u8>),
+    /// Whether the receiver currently sees this node, in this generation, as alive. The handshake on a new connection
+    /// makes sure that the answer is not an old one.
+    IsAlive(Identity),
+}
+
+/// The answer to a [`Question`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Answer {
+    /// The node has joined.
+    Welcome {
+        /// The cluster.
+        facts: ClusterFacts,
+        /// The key with which the answering member encrypts its datagrams.
+        datagram_key: DatagramKey,
+        /// Its members, the answering one included.
+        members: Vec<MemberRecord>,
+    },
+    /// The answering node's cluster.
+    Introduction(Introduction),
+    /// The slots in which the answering node has deleted the keys.
+    Outdated(Vec<u16>),
+    /// The answering node is not in a cluster itself, or not in the one that the question names.
+    NoCluster,
+    /// The joining node is not admitted, for this reason.
+    Refused(String),
+    /// Whether the node is alive.
+    IsAlive(bool),
+    /// As [`Answer::NoCluster`], from a node that was in a cluster before, and may have its keys.
+    Returning,
+}
+
+/// Why a message could not be sent or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MessageError {
+    /// It cannot be encoded or decoded, or is too long.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    /// It is too long for a frame.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+}
+
+/// The message as a frame.
+///
+/// # Errors
+/// It is too long.
+pub(crate) fn to_frame<T: Serialize>(kind: u8, message: &T) -> Result<Vec<u8>, MessageError> {
+    let payload = codec::encode(message)?;
+    let mut bytes = Vec::with_capacity(frame::HEADER_LEN + payload.len());
+    frame::encode(&mut bytes, kind, 0, &payload, MESSAGE_LEN_MAX)?;
+    Ok(bytes)
+}

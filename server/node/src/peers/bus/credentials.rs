@@ -1,0 +1,211 @@
+//! This node's identity and secret for handshakes.
+//!
+//! While the cluster's secret is changed, a node has two. It dials with the first one, and accepts both. A connection
+//! ends when the node no longer has the secret of its handshake.
+
+use std::{
+    fmt,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
+
+use rondache_protocol::{
+    bus::{
+        hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
+        identity::{ClusterId, Identity},
+        secret::ClusterKey,
+    },
+    slot::WholeDatabases,
+};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{paths::Paths, traffic::Traffic};
+
+/// Whether the node at an address may be a member together with this one, by the current settings.
+pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
+
+/// This node's credentials for every handshake. Shared by all threads that open connections.
+pub struct Credentials {
+    identity: Identity,
+    keys: watch::Sender<Keys>,
+    admits: Admits,
+    /// Set once, when the node has joined or started a cluster.
+    facts: OnceLock<ClusterFacts>,
+    /// The cluster version, or 0, and the versions that this program speaks.
+    versions: watch::Sender<(u16, (u16, u16))>,
+    /// The results of the attempts to connect with these credentials.
+    pub(crate) paths: Paths,
+    /// The bytes that the connections with these credentials have sent.
+    pub traffic: Traffic,
+}
+
+/// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
+#[derive(Debug)]
+pub(crate) struct Keys(Vec<(ClusterKey, CancellationToken)>);
+
+impl Keys {
+    /// One key or two.
+    #[must_use]
+    pub(crate) fn all(&self) -> Vec<ClusterKey> {
+        self.0.iter().map(|(key, _)| key.clone()).collect()
+    }
+
+    fn token_of(&self, key: &ClusterKey) -> Option<&CancellationToken> {
+        self.0.iter().find(|(known, _)| known == key).map(|(_, token)| token)
+    }
+
+    /// Returns whether the keys have changed.
+    fn replace(&mut self, keys: &[ClusterKey]) -> bool {
+        let has_changed = self.all() != keys;
+        self.0.iter().filter(|(key, _)| !keys.contains(key)).for_each(|(_, token)| token.cancel());
+        self.0 = keys.iter().map(|key| (key.clone(), self.token_of(key).cloned().unwrap_or_default())).collect();
+        has_changed
+    }
+}
+
+/// Values that the node which started the cluster chose, and that every member must know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ClusterFacts {
+    /// The cluster.
+    pub id: ClusterId,
+    /// The seed of the keys' hash. It is the same on all nodes, so that a SCAN cursor has the same meaning everywhere.
+    pub hash_seed: u64,
+    /// The databases that live in one slot each.
+    #[serde(default)]
+    pub whole_databases: WholeDatabases,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// The credentials of a node that is not in a cluster yet. A name that is too long is truncated.
+    #[must_use]
+    pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
+        let key = ClusterKey::new(cut(cluster_name), secret);
+        let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
+        Self {
+            identity,
+            keys,
+            admits,
+            facts: OnceLock::new(),
+            versions: watch::Sender::new((0, VERSIONS)),
+            paths: Paths::default(),
+            traffic: Traffic::default(),
+        }
+    }
+
+    /// Replaces the secrets. An empty second one counts as none.
+    pub fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
+        let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
+        let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
+        self.keys.send_if_modified(|keys| keys.replace(&new));
+    }
+
+    /// Sets the versions that later handshakes name.
+    pub fn set_versions(&self, of_cluster: u16, of_program: (u16, u16)) {
+        self.versions.send_replace((of_cluster, of_program));
+    }
+
+    /// The cluster version, if it is known.
+    pub(crate) fn version(&self) -> Option<u16> {
+        Some(self.versions.borrow().0).filter(|version| *version > 0)
+    }
+
+    /// Checks that the cluster admits a program with these versions. A node that has just joined waits for the catalog
+    /// first, unless it speaks only one version itself.
+    ///
+    /// # Errors
+    /// The reason why not, with the remedy.
+    pub(crate) async fn check_version(&self, of_program: (u16, u16)) -> Result<(), String> {
+        let mut versions = self.versions.subscribe();
+        let known = versions.wait_for(|(version, (min, max))| *version > 0 || min == max).await;
+        let (version, (min, _)) = *known.map_err(|closed| closed.to_string())?;
+        crate::peers::version::check(version.max(min), of_program)
+    }
+
+    /// The keys, now and after each change.
+    #[must_use]
+    pub(crate) fn keys(&self) -> watch::Receiver<Keys> {
+        self.keys.subscribe()
+    }
+
+    /// A token for a connection with this key. It is cancelled when the key is removed.
+    ///
+    /// # Errors
+    /// The key was removed during the handshake.
+    pub(super) fn revocation_of(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
+        // A child has a lock of its own, so the connections of different threads share none.
+        let token = self.keys.borrow().token_of(key).map(CancellationToken::child_token);
+        token.ok_or(Refusal::WrongSecret { mine: self.facts().map(|facts| facts.id) })
+    }
+
+    /// The node's other key, if it has two.
+    pub(super) fn key_besides(&self, key: &ClusterKey) -> Option<ClusterKey> {
+        self.keys.borrow().all().into_iter().find(|other| other != key)
+    }
+
+    /// The node and its generation.
+    #[must_use]
+    pub(crate) fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    /// Whether this node may communicate with a node at that address. To be checked before anything is sent there, and
+    /// for everything that arrives from there.
+    ///
+    /// # Errors
+    /// The setting that is missing.
+    pub(crate) fn admits(&self, addr: IpAddr) -> Result<(), Refusal> {
+        (self.admits)(addr)
+    }
+
+    /// The cluster that the node is in, if any.
+    #[must_use]
+    pub fn facts(&self) -> Option<ClusterFacts> {
+        self.facts.get().copied()
+    }
+
+    /// Sets the node's cluster, which cannot change later. Returns whether the node was in none.
+    pub(crate) fn join(&self, facts: ClusterFacts) -> bool {
+        self.facts.set(facts).is_ok()
+    }
+
+    /// The node's credentials in a handshake.
+    #[must_use]
+    pub(crate) fn local(&self) -> Local {
+        let (version, (min, max)) = *self.versions.borrow();
+        Local {
+            identity: self.identity,
+            cluster: self.facts().map(|facts| facts.id),
+            versions: (min.max(version), max),
+            key: self.keys.borrow().0[0].0.clone(),
+        }
+    }
+}
+
+/// `name`, truncated to the length that other nodes accept.
+#[must_use]
+pub(crate) fn cut(name: &str) -> &str {
+    let mut end = name.len().min(NAME_LEN_MAX);
+    while !name.is_char_boundary(end) {
+        end -= 1;
+    }
+    &name[..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_name_is_truncated_between_characters() {
+        assert_eq!(cut(&"é".repeat(40)), "é".repeat(32));
+        assert_eq!(cut(&format!("a{}", "é".repeat(40))), format!("a{}", "é".repeat(31)));
+        assert_eq!(cut("shop"), "shop");
+    }
+}

@@ -1,0 +1,120 @@
+//! Connections of peers that have proven nothing: running handshakes at the bus port, and those of the admin port.
+//! Their number is limited. When there are too many, an old one is ended for a new one.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    net::IpAddr,
+};
+
+use parking_lot::Mutex;
+use rondache_system::limits;
+use tokio::sync::oneshot;
+
+/// Limit of running handshakes. A node of this cluster needs two round trips for its own.
+pub(crate) const HANDSHAKES_MAX: usize = 256;
+/// The share of one address while others want to start a handshake. A node that opens all its links at once needs a few
+/// for each of its threads.
+const SHARE: usize = 32;
+
+/// The running handshakes, the oldest first.
+#[derive(Debug)]
+pub struct Handshakes {
+    running: Mutex<VecDeque<Handshake>>,
+    len_max: usize,
+}
+
+impl Default for Handshakes {
+    /// They get at most a quarter of the files that clients leave.
+    fn default() -> Self {
+        let len_max = ((limits::files() - limits::files_for_clients()) / 4).clamp(1, HANDSHAKES_MAX);
+        Self { running: Mutex::default(), len_max }
+    }
+}
+
+#[derive(Debug)]
+struct Handshake {
+    from: IpAddr,
+    /// Dropped to end the handshake.
+    lease: oneshot::Sender<()>,
+}
+
+impl Handshakes {
+    /// With a lower limit.
+    pub fn at_most(len_max: usize) -> Self {
+        let all = Self::default();
+        Self { len_max: all.len_max.min(len_max), ..all }
+    }
+
+    /// Starts a handshake. The caller must end it as soon as the returned receiver resolves. It counts until the
+    /// receiver is dropped.
+    ///
+    /// If there are too many, one is ended. First choice: an address with more than `SHARE` handshakes. Then: an
+    /// address that is not a member's (`is_member`). Among those: the address with the most handshakes, and of these
+    /// the oldest one. So connections that are opened and stay silent displace mainly each other, even if they come
+    /// from a member's address.
+    pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
+        let (lease, ended) = oneshot::channel();
+        let mut all = self.running.lock();
+        all.retain(|handshake| !handshake.lease.is_closed());
+        if all.len() >= self.len_max {
+            let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+            all.iter().for_each(|handshake| *counts.entry(handshake.from).or_default() += 1);
+            let rank = |(from, count): (&IpAddr, &usize)| ((*count > SHARE, !is_member(*from), *count), *from);
+            let busiest = counts.iter().map(rank).max().map(|(_, from)| from);
+            let oldest = all.iter().position(|handshake| Some(handshake.from) == busiest);
+            if let Some(at) = oldest {
+                all.remove(at);
+            }
+        }
+        all.push_back(Handshake { from, lease });
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+
+    fn ip(last: u8) -> IpAddr {
+        Ipv4Addr::new(10, 0, 0, last).into()
+    }
+
+    fn is_under_way(ended: &mut oneshot::Receiver<()>) -> bool {
+        ended.try_recv() == Err(TryRecvError::Empty)
+    }
+
+    #[test]
+    fn oldest_handshake_of_the_busiest_address_is_ended() {
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let is_member = |from| from == ip(1);
+        let mut member = handshakes.begin(ip(1), is_member);
+        let mut other = handshakes.begin(ip(2), is_member);
+        let mut flood: Vec<_> = (0..2 * HANDSHAKES_MAX).map(|_| handshakes.begin(ip(3), is_member)).collect();
+        assert!(is_under_way(&mut member) && is_under_way(&mut other));
+        let left = flood.iter_mut().map(is_under_way).filter(|is_going| *is_going).count();
+        assert_eq!(left, HANDSHAKES_MAX - 2);
+        assert!(is_under_way(flood.last_mut().unwrap()) && !is_under_way(&mut flood[0]));
+    }
+
+    #[test]
+    fn many_unknown_addresses_do_not_displace_a_member() {
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let is_member = |from| from == ip(1);
+        let mut members: Vec<_> = (0..SHARE).map(|_| handshakes.begin(ip(1), is_member)).collect();
+        let strangers: Vec<_> =
+            (0..2000).map(|at| handshakes.begin(Ipv4Addr::from_bits(0x0b00_0000 + at).into(), is_member)).collect();
+        assert!(members.iter_mut().all(is_under_way) && strangers.len() == 2000);
+    }
+
+    #[test]
+    fn finished_handshake_does_not_count() {
+        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let mut first = handshakes.begin(ip(1), |_| false);
+        (0..2 * HANDSHAKES_MAX).for_each(|_| drop(handshakes.begin(ip(1), |_| false)));
+        assert!(is_under_way(&mut first));
+    }
+}

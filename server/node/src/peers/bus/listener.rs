@@ -1,0 +1,325 @@
+//! Accepts connections at the bus port and passes them on by their purpose.
+
+use std::{
+    fmt,
+    mem::Discriminant,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::member::View;
+use rondache_protocol::bus::{
+    codec::{self, MESSAGE_LEN_MAX},
+    frame,
+    hello::{Accepted, Accepter, HelloError, Peer, Purpose, Refusal},
+    identity::Identity,
+    record::Records,
+};
+use serde::de::DeserializeOwned;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::{mpsc, oneshot, watch},
+    task::{JoinSet, yield_now},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question, to_frame},
+    credentials::Credentials,
+    dial::{DialError, HELLO_DEADLINE, check_advertised, prepare, refuse, take_frame},
+    handshakes::Handshakes,
+    stream::{BusStream, DetachedStream},
+};
+use crate::report::logging::Quiet;
+
+/// Limit for a node to send its question.
+const QUESTION_DEADLINE: Duration = Duration::from_secs(2);
+/// The pause when the system has no file descriptor left for another connection.
+const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
+
+/// Takes accepted connections of [`Purpose::Forward`], [`Purpose::Replicate`] and [`Purpose::Relay`], and this node's
+/// credentials. It is called on the cluster's thread and passes the connection to a worker.
+pub type OnStream = Arc<dyn Fn(Peer, DetachedStream, &Arc<Credentials>) + Send + Sync>;
+
+/// Is told of refused connections: where they came from, and why. Limited like the log lines about them.
+pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
+
+/// Arrivals at the bus port for the cluster's thread itself.
+#[derive(Debug)]
+pub(crate) enum Inbound {
+    /// A control message from that node.
+    Control(Identity, Control),
+    /// A question of that node, and where to send the answer.
+    Question(Peer, Question, oneshot::Sender<Answer>),
+}
+
+/// Serves the bus port.
+pub(crate) struct BusListener {
+    /// This node's credentials for every handshake.
+    pub(crate) credentials: Arc<Credentials>,
+    /// The running handshakes.
+    pub(crate) handshakes: Handshakes,
+    /// The members.
+    pub view: watch::Receiver<Arc<View>>,
+    /// Takes forward links and replication streams.
+    pub(crate) on_stream: OnStream,
+    /// For the audit log.
+    pub(crate) on_refusal: OnRefusal,
+    /// Takes everything else. While it is full, the links wait.
+    pub(crate) inbound: mpsc::Sender<Inbound>,
+    /// Limits log lines about rejected connections.
+    pub(crate) quiet: Mutex<Quiet<Option<Discriminant<Refusal>>>>,
+    /// When the node started, for `quiet`.
+    pub started: Instant,
+}
+
+impl fmt::Debug for BusListener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BusListener").field("credentials", &self.credentials).finish_non_exhaustive()
+    }
+}
+
+impl BusListener {
+    /// Accepts connections until this future is dropped, which also ends the connections that are served here.
+    pub(crate) async fn run(self: Arc<Self>, listener: TcpListener) {
+        let mut tasks = JoinSet::new();
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                Some(_) = tasks.join_next() => continue,
+            };
+            match accepted {
+                Ok((stream, from)) => {
+                    let gives_way = self.handshakes.begin(from.ip(), |addr| self.is_member(addr));
+                    let this = self.clone();
+                    tasks.spawn(async move {
+                        let shaken = tokio::select! {
+                            shaken = this.shake(stream, from) => shaken,
+                            _ = gives_way => None,
+                        };
+                        if let Some((stream, peer)) = shaken {
+                            this.serve(stream, peer).await;
+                        }
+                    });
+                    // Lets a displaced connection close its file.
+                    yield_now().await;
+                }
+                Err(error) => {
+                    if self.may_mention(Ipv4Addr::UNSPECIFIED.into(), None) {
+                        tracing::warn!(%error, "could not accept a connection on the bus port");
+                    }
+                    sleep(PAUSE_WHEN_EXHAUSTED).await;
+                }
+            }
+        }
+    }
+
+    fn is_member(&self, addr: IpAddr) -> bool {
+        self.view.borrow().live().any(|member| member.info.addrs.bus.ip() == addr)
+    }
+
+    async fn shake(&self, stream: TcpStream, from: SocketAddr) -> Option<(BusStream, Peer)> {
+        match accept(stream, &self.credentials, |peer| self.gate(peer)).await {
+            Ok(shaken) => Some(shaken),
+            Err(error) if error.is_of_joining() => {
+                tracing::debug!(%from, "refused a connection on the bus port: {error}");
+                None
+            }
+            Err(error) => {
+                if self.may_mention(from.ip(), error.refusal_kind()) {
+                    tracing::warn!(%from, "refused a connection on the bus port: {error}");
+                    (self.on_refusal)(from, &error.to_string());
+                }
+                None
+            }
+        }
+    }
+
+    /// Whether an authenticated peer is accepted. A member that was declared dead may still send control messages, by
+    /// which it learns that.
+    fn gate(&self, peer: &Peer) -> Result<(), Refusal> {
+        let view = self.view.borrow();
+        let known = view.members.get(&peer.identity.id);
+        if known.is_some_and(|member| member.info.identity.generation > peer.identity.generation) {
+            return Err(Refusal::DeadIdentity);
+        }
+        match (peer.purpose, known) {
+            (Purpose::Ask | Purpose::Control, _) => Ok(()),
+            (_, Some(member)) if member.info.identity == peer.identity => {
+                if member.may_serve() {
+                    Ok(())
+                } else {
+                    Err(Refusal::DeadIdentity)
+                }
+            }
+            _ => Err(Refusal::UnknownIdentity),
+        }
+    }
+
+    async fn serve(&self, stream: BusStream, peer: Peer) {
+        match peer.purpose {
+            Purpose::Ask => self.answer(stream, peer).await,
+            Purpose::Control => self.receive(stream, peer.identity).await,
+            Purpose::Forward | Purpose::Replicate { .. } | Purpose::Relay { .. } => match stream.detach() {
+                Ok(stream) => (self.on_stream)(peer, stream, &self.credentials),
+                Err(error) => tracing::debug!(%error, "an accepted connection is gone"),
+            },
+        }
+    }
+
+    async fn answer(&self, mut stream: BusStream, peer: Peer) {
+        let answered = timeout(QUESTION_DEADLINE, async {
+            let mut reader = MessageReader::new(QUESTION_KIND);
+            let answer = match reader.next(&mut stream).await.ok()??? {
+                Question::IsAlive(who) => Answer::IsAlive(self.view.borrow().is_alive(&who)),
+                question => match self.check_joiner(&question).await {
+                    Ok(()) => {
+                        let (sender, answer) = oneshot::channel();
+                        self.inbound.send(Inbound::Question(peer, question, sender)).await.ok()?;
+                        answer.await.ok()?
+                    }
+                    Err(reason) => Answer::Refused(reason),
+                },
+            };
+            stream.send(&to_frame(QUESTION_KIND, &answer).ok()?).await.ok()
+        });
+        if !matches!(answered.await, Ok(Some(()))) {
+            tracing::debug!("a node closed its connection before the answer");
+        }
+    }
+
+    /// Refuses a node that wants to join, and that members could not reach.
+    async fn check_joiner(&self, question: &Question) -> Result<(), String> {
+        let Question::Join(_, info) = question else { return Ok(()) };
+        self.credentials.admits(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
+        self.credentials.check_version(info.protocol).await?;
+        if self.view.borrow().get(&info.identity).is_some() {
+            // A member that was cut off asks again.
+            return Ok(());
+        }
+        let checked = check_advertised(info, &self.credentials).await;
+        if let Err(reason) = &checked
+            && self.may_mention(info.addrs.bus.ip(), None)
+        {
+            tracing::warn!("refused a node that wants to join: {reason}");
+        }
+        checked
+    }
+
+    fn may_mention(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_mention(from, kind, now_ms)
+    }
+
+    async fn receive(&self, mut stream: BusStream, from: Identity) {
+        let mut reader = MessageReader::new(CONTROL_KIND);
+        loop {
+            match reader.next(&mut stream).await {
+                Ok(Some(Some(message))) => {
+                    if self.inbound.send(Inbound::Control(from, message)).await.is_err() {
+                        return;
+                    }
+                }
+                Ok(Some(None)) => {
+                    tracing::warn!(peer = ?from, "dropped a control message that this program does not know")
+                }
+                Ok(None) => return,
+                Err(error) => {
+                    tracing::debug!(peer = ?from, %error, "a control link ended");
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Reads messages from a connection.
+#[derive(Debug)]
+pub(crate) struct MessageReader {
+    kind: u8,
+    buf: Vec<u8>,
+}
+
+impl MessageReader {
+    /// Reads frames of `kind` and skips others.
+    #[must_use]
+    pub(crate) fn new(kind: u8) -> Self {
+        Self { kind, buf: Vec::new() }
+    }
+
+    /// The next message. `None`: the connection has ended. `Some(None)`: a frame without a message that this version
+    /// knows.
+    ///
+    /// # Errors
+    /// The connection broke, or the bytes are not a frame.
+    pub(crate) async fn next<T: DeserializeOwned>(
+        &mut self,
+        stream: &mut BusStream,
+    ) -> std::io::Result<Option<Option<T>>> {
+        loop {
+            let found = match frame::decode(&self.buf, MESSAGE_LEN_MAX) {
+                Ok(found) => found,
+                Err(error) => return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error)),
+            };
+            if let Some((frame, used)) = found {
+                let message = if frame.kind == self.kind { codec::decode(frame.payload).ok() } else { None };
+                self.buf.drain(..used);
+                return Ok(Some(message));
+            }
+            self.buf.reserve(16 * 1024);
+            if stream.read_buf(&mut self.buf).await? == 0 {
+                return Ok(None);
+            }
+        }
+    }
+}
+
+/// Runs the handshake with a node that has connected. Its address must be admitted. `gate` decides whether the
+/// authenticated peer is accepted.
+///
+/// # Errors
+/// The peer does not speak the protocol, is too slow, or one side rejects the other.
+pub(crate) async fn accept(
+    mut stream: TcpStream,
+    credentials: &Credentials,
+    gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
+) -> Result<(BusStream, Peer), DialError> {
+    prepare(&stream);
+    let shaken = timeout(HELLO_DEADLINE, shake(&mut stream, credentials, gate));
+    let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
+    Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
+}
+
+async fn shake(
+    stream: &mut TcpStream,
+    credentials: &Credentials,
+    gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
+) -> Result<(Peer, Option<Records>, CancellationToken), DialError> {
+    let proven = prove(stream, credentials).await;
+    if let Err(DialError::Hello(HelloError::Refusing(refusal))) = &proven {
+        refuse(stream, refusal).await;
+    }
+    let accepted = proven?;
+    if let Err(refusal) = accepted.check().and_then(|()| gate(accepted.peer())) {
+        stream.write_all(&accepted.refuse(refusal.clone())?).await?;
+        let _ = stream.shutdown().await;
+        return Err(HelloError::Refusing(refusal).into());
+    }
+    let revocation = credentials.revocation_of(accepted.key()).map_err(HelloError::Refusing)?;
+    let (peer, answer, records) = accepted.admit()?;
+    stream.write_all(&answer).await?;
+    Ok((peer, records, revocation))
+}
+
+/// Lets the peer prove that it knows the secret.
+async fn prove(stream: &mut TcpStream, credentials: &Credentials) -> Result<Accepted, DialError> {
+    credentials.admits(stream.peer_addr()?.ip()).map_err(HelloError::Refusing)?;
+    let local = credentials.local();
+    let second_key = credentials.key_besides(&local.key);
+    let (accepter, greeting) = Accepter::start(local)?;
+    stream.write_all(&greeting).await?;
+    take_frame(stream, |frame| accepter.or_with(second_key).on_frame(frame)).await
+}

@@ -1,0 +1,45 @@
+//! What this node's attempts to connect have shown about the other members. Any thread reports, and the cluster
+//! thread acts on it.
+
+use parking_lot::Mutex;
+use rondache_protocol::bus::identity::Identity;
+use tokio::sync::Notify;
+
+/// Findings that may wait. Further ones are dropped, because attempts are repeated.
+const LEN_MAX: usize = 1024;
+
+/// The result of an attempt to connect to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// It was reached.
+    Direct,
+    /// It was reached through a third node.
+    Relayed,
+    /// There was no reply, or the connection broke.
+    Silent,
+    /// The connection was refused, or another node has the address.
+    Refused,
+}
+
+/// The findings that the cluster thread has not taken yet.
+#[derive(Debug, Default)]
+pub(crate) struct Paths {
+    found: Mutex<Vec<(Identity, Path)>>,
+    has_news: Notify,
+}
+
+impl Paths {
+    pub(super) fn note(&self, to: Identity, path: Path) {
+        let mut found = self.found.lock();
+        if found.len() < LEN_MAX {
+            found.push((to, path));
+        }
+        self.has_news.notify_one();
+    }
+
+    /// Waits for findings, and takes them. Only one task may wait.
+    pub(in crate::peers) async fn take(&self) -> Vec<(Identity, Path)> {
+        self.has_news.notified().await;
+        std::mem::take(&mut self.found.lock())
+    }
+}

@@ -1,0 +1,154 @@
+//! Connections to a member that this node cannot reach itself, through a third node that reaches both.
+//!
+//! ```text
+//! a ── handshake: pass on to b ──► c ── connects ──► b
+//! a ◄──────────── handshake, then the connection's data ────────────► b
+//! ```
+//! Node `c` only copies bytes. Nodes `a` and `b` run the usual handshake through it, so their data is encrypted end to
+//! end.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use rondache_protocol::bus::{
+    hello::{Peer, Purpose},
+    identity::Identity,
+};
+use rondache_system::os;
+use socket2::SockRef;
+use tokio::{
+    io::copy_bidirectional_with_sizes,
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use super::{
+    credentials::Credentials,
+    dial::{DialError, connect, dial, shake_hands, shake_hands_with_relay},
+    paths::Path,
+    stream::BusStream,
+};
+
+/// How long a direct connection is tried alone. After that another member is asked as well.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// The largest number of members that are asked, one after the other.
+const ASKED_MAX: usize = 2;
+/// How much longer they may take after the direct connection has failed.
+const DETOUR_DEADLINE: Duration = Duration::from_millis(700);
+
+/// A connection through a third node is closed after this time. The next one may be direct again.
+const PASSED_ON_MAX: Duration = Duration::from_secs(60);
+/// The buffer for each direction, in bytes.
+const BUFFER_LEN: usize = 16 * 1024;
+
+/// Connects to a member, directly or through one of `others`, which are the bus addresses of other members. The
+/// result is also reported to [`Credentials::paths`].
+///
+/// # Errors
+/// The error of the direct connection, as for [`dial`].
+pub async fn dial_member(
+    addr: SocketAddr,
+    credentials: &Credentials,
+    purpose: Purpose,
+    to: Identity,
+    others: Vec<SocketAddr>,
+) -> Result<(BusStream, Peer), DialError> {
+    let mut attempt = Attempt { credentials, to, path: Some(Path::Silent) };
+    let connected;
+    (attempt.path, connected) = try_paths(addr, credentials, purpose, to, others).await;
+    connected
+}
+
+/// Reports its path when it ends, also if the caller has stopped waiting.
+struct Attempt<'a> {
+    credentials: &'a Credentials,
+    to: Identity,
+    path: Option<Path>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        self.path.into_iter().for_each(|path| self.credentials.paths.note(self.to, path));
+    }
+}
+
+/// As [`dial_member`]. There is no path if one side has rejected the other.
+pub(in crate::peers) async fn try_paths(
+    addr: SocketAddr,
+    credentials: &Credentials,
+    purpose: Purpose,
+    to: Identity,
+    others: Vec<SocketAddr>,
+) -> (Option<Path>, Result<(BusStream, Peer), DialError>) {
+    let has_others = !others.is_empty();
+    let detour = async {
+        sleep(HEAD_START).await;
+        for via in fastrand::choose_multiple(others, ASKED_MAX) {
+            match dial_through(via, credentials, purpose, to).await {
+                Ok(connected) => return connected,
+                Err(error) => tracing::debug!(?to, %via, %error, "no way to a member through another"),
+            }
+        }
+        std::future::pending().await
+    };
+    let direct = dial(addr, credentials, purpose, Some(to));
+    tokio::pin!(direct, detour);
+    let connected = tokio::select! {
+        connected = &mut direct => connected,
+        connected = &mut detour => return (Some(Path::Relayed), Ok(connected)),
+    };
+    let path = match &connected {
+        Ok(_) => Some(Path::Direct),
+        Err(error) if error.is_of_network() => Some(Path::Silent),
+        Err(error) => error.proves_absence().then_some(Path::Refused),
+    };
+    if has_others
+        && path == Some(Path::Silent)
+        && let Ok(connected) = timeout(DETOUR_DEADLINE, detour).await
+    {
+        return (Some(Path::Relayed), Ok(connected));
+    }
+    (path, connected)
+}
+
+async fn dial_through(
+    via: SocketAddr,
+    credentials: &Credentials,
+    purpose: Purpose,
+    to: Identity,
+) -> Result<(BusStream, Peer), DialError> {
+    let mut stream = connect(via, credentials).await?;
+    shake_hands_with_relay(&mut stream, credentials, to).await?;
+    shake_hands(stream, credentials, purpose, Some(to)).await
+}
+
+/// Connects to a member for a node that cannot reach it, and copies bytes between the two until either of them ends.
+///
+/// # Errors
+/// The member cannot be reached from here either, or a connection broke.
+pub async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credentials) -> Result<(), DialError> {
+    let mut onward = connect(to, credentials).await?;
+    for stream in [&asker, &onward] {
+        // Closes with RST, so that the kernel drops undelivered bytes. Otherwise a request could arrive long after it
+        // was sent to another node.
+        SockRef::from(stream).set_linger(Some(Duration::ZERO))?;
+    }
+    let copying = copy_bidirectional_with_sizes(&mut asker, &mut onward, BUFFER_LEN, BUFFER_LEN);
+    match timeout(PASSED_ON_MAX, copying).await {
+        Ok(Err(error)) => Err(error.into()),
+        Ok(Ok(_)) | Err(_) => Ok(()),
+    }
+}
+
+/// Sets TCP timeouts, so that a connection breaks soon after its peer has become unreachable. By default the system
+/// retries for a quarter of an hour.
+pub(super) fn notice_silence(stream: &TcpStream) -> io::Result<()> {
+    /// The connection breaks if the peer's kernel acknowledges no data for this long. The kernel of a frozen process
+    /// still acknowledges.
+    const SILENCE_MAX: Duration = Duration::from_secs(2);
+    /// The interval of keepalive probes on an idle connection.
+    const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+    let socket = SockRef::from(stream);
+    let probes = socket2::TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
+    socket.set_tcp_keepalive(&probes)?;
+    os::limit_silence(&socket, SILENCE_MAX)
+}

@@ -1,0 +1,32 @@
+//! The bytes that this node sends to each other node. Clouds charge for those that leave a zone.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rondache_protocol::bus::identity::Identity;
+
+/// One counter for each connection. Bound: the open connections, and those that were closed since the last
+/// reading.
+#[derive(Debug, Default)]
+pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
+
+impl Traffic {
+    /// The counter for a new connection to this node.
+    pub(super) fn meter(&self, peer: Identity) -> Arc<AtomicU64> {
+        let meter = Arc::default();
+        self.0.lock().push((peer, Arc::clone(&meter)));
+        meter
+    }
+
+    /// Passes the bytes of each connection since the last call to `add`.
+    pub(in crate::peers) fn take(&self, mut add: impl FnMut(&Identity, u64)) {
+        self.0.lock().retain(|(peer, meter)| {
+            let is_open = Arc::strong_count(meter) > 1;
+            add(peer, meter.swap(0, Relaxed));
+            is_open
+        });
+    }
+}

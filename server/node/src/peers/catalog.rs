@@ -1,0 +1,624 @@
+//! The catalog: what a cluster knows besides keys. It is one map that every node has, with an entry for each setting,
+//! user, shield rule, library and loaded script.
+//!
+//! - Of two changes of an item the later one wins, by a hybrid logical clock (Kulkarni et al., OPODIS 2014). A deletion
+//!   leaves a tombstone.
+//! - A node's configuration fills the catalog when that node starts a cluster. Later it counts only if all members have
+//!   the same value for an item, and that is not the one which was configured before.
+//!
+//! This module has no I/O. The caller sends the changes, and applies them.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use rondache_acl::{
+    rules,
+    user::{DEFAULT_USER, User},
+    users::USERS_MAX,
+};
+use rondache_config::{parameters, settings::Settings, shield};
+use rondache_protocol::bus::identity::{ClusterId, NodeId};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+/// The largest number of entries, tombstones included.
+const ENTRIES_MAX: usize = USERS_MAX + 64 * 1024;
+/// The longest value, and about the longest message.
+const VALUE_LEN_MAX: usize = 4 * 1024 * 1024;
+/// The number of tombstones that are kept of each kind. A node that was away for more deletions brings some items back.
+const TOMBSTONES_MAX: usize = 1024;
+
+/// The parameter whose parts are items of their own.
+pub const SHIELD_RULES: &str = "shield-rules";
+
+/// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item ends
+/// when all members have removed it from their lists.
+const LISTS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
+
+/// The kinds of items. The last two are code, which is applied by a thread that may compile it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Kind {
+    /// A parameter that all nodes share, as `CONFIG GET` shows it.
+    Setting,
+    /// A user's rules, with hashes for its passwords.
+    User,
+    /// The options of the shield's rule for a prefix.
+    Rule,
+    /// A hash of the value that all members last had in their configuration for an item.
+    Configured,
+    /// The cluster version: see [`super::version`].
+    Version,
+    /// A library of functions.
+    Library,
+    /// A script from SCRIPT LOAD, by its digest.
+    Script,
+}
+
+impl Kind {
+    pub(crate) fn is_code(self) -> bool {
+        matches!(self, Self::Library | Self::Script)
+    }
+}
+
+/// An item's kind and name.
+pub(crate) type Item = (Kind, String);
+
+/// Decides which of two changes wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Version {
+    /// Unix time in ms, but later than every change that the node knew. 1: the configuration of the first node.
+    pub time: u64,
+    /// The node on which the change was made.
+    pub node: NodeId,
+}
+
+/// An item's value and its version.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The item.
+    pub item: Item,
+    /// `None`: it was deleted.
+    pub value: Option<String>,
+    /// When.
+    pub version: Version,
+}
+
+impl fmt::Debug for Change {
+    /// Does not show the value, which may be a secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?}", self.item, self.version)
+    }
+}
+
+/// Hashes of the values that a node's configuration names.
+pub type Configured = Vec<(Item, u64)>;
+
+/// The catalog of the cluster that a node was in before its start.
+#[derive(Clone)]
+pub struct Remembered {
+    /// The cluster whose catalog this was.
+    pub cluster: ClusterId,
+    /// The latest change of each entry.
+    pub changes: Vec<Change>,
+    /// The items that the operator has changed in the node's configuration since.
+    pub edited: Vec<Item>,
+}
+
+/// The catalog, as one node knows it.
+pub struct Catalog {
+    node: NodeId,
+    /// The time of the latest change.
+    clock: u64,
+    entries: BTreeMap<Item, Change>,
+    /// The node's own values at its start, and which of them its configuration names.
+    own: BTreeMap<Item, String>,
+    configured: Configured,
+    started_ms: u64,
+    /// The cluster versions that this program speaks.
+    versions: (u16, u16),
+    /// Kept aside until the node knows the present catalog, because this one may be out of date.
+    remembered: Option<Remembered>,
+}
+
+impl fmt::Debug for Catalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Catalog").field("entries", &self.entries.len()).finish_non_exhaustive()
+    }
+}
+
+/// The items that are part of the settings, with their values.
+fn items_of(settings: &Settings) -> BTreeMap<Item, String> {
+    let shared = parameters::all().filter(|parameter| parameter.is_of_cluster && parameter.name != SHIELD_RULES);
+    let shared = shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get(settings)));
+    let users = settings.users.iter().map(|user| ((Kind::User, user.name().to_string()), rules::describe(user)));
+    let rules = shield::each_rule(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), options));
+    shared.chain(users).chain(rules).collect()
+}
+
+/// The items that the configuration names. For all others a node takes the cluster's value.
+pub fn configured_in(settings: &Settings) -> Configured {
+    let defaults = items_of(&Settings::default());
+    let is_named = |(item, value): &(Item, String)| {
+        defaults.get(item) != Some(value) || settings.cluster.configured.iter().any(|name| *name == item.1)
+    };
+    let items = items_of(settings);
+    let is_given = |(_, names): &(Kind, &[&str])| names.iter().any(|name| settings.cluster.configured.contains(name));
+    let lists = LISTS.into_iter().filter(is_given).map(|(kind, names)| {
+        let listed: Vec<&str> = items.keys().filter(|item| item.0 == kind).map(|item| item.1.as_str()).collect();
+        ((Kind::Setting, names[0].to_owned()), listed.join(" "))
+    });
+    let values = items.clone().into_iter().filter(is_named).chain(lists);
+    values.map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
+}
+
+/// A user's rules about its passwords, and its other rules.
+fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
+    rules.split(' ').partition(|rule| rule.starts_with('#') || *rule == "nopass")
+}
+
+/// The entry that has what was configured for an item.
+fn marker_of((kind, name): &Item) -> Item {
+    (Kind::Configured, format!("{kind:?} {name}"))
+}
+
+/// The entry with a cluster version. The number is also its time, so the highest one wins, and all nodes make the same.
+pub(super) fn version_entry(number: u16) -> Change {
+    let version = Version { time: number.into(), node: NodeId(0) };
+    Change { item: (Kind::Version, String::new()), value: Some(number.to_string()), version }
+}
+
+/// The cluster version in some entries.
+pub fn version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u16> {
+    changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
+}
+
+fn default_user() -> Item {
+    (Kind::User, DEFAULT_USER.to_owned())
+}
+
+impl Catalog {
+    /// The empty catalog of a node that is in no cluster yet.
+    #[must_use]
+    pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
+        let (own, configured) = (items_of(settings), configured_in(settings));
+        Self {
+            node,
+            clock: 0,
+            entries: BTreeMap::new(),
+            own,
+            configured,
+            started_ms,
+            versions: settings.cluster.versions,
+            remembered: None,
+        }
+    }
+
+    /// Takes a configuration that was read again, as if the node had been started with it now. Returns the items that
+    /// have to be applied.
+    pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
+        let own = items_of(settings);
+        let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
+        (self.own, self.configured) = (own, configured_in(settings));
+        if has_other_password {
+            self.started_ms = now_ms;
+        }
+        Vec::from_iter((has_other_password && self.is_known()).then(default_user))
+    }
+
+    /// Whether the node has its cluster's catalog, and so knows whether clients need a password.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.entries.contains_key(&default_user())
+    }
+
+    /// An item's value.
+    pub(crate) fn get(&self, item: &Item) -> Option<&str> {
+        self.entries.get(item)?.value.as_deref()
+    }
+
+    /// The names of the items of a kind.
+    pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &Item> {
+        self.entries
+            .values()
+            .filter(move |change| change.item.0 == kind && change.value.is_some())
+            .map(|change| &change.item)
+    }
+
+    /// The items that this node's configuration names.
+    #[must_use]
+    pub fn configured(&self) -> &Configured {
+        &self.configured
+    }
+
+    /// Makes this node's values those of a new cluster, where the catalog has none.
+    pub(crate) fn found(&mut self) {
+        let version = Version { time: 1, node: self.node };
+        let markers = self.configured.iter().map(|(item, hash)| (marker_of(item), hash.to_string()));
+        for (item, value) in self.own.clone().into_iter().chain(markers) {
+            self.entries.entry(item.clone()).or_insert(Change { item, value: Some(value), version });
+        }
+    }
+
+    /// Notes that the node was in a cluster before. Its own values count only if it has to start that cluster again.
+    pub(super) fn remember(&mut self, remembered: Remembered) {
+        self.entries.clear();
+        self.remembered = Some(remembered);
+    }
+
+    /// Notes that the node has joined or started a cluster. Returns the items that have to be applied.
+    pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
+        self.remembered.take_if(|remembered| remembered.cluster != cluster);
+        let Some(Remembered { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
+            if !is_founder {
+                return Vec::new();
+            }
+            self.found();
+            return self.merge(vec![version_entry(self.versions.1)]);
+        };
+        // A cluster that has never saved its catalog must not get the version of a program that came later.
+        let mut items = self.merge(vec![version_entry(super::version::FIRST)]);
+        items.extend(self.merge(changes));
+        if self.is_known() {
+            items.extend(edited.iter().flat_map(|item| self.configure(item, now_ms)).map(|change| change.item));
+        }
+        self.found();
+        items.extend(edited);
+        items
+    }
+
+    /// Records a change on this node. Returns it for the other nodes.
+    pub fn set(&mut self, item: Item, value: Option<String>, now_ms: u64) -> Change {
+        self.clock = now_ms.max(self.clock.saturating_add(1)).max(2);
+        let change = Change { item, value, version: Version { time: self.clock, node: self.node } };
+        if self.fits(&change) {
+            self.entries.insert(change.item.clone(), change.clone());
+        } else {
+            tracing::warn!(item = ?change.item, "too large or too many: members that join later will not get this item");
+        }
+        change
+    }
+
+    /// Records the present value of these items of the settings, and of every rule that has changed.
+    pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
+        let value_of = |(kind, name): &Item| match kind {
+            Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
+            _ => parameters::lookup(name).map(|parameter| parameter.get(settings)),
+        };
+        let (rules, items): (Vec<&Item>, Vec<&Item>) =
+            items.iter().partition(|item| item.0 == Kind::Setting && item.1 == SHIELD_RULES);
+        let mut values: BTreeMap<Item, Option<String>> =
+            items.into_iter().map(|item| (item.clone(), value_of(item))).collect();
+        if !rules.is_empty() {
+            values.extend(self.names(Kind::Rule).map(|item| (item.clone(), None)));
+            values.extend(
+                shield::each_rule(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), Some(options))),
+            );
+            values.retain(|item, value| item.0 != Kind::Rule || self.get(item) != value.as_deref());
+        }
+        values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
+    }
+
+    /// Gives an item the value of this node's configuration. For a list, deletes the items that it no longer has.
+    fn configure(&mut self, item: &Item, now_ms: u64) -> Vec<Change> {
+        let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
+        let values = match LISTS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
+            Some((kind, _)) => {
+                let is_removed = |item: &&Item| self.get(&marker_of(item)).is_some() && !self.own.contains_key(*item);
+                let removed = self.names(*kind).filter(is_removed).filter(|_| hash.is_some());
+                removed.flat_map(|item| [(item.clone(), None), (marker_of(item), None)]).collect()
+            }
+            None => vec![(item.clone(), self.configured_value(item))],
+        };
+        values.into_iter().chain([(marker_of(item), hash)]).map(|(item, value)| self.set(item, value, now_ms)).collect()
+    }
+
+    /// A configuration that only gives the default user a password leaves its permissions as they are.
+    fn configured_value(&self, item: &Item) -> Option<String> {
+        let own = self.own.get(item)?;
+        let (passwords, permissions) = split_passwords(own);
+        let is_only_password = || permissions == split_passwords(&rules::describe(&User::unrestricted(DEFAULT_USER))).1;
+        Some(match self.get(item).map(|rules| split_passwords(rules).1) {
+            Some(present) if *item == default_user() && present != permissions && is_only_password() => {
+                [present, passwords].concat().join(" ")
+            }
+            _ => own.clone(),
+        })
+    }
+
+    /// The items for which this node's configuration has another value than was configured before.
+    pub fn pending(&self) -> impl Iterator<Item = &(Item, u64)> {
+        self.configured.iter().filter(|(item, hash)| self.get(&marker_of(item)) != Some(&hash.to_string()))
+    }
+
+    /// Changes the items for which all `others` have the same new value in their configuration as this node.
+    pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
+        let agreed = self.pending().filter(|mine| self.is_known() && others.iter().all(|theirs| theirs.contains(mine)));
+        let agreed: Vec<Item> = agreed.map(|(item, _)| item.clone()).collect();
+        agreed.iter().flat_map(|item| self.configure(item, now_ms)).collect()
+    }
+
+    fn fits(&self, change: &Change) -> bool {
+        let len = change.item.1.len() + change.value.as_ref().map_or(0, String::len);
+        len <= VALUE_LEN_MAX && (self.entries.len() < ENTRIES_MAX || self.entries.contains_key(&change.item))
+    }
+
+    /// Merges the changes of another node. Returns the items that have to be applied.
+    pub(crate) fn merge(&mut self, changes: Vec<Change>) -> Vec<Item> {
+        let (was_known, mut items) = (self.is_known(), Vec::new());
+        for change in changes {
+            let known = self.entries.get(&change.item);
+            if known.is_none_or(|known| change.version > known.version) && self.fits(&change) {
+                self.clock = self.clock.max(change.version.time);
+                let is_other = known.is_none_or(|known| known.value != change.value);
+                items.extend(is_other.then(|| change.item.clone()));
+                self.entries.insert(change.item.clone(), change);
+            }
+        }
+        if self.is_known() && !was_known {
+            // The node's own users and rules end unless the cluster has them, too.
+            items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
+        }
+        // Whether this node accepts its own password depends on what was configured.
+        items.extend(items.contains(&marker_of(&default_user())).then(default_user).filter(|_| self.is_known()));
+        self.limit_tombstones();
+        items
+    }
+
+    /// The changes that the node remembers, once it knows the present catalog. The cluster may have missed some.
+    /// A cluster version above `version_max` is not among them.
+    pub(super) fn take_remembered(&mut self, version_max: u16) -> Vec<Change> {
+        let is_known = self.is_known();
+        let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
+        changes.filter(|change| version_in([change].into_iter()).is_none_or(|version| version <= version_max)).collect()
+    }
+
+    /// Forgets the oldest tombstones. All nodes forget the same ones, so that they do not send them to each other again.
+    pub(super) fn limit_tombstones(&mut self) {
+        let tombstones = self.entries.values().filter(|change| change.value.is_none());
+        let mut tombstones: Vec<_> =
+            tombstones.map(|change| (change.item.0, change.version, change.item.1.clone())).collect();
+        tombstones.sort_unstable();
+        for of_kind in tombstones.chunk_by(|one, other| one.0 == other.0) {
+            for (kind, _, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
+                self.entries.remove(&(*kind, name.clone()));
+            }
+        }
+    }
+
+    /// All entries, the code last.
+    pub fn changes(&self) -> impl Iterator<Item = &Change> {
+        self.entries.values()
+    }
+
+    /// Nodes with the same digest need not send each other anything. Every node gives code a version of its own, so
+    /// these do not count.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let mut hash = Xxh3::new();
+        for Change { item, value, version } in self.entries.values() {
+            // Not by `Hash`, whose output may change with the compiler.
+            hash.update(&[item.0 as u8, u8::from(value.is_some())]);
+            for text in [&item.1].into_iter().chain(value) {
+                hash.update(&(text.len() as u64).to_le_bytes());
+                hash.update(text.as_bytes());
+            }
+            if !item.0.is_code() {
+                hash.update(&version.time.to_le_bytes());
+                hash.update(&version.node.0.to_le_bytes());
+            }
+        }
+        hash.digest()
+    }
+
+    /// Applies items to the settings. A value that this version of the program cannot read is skipped with a warning.
+    pub(crate) fn apply(&self, settings: &mut Settings, items: &[Item]) {
+        for item @ (kind, name) in items {
+            let applied = match (kind, self.get(item)) {
+                (Kind::User, rules) => {
+                    put_user(settings, name, rules.map(|rules| self.with_own_password(item, rules)).as_deref())
+                }
+                (Kind::Rule, options) => {
+                    shield::with_rule(&settings.shield, name, options).map(|rules| settings.shield = rules)
+                }
+                (Kind::Version, value) => {
+                    settings.cluster.version = value.and_then(|number| number.parse().ok()).unwrap_or(0);
+                    Ok(())
+                }
+                (Kind::Setting, Some(value)) => {
+                    match parameters::lookup(name).filter(|parameter| parameter.is_of_cluster) {
+                        Some(parameter) if parameter.get(settings) != value => {
+                            let shown = if parameter.is_secret { "(hidden)" } else { value };
+                            tracing::info!("the cluster's '{name}' is '{shown}'");
+                            parameter.set(settings, value)
+                        }
+                        _ => Ok(()),
+                    }
+                }
+                _ => Ok(()),
+            };
+            if let Err(refusal) = applied {
+                tracing::warn!(?item, refusal, "this node cannot apply an item of the cluster's catalog");
+            }
+        }
+    }
+
+    /// While the members are restarted with a new password, those that have it accept it besides the cluster's, and
+    /// demand one. A change of the user after this node's start ends that.
+    fn with_own_password(&self, item: &Item, rules: &str) -> String {
+        let is_pending = *item == default_user() && self.pending().any(|(pending, _)| pending == item);
+        let is_earlier = self.entries.get(item).is_some_and(|change| change.version.time <= self.started_ms);
+        let own = self.own.get(item).filter(|_| is_pending && is_earlier).map_or("", String::as_str);
+        own.split(' ').filter(|rule| rule.starts_with('#')).fold(rules.to_owned(), |rules, hash| rules + " " + hash)
+    }
+}
+
+/// Divides changes into messages. The first has all but code, so that a node learns its users at once.
+pub(crate) fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
+    let (mut messages, mut len) = (Vec::<Vec<Change>>::new(), 0);
+    for change in changes {
+        len += change.item.1.len() + change.value.as_ref().map_or(0, String::len);
+        match messages.last_mut() {
+            Some(last) if len <= VALUE_LEN_MAX || !change.item.0.is_code() => last.push(change.clone()),
+            _ => {
+                messages.push(vec![change.clone()]);
+                len = 0;
+            }
+        }
+    }
+    messages
+}
+
+/// Sets or deletes a user. One that cannot be read may have lost permissions, so it keeps none.
+pub fn put_user(settings: &mut Settings, name: &str, rules: Option<&str>) -> Result<(), String> {
+    let users = Arc::make_mut(&mut settings.users);
+    let changed = match rules {
+        None => users.remove(name).map(drop),
+        Some(rules) => rules::read(name, rules, false).map_err(Into::into).and_then(|user| users.put(user)),
+    };
+    changed.map_err(|refusal| {
+        let _ = users.put(User::new(name, false));
+        refusal.to_string()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const STARTED_MS: u64 = 100;
+
+    /// A catalog with the settings that it is applied to.
+    struct Member(Catalog, Settings);
+
+    impl Member {
+        fn new(id: u128, configured: &[(&str, &str)]) -> Self {
+            let mut settings = Settings::default();
+            for (name, value) in configured {
+                parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
+            }
+            Self(Catalog::new(NodeId(id), &settings, STARTED_MS), settings)
+        }
+
+        fn founder(configured: &[(&str, &str)]) -> Self {
+            let mut founder = Self::new(1, configured);
+            founder.0.found();
+            founder
+        }
+
+        fn learn(&mut self, other: &Self) {
+            let items = self.0.merge(other.0.changes().cloned().collect());
+            self.0.apply(&mut self.1, &items);
+        }
+
+        fn accepts(&self, password: &str) -> bool {
+            self.1.users.log_in(b"default", password.as_bytes()).is_some()
+        }
+    }
+
+    fn user(name: &str) -> Item {
+        (Kind::User, name.to_owned())
+    }
+
+    #[test]
+    fn joiner_takes_the_clusters_values_users_and_rules_in_place_of_its_own() {
+        let founder = Member::founder(&[("user", "ours on"), ("shield-rules", "a: LOADS 5")]);
+        let mut joiner = Member::new(2, &[("replicas", "3"), ("user", "mine on"), ("shield-rules", "b:")]);
+        joiner.learn(&founder);
+        assert_eq!((items_of(&joiner.1), joiner.0.digest()), (items_of(&founder.1), founder.0.digest()));
+        assert_eq!(joiner.0.pending().count(), 3);
+    }
+
+    #[test]
+    fn later_deletion_wins_over_any_number_of_earlier_edits() {
+        let (mut founder, mut apart) = (Member::founder(&[("user", "u on")]), Member::new(2, &[]));
+        apart.learn(&founder);
+        (200..205).for_each(|now_ms| drop(apart.0.set(user("u"), Some("on nopass".to_owned()), now_ms)));
+        founder.0.set(user("u"), None, 300);
+        founder.learn(&apart);
+        apart.learn(&founder);
+        assert!(founder.0.get(&user("u")).is_none() && apart.1.users.get("u").is_none());
+    }
+
+    #[test]
+    fn change_wins_over_those_that_its_node_knew_although_its_clock_is_behind() {
+        let (mut ahead, mut behind) = (Member::founder(&[]), Member::new(2, &[]));
+        ahead.0.set(user("u"), Some("on".to_owned()), 9_000);
+        behind.learn(&ahead);
+        behind.0.set(user("u"), None, 200);
+        ahead.learn(&behind);
+        assert_eq!(ahead.0.get(&user("u")), None);
+    }
+
+    #[test]
+    fn configured_password_counts_once_all_members_have_it() {
+        let (old, mut new) = (Member::founder(&[("requirepass", "old")]), Member::new(2, &[("requirepass", "new")]));
+        new.learn(&old);
+        assert!(new.accepts("old") && new.accepts("new") && !new.accepts("other"));
+        assert!(new.0.agree(&[old.0.configured()], 200).is_empty());
+        let agreed = new.0.agree(&[&new.0.configured().clone()], 200);
+        new.0.apply(&mut new.1, &Vec::from_iter(agreed.into_iter().map(|change| change.item)));
+        assert!(!new.accepts("old") && new.accepts("new"));
+        new.0.set(user("default"), Some("on nopass".to_owned()), 300);
+        assert!(new.0.agree(&[], 400).is_empty(), "the same configuration does not undo a command");
+    }
+
+    #[test]
+    fn members_that_name_no_password_do_not_remove_it() {
+        let mut joiner = Member::new(2, &[]);
+        joiner.learn(&Member::founder(&[("requirepass", "secret")]));
+        assert!(joiner.0.agree(&[], 200).is_empty() && !joiner.accepts("other"));
+    }
+
+    #[test]
+    fn returning_node_brings_its_cluster_version_only_up_to_a_limit() {
+        for (version_max, brought) in [(1, None), (2, Some(2))] {
+            let mut returning = Member::new(2, &[]);
+            let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
+            returning.0.remember(Remembered { cluster: ClusterId(1), changes, edited: Vec::new() });
+            returning.learn(&Member::founder(&[]));
+            let changes = returning.0.take_remembered(version_max);
+            assert!(changes.iter().any(|change| change.item == user("u")));
+            assert_eq!(version_in(changes.iter()), brought);
+        }
+    }
+
+    #[test]
+    fn nodes_forget_the_same_tombstones() {
+        let (mut one, mut other) = (Member::founder(&[]), Member::new(2, &[]));
+        for number in 0..TOMBSTONES_MAX as u64 + 10 {
+            let member = if number % 2 == 0 { &mut one } else { &mut other };
+            member.0.set(user(&number.to_string()), None, 10 + number);
+        }
+        other.learn(&one);
+        one.learn(&other);
+        assert_eq!(one.0.digest(), other.0.digest());
+        assert_eq!(one.0.changes().filter(|change| change.value.is_none()).count(), TOMBSTONES_MAX);
+    }
+
+    #[test]
+    fn user_that_cannot_be_read_loses_its_permissions() {
+        let mut member = Member::founder(&[("user", "u on")]);
+        member.0.set(user("u"), Some("on nopass +newer".to_owned()), 200);
+        member.0.apply(&mut member.1, &[user("u")]);
+        assert_eq!(items_of(&member.1)[&user("u")], "off resetchannels -@all");
+        assert!(!format!("{:?} {:?}", member.0, Vec::from_iter(member.0.changes())).contains("nopass"));
+    }
+
+    proptest! {
+        #[test]
+        fn nodes_agree_for_any_order_of_messages(steps in prop::collection::vec((0_usize..3, 0_usize..3, 0_u64..9), 1..30)) {
+            let mut nodes = [1, 2, 3].map(|id| Member::new(id, &[]).0);
+            for (at, from, now_ms) in steps {
+                nodes[at].set(user(&(now_ms % 2).to_string()), (now_ms > 2).then(|| now_ms.to_string()), now_ms);
+                let changes = nodes[from].changes().cloned().collect();
+                nodes[at].merge(changes);
+            }
+            for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)] {
+                let changes = nodes[from].changes().cloned().collect();
+                nodes[to].merge(changes);
+            }
+            prop_assert!(nodes.iter().all(|node| node.digest() == nodes[0].digest()));
+        }
+    }
+}

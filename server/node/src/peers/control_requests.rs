@@ -1,0 +1,94 @@
+//! Requests of operators to the cluster layer: to leave the cluster, to forget members, and to kill scripts.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use rondache_protocol::bus::identity::{ClusterId, NodeId};
+use rondache_script::busy::Kind;
+use tokio::sync::Notify;
+
+use super::{bus::control::Introduction, restart::Run};
+
+/// Requests that wait for the cluster layer.
+#[derive(Debug, Default)]
+pub struct ControlRequests {
+    is_leaving: AtomicBool,
+    /// Whether the other members have to stop, too.
+    pub stops_all: AtomicBool,
+    /// See [`ControlRequests::membership`].
+    pub membership: Mutex<Option<Membership>>,
+    /// How often `/readyz` has said that the node is leaving.
+    pub checks_refused: AtomicU64,
+    /// Set if the node ends with a failure: a leave has given up, or its snapshot cannot be loaded.
+    pub loss: std::sync::OnceLock<String>,
+    /// Set if the node has stopped in order to join this other cluster.
+    pub winner: std::sync::OnceLock<Introduction>,
+    /// Kills that the other members have not received yet. Bound: one of each kind.
+    kills: Mutex<Vec<Kind>>,
+    has_kills: Notify,
+    /// Dead members that are to be forgotten. Bound: the members.
+    forgotten: Mutex<Vec<NodeId>>,
+    changed: Notify,
+}
+
+/// A node's cluster, its own run, and those of all live members.
+pub(crate) type Membership = (ClusterId, Option<Run>, Vec<Run>);
+
+impl ControlRequests {
+    /// `None`: the node is in no cluster yet.
+    pub fn membership(&self) -> Option<Membership> {
+        self.membership.lock().clone()
+    }
+
+    /// Requests that the node hands off its slots and stops. Returns `false` if that was requested before.
+    pub fn request_leave(&self) -> bool {
+        let is_first = !self.is_leaving.swap(true, Ordering::AcqRel);
+        self.changed.notify_one();
+        is_first
+    }
+
+    /// Whether the node was asked to leave.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Acquire)
+    }
+
+    /// Requests that the other members kill their scripts, or their functions, that run for too long.
+    pub fn request_kill(&self, kind: Kind) {
+        let mut kills = self.kills.lock();
+        if !kills.contains(&kind) {
+            kills.push(kind);
+        }
+        self.has_kills.notify_one();
+    }
+
+    /// Waits for requests to kill, and takes them. Only one task may wait.
+    pub async fn take_kills(&self) -> Vec<Kind> {
+        self.has_kills.notified().await;
+        std::mem::take(&mut self.kills.lock())
+    }
+
+    /// Waits for a new request. Only one task may wait.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Wakes the cluster layer. Call this after a change of a setting that it may use.
+    pub fn note_own_change(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Requests that a dead member counts no more.
+    pub fn request_forget(&self, member: NodeId) {
+        let mut forgotten = self.forgotten.lock();
+        if !forgotten.contains(&member) {
+            forgotten.push(member);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Takes these requests.
+    pub fn take_forgotten(&self) -> Vec<NodeId> {
+        std::mem::take(&mut self.forgotten.lock())
+    }
+}

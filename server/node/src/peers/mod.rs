@@ -1,0 +1,143 @@
+//! This node as a member of its cluster: what it knows of the others, and its connections to them.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`bus`] | connections between nodes |
+//! | [`catalog`] | settings, users, rules and code that all nodes share |
+//! | [`control_requests`] | requests of operators to the cluster layer |
+//! | [`problems`] | what is wrong with this node, and the remedies |
+//! | [`restart`] | which snapshots a cluster uses when all its nodes start again |
+//! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
+//! | [`saved`] | the file by which a restarted node finds its cluster |
+//! | [`shared_catalog`] | the catalog as threads share it, and its messages |
+//! | [`status`] | the cluster's state for users and operators |
+//! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
+
+pub mod bus;
+pub mod catalog;
+pub(crate) mod control_requests;
+pub mod problems;
+pub mod restart;
+pub mod routing;
+pub mod saved;
+pub mod shared_catalog;
+pub mod status;
+pub mod survey;
+pub mod thread;
+pub mod version;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
+use rondache_config::{cluster::or_loopback, settings::Settings};
+use rondache_protocol::bus::identity::{Identity, NodeId};
+
+use self::{
+    bus::forwarding::Forwarding,
+    catalog::Catalog,
+    control_requests::ControlRequests,
+    problems::Problems,
+    routing::{Routing, awaited::AwaitedReplicas, guard::Guard, read_routes::ReadRoutes},
+    shared_catalog::SharedCatalog,
+    status::{ClusterStatus, GossipStats, ReplicationStats, StatusCell},
+};
+
+/// The cluster state that all threads of a node share. A single node is a cluster of one.
+#[derive(Debug)]
+pub struct Cluster {
+    /// This node and its generation.
+    pub identity: Identity,
+    /// Which node executes each slot's commands.
+    pub routing: Routing,
+    /// Which replicas serve reads.
+    pub read_routes: ReadRoutes,
+    /// Whether this node may execute requests.
+    pub guard: Guard,
+    /// The latest snapshot for users and operators.
+    pub status: StatusCell,
+    /// Requests of operators to the cluster layer.
+    pub control: ControlRequests,
+    /// The cluster's settings, users, rules and code.
+    pub catalog: SharedCatalog,
+    /// Requests for slots that other nodes own.
+    pub forwarding: Forwarding,
+    /// Slots whose writes wait for replicas.
+    pub awaited: AwaitedReplicas,
+    /// What is wrong with this node.
+    pub problems: Arc<Problems>,
+    /// Counters of the cluster thread.
+    pub gossip_stats: Arc<GossipStats>,
+    /// Counters of replication.
+    pub replication_stats: Arc<ReplicationStats>,
+}
+
+impl Cluster {
+    /// A cluster of this node alone, which owns every slot. `started_ms` is its generation.
+    #[must_use]
+    pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
+        let mut catalog = Catalog::new(id, settings, started_ms);
+        if settings.cluster.join.is_empty() {
+            catalog.found();
+        }
+        Self {
+            identity: Identity { generation: started_ms, id },
+            routing: Routing::default(),
+            read_routes: ReadRoutes::default(),
+            guard: Guard::default(),
+            status: StatusCell::default(),
+            control: ControlRequests::default(),
+            catalog: SharedCatalog::new(catalog),
+            forwarding: Forwarding::default(),
+            awaited: AwaitedReplicas::default(),
+            problems: Arc::default(),
+            gossip_stats: Arc::default(),
+            replication_stats: Arc::default(),
+        }
+    }
+
+    /// The cluster's state as this node knows it.
+    #[must_use]
+    pub fn status(&self, settings: &Settings) -> Arc<ClusterStatus> {
+        self.status.latest().unwrap_or_else(|| Arc::new(self.alone(settings)))
+    }
+
+    /// The status of this node as a cluster of one.
+    pub fn alone(&self, settings: &Settings) -> ClusterStatus {
+        let name = settings.cluster.name.clone();
+        let mut status = ClusterStatus::alone(&self.identity, settings.node_name(), own_addrs(settings), name);
+        (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
+        status.problems = self.problems.list();
+        for me in &mut status.members {
+            (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
+        }
+        status
+    }
+
+    /// Whether this node may execute writes. Without a quorum it may not if `partition-policy` is `majority`.
+    #[inline]
+    #[must_use]
+    pub fn may_write(&self) -> bool {
+        !self.routing.refuses()
+    }
+}
+
+/// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a secret
+/// only nodes on the same machine can be members. So a node that listens on all addresses then gives them its loopback
+/// address.
+#[must_use]
+pub fn own_addrs(settings: &Settings) -> Addrs {
+    let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+    let first = |addrs: &[SocketAddr]| settings.advertised(addrs.first().copied().unwrap_or(nowhere));
+    let bus = settings.bus_addrs().first().copied().unwrap_or(nowhere);
+    let is_local = settings.cluster.secret.is_empty() && settings.cluster.advertise.is_empty();
+    let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+    let with_tls = ClientAddrs { main: first(&tls.main), redirect: first(&tls.redirect), replica: first(&tls.replica) };
+    Addrs {
+        client: first(&settings.main_addrs()),
+        redirect: first(&plain.redirect),
+        replica: first(&plain.replica),
+        bus: if is_local { or_loopback(bus) } else { settings.advertised(bus) },
+        admin: first(&settings.admin_addrs()),
+        tls: (!tls.main.is_empty()).then_some(with_tls),
+    }
+}

@@ -1,0 +1,162 @@
+//! What is wrong with this node, each with its remedy. The log, the status and `rondache doctor` show the same list.
+//!
+//! The part of the node that finds a problem raises it again and again. A problem that is not raised any more ends by
+//! itself. Only its beginning is logged.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use rondache_config::sizes::human_size;
+use serde::{Deserialize, Serialize};
+
+use super::status::{ClusterStatus, MemberState, MemberStatus};
+
+/// How long a state lasts that is checked at least once a second.
+pub const PRESENT: Duration = Duration::from_secs(3);
+/// How long an event is shown.
+pub const RECENT: Duration = Duration::from_mins(5);
+
+/// The largest number of problems. Further ones are dropped.
+const LEN_MAX: usize = 256;
+
+/// Clocks that differ by more, and replicas that lag by more, are problems.
+const SKEW_MS_MAX: u64 = 1_000;
+const LAG_MS_MAX: u64 = 5_000;
+
+/// Something that an operator should change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Problem {
+    /// What is wrong.
+    pub what: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+/// The present problems.
+#[derive(Debug, Default)]
+pub struct Problems(Mutex<BTreeMap<String, (&'static str, Instant)>>);
+
+impl Problems {
+    /// Records a problem for some time. `what` identifies it, so it must not contain figures that change.
+    pub fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
+        let (mut all, now) = (self.0.lock(), Instant::now());
+        all.retain(|_, (_, until)| *until > now);
+        if !all.contains_key(&what) {
+            if all.len() >= LEN_MAX {
+                return;
+            }
+            tracing::warn!("{what}; {remedy}");
+        }
+        all.insert(what, (remedy, now + lasts));
+    }
+
+    /// The problems that have not ended.
+    #[must_use]
+    pub fn list(&self) -> Vec<Problem> {
+        let (all, now) = (self.0.lock(), Instant::now());
+        let present = all.iter().filter(|(_, (_, until))| *until > now);
+        present.map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() }).collect()
+    }
+}
+
+/// A fault, with what an operator can do about it.
+pub fn problem(what: String, remedy: &str) -> Problem {
+    Problem { what, remedy: remedy.to_owned() }
+}
+
+/// The problems that follow from comparing the members.
+pub fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if status.is_searching() {
+        return vec![problem(
+            "this node is not in a cluster yet".to_owned(),
+            "its log says what it has found at its seeds",
+        )];
+    }
+    if let Some(trouble) = status.trouble() {
+        let remedy = match status.has_majority {
+            true => {
+                "stop no node; 'rondache status --wait' waits for the end. If nothing moves, a member is dead or full"
+            }
+            false => "start the dead members again, or repair the network; 'rondache forget' needs --force now",
+        };
+        problems.push(problem(trouble, remedy));
+    }
+    let known = || status.known_members().map(|(_, member)| member);
+    if known().count() > 1 && known().filter(|member| member.weight > 0).count() <= status.replicas {
+        let what = format!("too few members have a weight for replicas {}", status.replicas);
+        problems.push(problem(what, "add a node, or lower replicas"));
+    }
+    for member @ MemberStatus { state, lag_ms, .. } in known() {
+        let name = status.unique_name(member);
+        if *state == MemberState::Dead {
+            let remedy =
+                format!("start it again or repair its network; if it has ended for good: rondache forget {name}");
+            problems.push(problem(format!("{name} is dead, frozen or cut off"), &remedy));
+        }
+        if member.cluster_version_max < status.cluster_version {
+            let what = format!("the program of {name} is too old for cluster version {}", status.cluster_version);
+            problems.push(problem(what, "restart it with the release that the other members run"));
+        }
+        if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > LAG_MS_MAX) {
+            let remedy = "give the links or the replicas more capacity, or slow the writers with write-acks 1";
+            problems.push(problem(format!("replicas are {} s behind {name}", lag_ms / 1000), remedy));
+        }
+    }
+    let clocks = status.members.iter().filter_map(|member| Some((member.clock_skew_ms?, &member.name)));
+    if let (Some((slow_ms, slow)), Some((fast_ms, fast))) = (clocks.clone().min(), clocks.max())
+        && fast_ms.abs_diff(slow_ms) > SKEW_MS_MAX
+    {
+        let what = format!("the clock of {fast} is {} ms ahead of that of {slow}", fast_ms.abs_diff(slow_ms));
+        problems
+            .push(problem(what, "keys expire early or late by that much after a failover: run NTP on all machines"));
+    }
+    let limits = || status.members.iter().filter_map(|member| Some((member.memory_bytes_max?, member.name.as_str())));
+    let unlimited: Vec<&str> = limits().filter(|(bytes, _)| *bytes == 0).map(|(_, name)| name).collect();
+    if !unlimited.is_empty() && unlimited.len() < limits().count() {
+        let what = format!("some members have a maxmemory, but not {}", unlimited.join(", "));
+        problems.push(problem(what, "set it on all members, so that their shares of the keys follow it"));
+    }
+    if let Some(bytes) = status.headroom_bytes.filter(|bytes| *bytes < 0) {
+        let what = format!("the other members lack {} to replace the fullest one", human_size(bytes.unsigned_abs()));
+        problems
+            .push(problem(what, "a failover would evict keys, or leave slots without replicas: add a node, or memory"));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::status::three_nodes;
+
+    #[test]
+    fn statuses_show_clocks_lag_and_memory() {
+        let mut status = three_nodes();
+        assert_eq!(of_cluster(&status), []);
+        for (member, (skew_ms, limit)) in status.members.iter_mut().zip([(0, 0), (-900, 100), (900, 100)]) {
+            (member.clock_skew_ms, member.memory_bytes_max) = (Some(skew_ms), Some(limit));
+        }
+        (status.members[0].lag_ms, status.headroom_bytes) = (Some(9_000), Some(-1024));
+        assert_eq!(
+            Vec::from_iter(of_cluster(&status).into_iter().map(|problem| problem.what)),
+            [
+                "replicas are 9 s behind a",
+                "the clock of c is 1800 ms ahead of that of b",
+                "some members have a maxmemory, but not a",
+                "the other members lack 1.00K to replace the fullest one",
+            ]
+        );
+    }
+
+    #[test]
+    fn problem_is_listed_once_and_ends_by_itself() {
+        let problems = Problems::default();
+        problems.raise(Duration::ZERO, "over".to_owned(), "wait");
+        (0..2).for_each(|_| problems.raise(RECENT, "present".to_owned(), "act"));
+        assert_eq!(problems.list(), [Problem { what: "present".to_owned(), remedy: "act".to_owned() }]);
+    }
+}

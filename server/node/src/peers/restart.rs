@@ -1,0 +1,229 @@
+//! The rules by which a cluster gets its keys back from snapshots when all of its nodes start again.
+//!
+//! 1. A slot that has no row in the slot table is *vacant*. A node that knows vacant slots sends the other members an
+//!    [`Offer`]. A member of a living cluster sends none, so a node that joins one never uses its snapshot.
+//! 2. The nodes wait until the members of the stop are back, or for `restore-wait`.
+//! 3. Each node computes the same [`Sources`] from the offers, loads its slots, and claims them.
+//!
+//! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rondache_cluster::member::MemberInfo;
+use rondache_protocol::{
+    bus::{
+        identity::{ClusterId, Identity},
+        replicate::SlotPosition,
+    },
+    slot::SLOTS,
+};
+use serde::{Deserialize, Serialize};
+
+/// A set of slots.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotBits(Vec<u64>);
+
+impl SlotBits {
+    /// The slots for which `contains` returns true.
+    pub fn of(mut contains: impl FnMut(u16) -> bool) -> Self {
+        let word = |at: u16| (0..64).fold(0, |word, bit| word | u64::from(contains(at * 64 + bit)) << bit);
+        Self((0..SLOTS / 64).map(word).collect())
+    }
+
+    /// Whether the set has the slot.
+    pub fn contains(&self, slot: u16) -> bool {
+        self.0.get(usize::from(slot / 64)).is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    /// The slots, in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        (0..SLOTS).filter(|slot| self.contains(*slot))
+    }
+}
+
+/// One run of a node: its [`MemberInfo::dir_id`], and its generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Run {
+    /// Identifies the node's `dir`.
+    pub dir_id: u64,
+    /// The node's generation in that run.
+    pub generation: u64,
+}
+
+impl Run {
+    /// `None`: the member keeps no files.
+    pub fn of(info: &MemberInfo) -> Option<Self> {
+        Some(Self { dir_id: info.dir_id?, generation: info.identity.generation })
+    }
+}
+
+/// The metadata of a member's snapshot: its cluster, time, members and slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The cluster whose keys the file has.
+    pub cluster: ClusterId,
+    /// Unix time in ms.
+    pub saved_ms: u64,
+    /// Whether all members had stopped serving. Otherwise clients may have changed its keys since.
+    pub is_of_stop: bool,
+    /// The members at that time, this one included.
+    pub members: Vec<Run>,
+    /// Members that did not take part in the stop, and may have gone on without this one.
+    pub absent: Vec<Run>,
+    /// The slots whose keys it has …
+    pub held: SlotBits,
+    /// … and those of them that the node owned.
+    pub owned: SlotBits,
+}
+
+impl Header {
+    /// Whether a node may have served clients after the snapshot. Clocks are compared only if it was no member then.
+    pub fn is_outdated_by(&self, offer: &Offer) -> bool {
+        let has_gone_on = |run| {
+            self.absent.contains(&run)
+                && !offer.stayed.is_empty()
+                && !offer.stayed.iter().any(|stayed| self.members.contains(stayed))
+        };
+        offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
+            Some(member) => run.generation > member.generation,
+            None => offer.was_cut_off || has_gone_on(run) || run.generation > self.saved_ms,
+        })
+    }
+}
+
+/// A node's last run and its snapshot, as it reports them to the other members after its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// Its last run that served clients.
+    pub served: Option<Run>,
+    /// Whether that run ended without a quorum, while other members may have been serving.
+    pub was_cut_off: bool,
+    /// If that run ended in a planned way: the members that stayed, or stopped with it. One of them may have the keys.
+    pub stayed: Vec<Run>,
+    /// Its snapshot.
+    pub snapshot: Option<Header>,
+}
+
+/// The messages of a stop and of a restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestartMessage {
+    /// The whole cluster has to stop.
+    Stop,
+    /// The sender leaves, sees no member that stays, and has finished its handoffs.
+    Ready,
+    /// The sender serves no more, and never will. These are the last positions of its slots.
+    Parked(Vec<(u16, SlotPosition)>),
+    /// The sender knows vacant slots.
+    Offer(Box<Offer>),
+    /// It knows none any more. The offer still shows whether snapshots were outdated.
+    Opened(Box<Offer>),
+    /// The snapshots that the cluster has loaded were outdated, so all strings and hashes have to be deleted.
+    Outdated,
+}
+
+/// The snapshots that may be used, among the offers of all live members.
+pub struct Sources<'a> {
+    offers: &'a BTreeMap<Identity, Offer>,
+    usable: Vec<(Identity, &'a Header)>,
+}
+
+impl<'a> Sources<'a> {
+    /// The snapshot of a stop is void if any node has served since, because its clients may have deleted keys.
+    pub fn of(offers: &'a BTreeMap<Identity, Offer>) -> Self {
+        let is_void = |header: &Header| offers.values().any(|offer| header.is_outdated_by(offer));
+        let headers = offers.iter().filter_map(|(node, offer)| Some((*node, offer.snapshot.as_ref()?)));
+        Self { offers, usable: headers.filter(|(_, header)| !header.is_of_stop || !is_void(header)).collect() }
+    }
+
+    /// Whether this node's snapshot may be loaded.
+    pub fn uses(&self, node: Identity) -> bool {
+        self.usable.iter().any(|(of, _)| *of == node)
+    }
+
+    /// The members that the cluster waits for: each may have a snapshot, or know that one is void.
+    pub fn awaited(&self) -> BTreeSet<Run> {
+        let knows_stop = self.usable.iter().any(|(_, header)| header.is_of_stop);
+        let saved = self.usable.iter().filter(|(_, header)| header.is_of_stop == knows_stop);
+        let stayed = self.offers.values().filter(|_| !knows_stop).flat_map(|offer| &offer.stayed);
+        saved.flat_map(|(_, header)| header.members.iter().chain(&header.absent)).chain(stayed).copied().collect()
+    }
+
+    /// The node that claims a slot, and whether its snapshot has the slot. Slots that none has go to the oldest node.
+    pub fn claimant(&self, slot: u16) -> Option<(Identity, bool)> {
+        let holders = self.usable.iter().filter(|(_, header)| header.held.contains(slot));
+        let best = holders.max_by_key(|(_, header)| (header.is_of_stop, header.owned.contains(slot), header.saved_ms));
+        best.map(|(node, _)| (*node, true)).or_else(|| self.offers.keys().next().map(|node| (*node, false)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::bus::identity::NodeId;
+
+    use super::*;
+
+    const fn node(number: u64) -> Identity {
+        Identity { generation: 1000 + number, id: NodeId(number as u128) }
+    }
+
+    const fn run(dir_id: u64, generation: u64) -> Run {
+        Run { dir_id, generation }
+    }
+
+    /// Node 0, 1 or 2 after a stop of these three. It owned the slot with its number, and replicated the next.
+    fn stopped(number: u64) -> (Identity, Offer) {
+        let header = Header {
+            cluster: ClusterId(1),
+            saved_ms: 500,
+            is_of_stop: true,
+            members: (0..3).map(|dir_id| run(dir_id, 10)).collect(),
+            absent: Vec::new(),
+            held: SlotBits::of(|slot| [number, (number + 1) % 3].contains(&slot.into())),
+            owned: SlotBits::of(|slot| u64::from(slot) == number),
+        };
+        (node(number), Offer { served: Some(run(number, 10)), snapshot: Some(header), ..Offer::default() })
+    }
+
+    #[test]
+    fn slot_goes_to_its_owner_else_to_a_replica_else_to_the_oldest_node() {
+        let offers = BTreeMap::from([stopped(1), stopped(2)]);
+        let claimants = [0, 1, 2, 3].map(|slot| Sources::of(&offers).claimant(slot).unwrap());
+        assert_eq!(claimants, [(node(2), true), (node(1), true), (node(2), true), (node(1), false)]);
+        assert!(Sources::of(&offers).awaited().contains(&run(0, 10)));
+    }
+
+    #[test]
+    fn node_that_has_served_since_the_stop_voids_its_snapshots() {
+        // A member's clock does not matter. That of a node that was no member does.
+        for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
+            let offers = BTreeMap::from([(node(0), Offer { served: Some(served), ..Offer::default() }), stopped(1)]);
+            assert_eq!(Sources::of(&offers).uses(node(1)), is_used, "{served:?}");
+        }
+    }
+
+    #[test]
+    fn node_that_was_cut_off_voids_a_stop_without_it() {
+        let cut_off = |served| Offer { served: Some(served), was_cut_off: true, ..Offer::default() };
+        let uses = |served| Sources::of(&BTreeMap::from([(node(0), cut_off(served)), stopped(1)])).uses(node(1));
+        assert!(!uses(run(7, 5)) && uses(run(0, 10)));
+    }
+
+    #[test]
+    fn absent_member_is_awaited_and_voids_a_stop_if_it_went_on_without_its_members() {
+        let (me, mut offer) = stopped(1);
+        offer.snapshot.as_mut().unwrap().absent.push(run(7, 5));
+        assert!(Sources::of(&BTreeMap::from([(me, offer.clone())])).awaited().contains(&run(7, 5)));
+        for (stayed, is_used) in [(vec![], true), (vec![run(7, 5), run(1, 10)], true), (vec![run(7, 5)], false)] {
+            let absent = (node(7), Offer { served: Some(run(7, 5)), stayed, ..Offer::default() });
+            assert_eq!(Sources::of(&BTreeMap::from([(me, offer.clone()), absent])).uses(me), is_used);
+        }
+    }
+
+    #[test]
+    fn node_that_left_waits_for_those_that_stayed_until_a_stop_is_known() {
+        let left =
+            (node(7), Offer { served: Some(run(7, 5)), stayed: vec![run(0, 10), run(8, 5)], ..Offer::default() });
+        assert!(Sources::of(&BTreeMap::from([left.clone()])).awaited().contains(&run(8, 5)));
+        assert!(!Sources::of(&BTreeMap::from([left, stopped(0)])).awaited().contains(&run(8, 5)));
+    }
+}

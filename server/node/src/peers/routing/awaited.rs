@@ -1,0 +1,106 @@
+//! Slots whose writes wait for replicas (`write-acks`). Their replicas are made first.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use rondache_protocol::slot::SLOTS;
+
+const WORD_BITS: usize = u64::BITS as usize;
+
+/// The slots for which workers need replicas, and how many replicas the coordinator can provide. Lock-free, because
+/// workers use it while they hold shards.
+#[derive(Debug)]
+pub struct AwaitedReplicas {
+    /// One bit per slot.
+    words: Box<[AtomicU64]>,
+    /// Whether any bit may be set. If not, there is no need to check all words.
+    has_any: AtomicBool,
+    /// How many replicas a slot can have with the present members.
+    possible: AtomicUsize,
+}
+
+impl Default for AwaitedReplicas {
+    fn default() -> Self {
+        Self {
+            words: (0..usize::from(SLOTS).div_ceil(WORD_BITS)).map(|_| AtomicU64::new(0)).collect(),
+            has_any: AtomicBool::new(false),
+            possible: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl AwaitedReplicas {
+    /// How many replicas a slot can have with the present members. 0 while none are made.
+    #[must_use]
+    pub fn possible(&self) -> usize {
+        self.possible.load(Relaxed)
+    }
+
+    /// Sets how many replicas a slot can have.
+    pub fn set_possible(&self, replicas: usize) {
+        self.possible.store(replicas, Relaxed);
+    }
+
+    /// Call this when a write waits for the slot's replicas.
+    pub fn insert(&self, slot: u16) {
+        if let Some(word) = self.words.get(usize::from(slot) / WORD_BITS) {
+            word.fetch_or(bit(slot), Relaxed);
+            self.has_any.store(true, Relaxed);
+        }
+    }
+
+    /// Call this when the slot has another replica, or another owner.
+    pub fn remove(&self, slot: u16) {
+        if let Some(word) = self.words.get(usize::from(slot) / WORD_BITS) {
+            word.fetch_and(!bit(slot), Relaxed);
+        }
+    }
+
+    /// Whether writes wait for the slot's replicas.
+    #[must_use]
+    pub fn contains(&self, slot: u16) -> bool {
+        self.words.get(usize::from(slot) / WORD_BITS).is_some_and(|word| word.load(Relaxed) & bit(slot) != 0)
+    }
+
+    /// Whether certainly no write waits for replicas.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.has_any.load(Relaxed)
+    }
+
+    /// The slots whose writes wait.
+    #[must_use]
+    pub fn slots(&self) -> Vec<u16> {
+        // A bit that another thread sets during the search is found now or by the next call.
+        if !self.has_any.swap(false, Relaxed) {
+            return Vec::new();
+        }
+        let slots: Vec<u16> = (0..SLOTS).filter(|slot| self.contains(*slot)).collect();
+        if !slots.is_empty() {
+            self.has_any.store(true, Relaxed);
+        }
+        slots
+    }
+}
+
+const fn bit(slot: u16) -> u64 {
+    1 << (slot as usize % WORD_BITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_is_awaited_until_it_has_its_replica() {
+        let awaited = AwaitedReplicas::default();
+        assert!(awaited.is_empty());
+        [0, 63, 64, SLOTS - 1, u16::MAX].into_iter().for_each(|slot| awaited.insert(slot));
+        assert!(!awaited.is_empty());
+        assert_eq!(awaited.slots(), [0, 63, 64, SLOTS - 1]);
+        awaited.remove(63);
+        assert!(!awaited.contains(63) && awaited.contains(64));
+        assert_eq!(awaited.slots(), [0, 64, SLOTS - 1]);
+        awaited.slots().into_iter().for_each(|slot| awaited.remove(slot));
+        assert!(awaited.slots().is_empty() && awaited.is_empty() && !awaited.contains(0));
+    }
+}

@@ -1,0 +1,162 @@
+//! The frozen-node guard. A node that was stopped for so long that others may have declared it dead must not serve
+//! requests before it knows whether it still owns its slots.
+//!
+//! The cluster's thread sends heartbeats. Before a worker executes a batch, it checks the age of the last heartbeat, by
+//! a clock that also runs while the machine sleeps. If it is too old, the first thread to notice that (a worker or the
+//! cluster thread) closes the guard. Requests then wait until another member has answered a question that was asked
+//! after the freeze.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+/// Milliseconds between two heartbeats of the cluster's thread.
+pub const BEAT_INTERVAL_MS: u64 = 100;
+
+/// Whether this node may execute requests.
+#[derive(Debug, Default)]
+pub struct Guard {
+    /// The highest allowed age of a heartbeat in ms. 0: the guard is off, as on a single node.
+    gap_max_ms: AtomicU64,
+    /// The time of the last heartbeat, by the boot-time clock in ms.
+    beat_ms: AtomicU64,
+    /// A freeze was detected, and no member has confirmed since then that this node is still a member.
+    is_closed: AtomicBool,
+    opened: Notify,
+    /// The last heartbeat before the latest long gap that has ended, and before the latest one that was taken.
+    gap_from_ms: AtomicU64,
+    taken_from_ms: AtomicU64,
+}
+
+impl Guard {
+    /// Turns the guard on. A gap of more than `gap_max_ms` between heartbeats closes it.
+    pub fn arm(&self, gap_max_ms: u64, now_boot_ms: u64) {
+        // A guard that is already on keeps its last heartbeat: this call may be the first thing that runs after a
+        // freeze.
+        if self.gap_max_ms.load(Ordering::Acquire) == 0 {
+            self.beat_ms.store(now_boot_ms, Ordering::Relaxed);
+        }
+        self.gap_max_ms.store(gap_max_ms.max(1), Ordering::Release);
+    }
+
+    /// Whether requests may run at `now_boot_ms`.
+    #[inline]
+    #[must_use]
+    pub fn may_run(&self, now_boot_ms: u64) -> bool {
+        if self.is_closed.load(Ordering::Acquire) {
+            return false;
+        }
+        if !self.has_gap(now_boot_ms) {
+            return true;
+        }
+        self.is_closed.store(true, Ordering::Release);
+        false
+    }
+
+    /// As [`Guard::may_run`], without closing the guard.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn would_run(&self, now_boot_ms: u64) -> bool {
+        !self.is_closed.load(Ordering::Acquire) && !self.has_gap(now_boot_ms)
+    }
+
+    /// Records a heartbeat of the cluster's thread. Returns `false` if there was a gap or the guard is closed: the node
+    /// then has to ask whether it is still a member.
+    #[must_use]
+    pub fn beat(&self, now_boot_ms: u64) -> bool {
+        if self.has_gap(now_boot_ms) {
+            // Closed before the heartbeat is stored. Otherwise a worker could see a fresh heartbeat and an open guard.
+            self.is_closed.store(true, Ordering::Release);
+        }
+        self.gap_from_ms.store(self.long_gap_from_ms(now_boot_ms), Ordering::Release);
+        self.beat_ms.store(now_boot_ms, Ordering::Release);
+        !self.is_closed.load(Ordering::Acquire)
+    }
+
+    /// Returns `true` once for each gap of twice the limit. Others may have declared this node dead then. The caller may
+    /// be the first to run after the gap, before the next heartbeat.
+    #[must_use]
+    pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
+        let from_ms = self.long_gap_from_ms(now_boot_ms);
+        self.taken_from_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
+    }
+
+    fn long_gap_from_ms(&self, now_boot_ms: u64) -> u64 {
+        let (gap_max_ms, beat_ms) = (self.gap_max_ms.load(Ordering::Acquire), self.beat_ms.load(Ordering::Acquire));
+        let is_in_gap = gap_max_ms > 0 && now_boot_ms > beat_ms + 2 * gap_max_ms;
+        if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
+    }
+
+    /// Lets requests run. The node is still a member, and its routes are up to date.
+    pub fn open(&self) {
+        self.is_closed.store(false, Ordering::Release);
+        self.opened.notify_waiters();
+    }
+
+    /// Waits while the guard is closed.
+    pub async fn wait_open(&self) {
+        loop {
+            let opened = self.opened.notified();
+            tokio::pin!(opened);
+            opened.as_mut().enable();
+            if !self.is_closed.load(Ordering::Acquire) {
+                return;
+            }
+            opened.await;
+        }
+    }
+
+    /// Whether the last beat is so old that the node may have been failed over.
+    pub fn has_gap(&self, now_boot_ms: u64) -> bool {
+        let gap_max_ms = self.gap_max_ms.load(Ordering::Acquire);
+        gap_max_ms > 0 && now_boot_ms.saturating_sub(self.beat_ms.load(Ordering::Acquire)) > gap_max_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guard_of_a_single_node_is_always_open() {
+        let guard = Guard::default();
+        assert!(guard.may_run(0) && guard.may_run(1_000_000));
+        assert!(guard.beat(2_000_000));
+    }
+
+    #[test]
+    fn worker_that_runs_first_after_a_freeze_closes_the_guard() {
+        let guard = Guard::default();
+        guard.arm(1200, 10_000);
+        assert!(guard.may_run(11_200));
+        assert!(!guard.may_run(11_201));
+        assert!(!guard.beat(11_202), "the cluster's thread is to ask");
+        assert!(!guard.may_run(11_203), "a fresh beat alone opens nothing");
+        guard.open();
+        assert!(guard.may_run(11_204));
+    }
+
+    #[test]
+    fn long_gap_is_taken_once_whether_the_heartbeat_comes_first_or_not() {
+        let guard = Guard::default();
+        guard.arm(600, 10_000);
+        assert!(!guard.take_long_gap(11_200) && guard.take_long_gap(15_000));
+        assert!(!guard.beat(15_001) && !guard.take_long_gap(15_002));
+        assert!(!guard.beat(20_000) && guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
+    }
+
+    #[test]
+    fn view_change_after_a_freeze_does_not_hide_the_gap() {
+        let guard = Guard::default();
+        guard.arm(1200, 10_000);
+        guard.arm(1200, 20_000);
+        assert!(!guard.may_run(20_000));
+    }
+
+    #[test]
+    fn worker_that_runs_after_the_cluster_thread_finds_the_guard_closed() {
+        let guard = Guard::default();
+        guard.arm(1200, 10_000);
+        assert!(!guard.beat(20_000));
+        assert!(!guard.may_run(20_000));
+    }
+}

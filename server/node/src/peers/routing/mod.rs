@@ -1,0 +1,311 @@
+//! The node that executes each slot's commands, as the workers look it up: one relaxed load per command.
+//!
+//! **Invariant: a slot's route changes only while its shard is locked.** So a command that holds the shard and finds
+//! that the slot is this node's own can rely on that until it releases the shard.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`guard`] | keeps a node that was frozen from serving slots that it may have lost |
+//! | [`read_routes`] | which replicas serve reads |
+
+pub(crate) mod awaited;
+pub mod guard;
+pub mod read_routes;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+    time::Instant,
+};
+
+use parking_lot::RwLock;
+use rondache_cluster::member::Addrs;
+use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use tokio::sync::Notify;
+
+/// Which node executes a slot's commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// This node.
+    Mine,
+    /// Another node, by its index for [`Routing::peer`].
+    Peer(PeerIndex),
+    /// None at the moment: the slot is changing its owner. Requests wait.
+    Parked,
+    /// None for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses`). Requests
+    /// fail.
+    Down,
+}
+
+/// The index of a peer in this node's list of peers. It stays the same as long as this node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PeerIndex(pub u16);
+
+/// Another node in one of its generations, and its addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The node and its generation.
+    pub identity: Identity,
+    /// Its addresses.
+    pub addrs: Addrs,
+    /// Whether the view sees it as dead. Nothing is sent to it then.
+    pub is_dead: bool,
+}
+
+const MINE: u32 = 0;
+const PARKED: u32 = 1;
+/// The slot's owner is dead, and no node executes its commands.
+const ORPHANED: u32 = 2;
+const PEERS_FROM: u32 = 3;
+/// A bit in a route's word: this node has a replica in sync.
+const REPLICA: u32 = 1 << 31;
+
+/// The routes of all slots, and the peers that they refer to.
+///
+/// Bound: one peer per generation of a node that this node has known.
+#[derive(Debug)]
+pub struct Routing {
+    words: Box<[AtomicU32]>,
+    /// Written only by the cluster layer.
+    peers: RwLock<Arc<Vec<Peer>>>,
+    peers_version: AtomicU64,
+    /// The peers at which a script runs for too long. Lock order: before `peers`.
+    busy: RwLock<Vec<Identity>>,
+    is_clustered: AtomicBool,
+    refuses: AtomicBool,
+    is_closed: AtomicBool,
+    changes: AtomicU64,
+    changed: Notify,
+}
+
+impl Default for Routing {
+    /// A single node owns every slot.
+    fn default() -> Self {
+        Self {
+            words: (0..SLOTS).map(|_| AtomicU32::new(MINE)).collect(),
+            peers: RwLock::default(),
+            peers_version: AtomicU64::new(0),
+            busy: RwLock::default(),
+            is_clustered: AtomicBool::new(false),
+            refuses: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            changes: AtomicU64::new(0),
+            changed: Notify::new(),
+        }
+    }
+}
+
+impl Routing {
+    /// The node that executes the slot's commands.
+    #[inline]
+    #[must_use]
+    pub fn route(&self, slot: u16) -> Route {
+        match self.words[usize::from(slot)].load(Ordering::Relaxed) & !REPLICA {
+            MINE => Route::Mine,
+            PARKED => Route::Parked,
+            ORPHANED if self.refuses() => Route::Down,
+            // A replica is about to take it over.
+            ORPHANED => Route::Parked,
+            word => Route::Peer(PeerIndex((word - PEERS_FROM) as u16)),
+        }
+    }
+
+    /// Whether this node executes the slot's commands.
+    #[inline]
+    #[must_use]
+    pub fn is_mine(&self, slot: u16) -> bool {
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & !REPLICA == MINE
+    }
+
+    /// Whether this node has a replica in sync of a slot that another node owns.
+    #[inline]
+    #[must_use]
+    pub fn is_replica(&self, slot: u16) -> bool {
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & REPLICA != 0
+    }
+
+    /// Changes a slot's route. [`Route::Down`] means that the slot's owner is dead; it is read as [`Route::Parked`]
+    /// while failover is allowed. The caller has locked the slot's shard, and calls [`Routing::publish`] after the last
+    /// change.
+    pub fn set(&self, slot: u16, route: Route, is_replica: bool) {
+        let word = match route {
+            Route::Mine => MINE,
+            Route::Parked => PARKED,
+            Route::Down => ORPHANED,
+            Route::Peer(PeerIndex(index)) => PEERS_FROM + u32::from(index),
+        };
+        self.words[usize::from(slot)].store(word | if is_replica { REPLICA } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Records that this node has no complete replica of the slot any more. The caller holds the slot's shard.
+    pub fn forget_replica(&self, slot: u16) {
+        self.words[usize::from(slot)].fetch_and(!REPLICA, Ordering::Relaxed);
+    }
+
+    /// Whether this node rejects writes and does not take over slots: `partition-policy` is `majority`, and it has no
+    /// quorum.
+    #[inline]
+    #[must_use]
+    pub(crate) fn refuses(&self) -> bool {
+        self.refuses.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Routing::refuses`], and wakes requests that wait for dead owners if it has changed.
+    pub fn set_refuses(&self, refuses: bool) {
+        if self.refuses.swap(refuses, Ordering::Relaxed) != refuses {
+            self.publish();
+        }
+    }
+
+    /// Records that the whole cluster has stopped, so that no request needs to wait for an owner any more.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.publish();
+    }
+
+    /// Whether a request with this deadline has to give up.
+    pub fn is_late(&self, deadline: Option<Instant>, now: Instant) -> bool {
+        deadline.is_some_and(|deadline| deadline <= now || self.is_closed.load(Ordering::Relaxed))
+    }
+
+    /// Wakes the requests that wait for a slot's next owner.
+    pub fn publish(&self) {
+        self.changes.fetch_add(1, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    /// Counts the changes: see [`Routing::wait_beyond`].
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// Waits for a change after `seen`, which [`Routing::changes`] returned.
+    pub async fn wait_beyond(&self, seen: u64) {
+        loop {
+            let changed = self.changed.notified();
+            tokio::pin!(changed);
+            changed.as_mut().enable();
+            if self.changes() != seen {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Whether the view has ever contained a second member. From then on the rules of a cluster apply: a command may
+    /// use several slots only if it can be split.
+    #[inline]
+    #[must_use]
+    pub fn is_clustered(&self) -> bool {
+        self.is_clustered.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the rules of a cluster apply.
+    pub fn set_clustered(&self, is_clustered: bool) {
+        self.is_clustered.store(is_clustered, Ordering::Release);
+    }
+
+    /// Sets the peers at which a script runs for too long.
+    pub fn set_busy<'a>(&self, peers: impl Iterator<Item = &'a Identity>) {
+        *self.busy.write() = peers.copied().collect();
+    }
+
+    /// Whether a script runs for too long at a peer.
+    pub fn is_busy(&self, peer: PeerIndex) -> bool {
+        let busy = self.busy.read();
+        !busy.is_empty() && self.peer(peer).is_some_and(|peer| busy.contains(&peer.identity))
+    }
+
+    /// The peer with that index.
+    #[must_use]
+    pub fn peer(&self, index: PeerIndex) -> Option<Peer> {
+        self.peers.read().get(usize::from(index.0)).copied()
+    }
+
+    /// All peers by index, dead ones included.
+    #[must_use]
+    pub fn peers(&self) -> Arc<Vec<Peer>> {
+        self.peers.read().clone()
+    }
+
+    /// Where the live peers except one listen for nodes.
+    #[must_use]
+    pub fn bus_addrs_but(&self, left_out: &Identity) -> Vec<SocketAddr> {
+        let peers = self.peers.read();
+        let others = peers.iter().filter(|peer| !peer.is_dead && peer.identity != *left_out);
+        others.map(|peer| peer.addrs.bus).collect()
+    }
+
+    /// Whether any other node is alive.
+    #[must_use]
+    pub fn has_others(&self) -> bool {
+        self.peers.read().iter().any(|peer| !peer.is_dead)
+    }
+
+    /// Counts the changes of [`Routing::peers`].
+    #[must_use]
+    pub fn peers_version(&self) -> u64 {
+        self.peers_version.load(Ordering::Acquire)
+    }
+
+    /// The index of a node in one of its generations, if it is known.
+    #[must_use]
+    pub fn index_of(&self, identity: &Identity) -> Option<PeerIndex> {
+        let found = self.peers.read().iter().position(|peer| peer.identity == *identity)?;
+        u16::try_from(found).ok().map(PeerIndex)
+    }
+
+    /// Adds or updates a peer and returns its index. `None`: there are too many.
+    pub fn put_peer(&self, peer: Peer) -> Option<PeerIndex> {
+        let mut peers = self.peers.write();
+        let found = peers.iter().position(|known| known.identity == peer.identity);
+        let at = found.unwrap_or(peers.len());
+        let index = u16::try_from(at).ok()?;
+        let list = Arc::make_mut(&mut peers);
+        match list.get_mut(at) {
+            Some(known) => *known = peer,
+            None => list.push(peer),
+        }
+        self.peers_version.fetch_add(1, Ordering::Release);
+        Some(PeerIndex(index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_node_owns_every_slot() {
+        let routing = Routing::default();
+        assert!((0..SLOTS).all(|slot| routing.route(slot) == Route::Mine && !routing.is_replica(slot)));
+    }
+
+    #[test]
+    fn route_does_not_depend_on_the_replica_bit() {
+        let routing = Routing::default();
+        for (is_replica, route) in [(true, Route::Peer(PeerIndex(7))), (false, Route::Parked), (false, Route::Mine)] {
+            routing.set(5, route, is_replica);
+            assert_eq!((routing.route(5), routing.is_replica(5)), (route, is_replica));
+            assert_eq!(routing.is_mine(5), route == Route::Mine);
+        }
+    }
+
+    #[test]
+    fn slot_of_a_dead_owner_is_down_only_while_failover_is_not_allowed() {
+        let routing = Routing::default();
+        routing.set(5, Route::Down, true);
+        assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Parked, true));
+        let seen = routing.changes();
+        routing.set_refuses(true);
+        assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Down, true));
+        assert_ne!(routing.changes(), seen, "who waits is told");
+        assert_eq!(routing.route(6), Route::Mine, "what it owns it still serves");
+        routing.set_refuses(false);
+        assert_eq!(routing.route(5), Route::Parked);
+    }
+}

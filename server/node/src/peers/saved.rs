@@ -1,0 +1,259 @@
+//! The file in which a node saves its cluster, so that it finds it again after a restart.
+//!
+//! ```text
+//! rondache-cluster 1 5f0c…        format, version, checksum of the rest
+//! { "name": …, "facts": …, "members": … }
+//! ```
+//! The file is in `dir` and named after the bus port, so that several nodes can share a directory. It contains no
+//! secret and no key of a client. At each start the node checks which of the members are still there: see
+//! [`joining`](super::thread).
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use rondache_cluster::member::{MemberInfo, View};
+use rondache_system::clock;
+use serde::{Deserialize, Serialize};
+
+use super::{bus::credentials::ClusterFacts, thread::net::ClusterNet};
+
+/// The first word of the file, and the version of the format.
+const MAGIC: &str = "rondache-cluster 1 ";
+/// Changes within this time are written together.
+const GATHERED_FOR: Duration = Duration::from_millis(200);
+/// How long a member that left or was forgotten is kept in the file. When a whole cluster is stopped node by node, the
+/// last node must still know the first.
+const FORMER_KEPT_MS: u64 = 24 * 3600 * 1000;
+/// The largest number of former members. The oldest are dropped first.
+const FORMER_MAX: usize = 64;
+
+/// A cluster that a node was in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedCluster {
+    /// `cluster-name`
+    pub name: String,
+    /// The cluster's id and hash seed.
+    pub facts: ClusterFacts,
+    /// See [`MemberInfo::dir_id`].
+    #[serde(default)]
+    pub dir_id: Option<u64>,
+    /// The other members.
+    pub members: Vec<SavedMember>,
+}
+
+/// Another member of that cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedMember {
+    /// Its own info.
+    pub info: MemberInfo,
+    /// When it was last known to be a member (Unix time in ms).
+    pub seen_ms: u64,
+}
+
+/// Why a file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SavedError {
+    /// It cannot be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// It is damaged, or was written by another program.
+    #[error("it is damaged, or of another version")]
+    Damaged,
+}
+
+/// The file name for a node with that bus port.
+#[must_use]
+pub fn file_name(bus_port: u16) -> PathBuf {
+    PathBuf::from(format!("rondache-{bus_port}.cluster"))
+}
+
+impl SavedCluster {
+    /// Reads a file. `None`: there is none.
+    ///
+    /// # Errors
+    /// It cannot be read, or is invalid.
+    pub fn read(path: &Path) -> Result<Option<Self>, SavedError> {
+        let text = match fs::read_to_string(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(SavedError::Damaged),
+            Err(error) => return Err(error.into()),
+        };
+        let (head, body) = text.split_once('\n').ok_or(SavedError::Damaged)?;
+        if head != head_of(body) {
+            return Err(SavedError::Damaged);
+        }
+        serde_json::from_str(body).map(Some).map_err(|_| SavedError::Damaged)
+    }
+
+    /// Replaces the file atomically: after a crash there is either the old file or the new one.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn write(&self, path: &Path) -> io::Result<()> {
+        let body = serde_json::to_string_pretty(self)?;
+        let fresh = path.with_extension(format!("cluster.{}", std::process::id()));
+        let written = File::create(&fresh).and_then(|mut file| {
+            write!(file, "{}\n{body}", head_of(&body))?;
+            file.sync_all()
+        });
+        let replaced = written.and_then(|()| fs::rename(&fresh, path));
+        if replaced.is_err() {
+            // The first error is the more useful one.
+            let _ = fs::remove_file(&fresh);
+        }
+        replaced
+    }
+
+    /// Updates the members from the view, and keeps former members for a while.
+    fn update(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
+        // A member at this node's own address is an earlier run of this node.
+        let others = view.members.values().filter(|member| member.info.addrs.bus != me.addrs.bus);
+        // Two processes cannot have the same address, so only the latest of several members at one address is kept.
+        let mut members: Vec<SavedMember> = Vec::new();
+        for other in others {
+            let place = |known: &SavedMember| known.info.addrs.bus == other.info.addrs.bus;
+            match members.iter_mut().find(|known| place(known)) {
+                Some(known) if known.info.identity > other.info.identity => {}
+                Some(known) => known.info = other.info.clone(),
+                None => members.push(SavedMember { info: other.info.clone(), seen_ms: now_ms }),
+            }
+        }
+        let is_taken =
+            |place: SocketAddr| place == me.addrs.bus || members.iter().any(|member| member.info.addrs.bus == place);
+        let mut former = std::mem::take(&mut self.members);
+        former.retain(|old| !is_taken(old.info.addrs.bus) && now_ms.saturating_sub(old.seen_ms) < FORMER_KEPT_MS);
+        former.sort_by_key(|old| std::cmp::Reverse(old.seen_ms));
+        former.truncate(FORMER_MAX);
+        members.append(&mut former);
+        self.members = members;
+    }
+}
+
+/// The first line for this content.
+pub fn head_of(body: &str) -> String {
+    format!("{MAGIC}{:016x}", xxhash_rust::xxh3::xxh3_64(body.as_bytes()))
+}
+
+/// Keeps the file up to date as long as the node runs. `before` is its content at the start.
+pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: PathBuf, before: Option<SavedCluster>) {
+    let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
+    // Members of another cluster are of no use.
+    let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
+    let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members };
+    let path: Arc<Path> = path.into();
+    let (mut written, mut is_told) = (None, false);
+    loop {
+        let view = net.view.borrow_and_update().clone();
+        if view.live().any(|other| other.info.dir_id == me.dir_id && other.info.identity > me.identity) {
+            // That node has not replaced this one, which is alive: the directory is shared, or was copied.
+            let dir_id = Some(fastrand::u64(..));
+            (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
+            net.change(move |me| me.dir_id = dir_id).await;
+        }
+        saved.update(&view, &me, clock::unix_ms());
+        let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
+        if written.as_ref() != Some(&infos) {
+            let (saved, path) = (saved.clone(), path.clone());
+            // Disks may be slow, and gossip runs on this thread.
+            let result = tokio::task::spawn_blocking(move || saved.write(&path).map_err(|error| (path, error))).await;
+            match result {
+                Ok(Ok(())) => written = Some(infos),
+                Ok(Err((path, error))) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
+                    "cannot write {}: {error}; after a restart this node can find its cluster only by --join",
+                    path.display()
+                ),
+                _ => {}
+            }
+        }
+        if net.view.changed().await.is_err() {
+            return;
+        }
+        tokio::time::sleep(GATHERED_FOR).await;
+    }
+}
+
+/// The file in which a node saves its cluster.
+#[derive(Debug)]
+pub struct SavedAt {
+    /// The file.
+    pub path: PathBuf,
+    /// Its content when the node started.
+    pub before: Option<SavedCluster>,
+}
+
+/// The file with the catalog that belongs to a cluster's file.
+pub fn catalog_path(path: &Path) -> PathBuf {
+    path.with_extension("catalog")
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_cluster::{
+        member::{Health, Member},
+        simulation::info,
+    };
+    use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
+
+    use super::*;
+
+    fn saved(members: &[u128]) -> SavedCluster {
+        let facts =
+            ClusterFacts { id: ClusterId(u128::MAX - 1), hash_seed: u64::MAX, whole_databases: WholeDatabases::ALL };
+        let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
+        SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members }
+    }
+
+    fn view(members: &[u128]) -> View {
+        let member = |id: &u128| (info(*id, 1).identity.id, Member { info: info(*id, 1), health: Health::Alive });
+        View { version: 1, members: members.iter().map(member).collect() }
+    }
+
+    fn ids(saved: &SavedCluster) -> Vec<u128> {
+        saved.members.iter().map(|member| member.info.identity.id.0).collect()
+    }
+
+    #[test]
+    fn saved_cluster_is_read_as_it_was_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(file_name(7));
+        assert_eq!(SavedCluster::read(&path).unwrap(), None);
+        for members in [&[1, 2][..], &[3]] {
+            saved(members).write(&path).unwrap();
+            assert_eq!(SavedCluster::read(&path).unwrap(), Some(saved(members)));
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left there");
+    }
+
+    #[test]
+    fn damaged_file_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(file_name(7));
+        saved(&[1, 2]).write(&path).unwrap();
+        let whole = fs::read(&path).unwrap();
+        let mut changed = whole.clone();
+        changed[whole.len() / 2] ^= 1;
+        let all_garbage: [&[u8]; 6] = [&whole[..whole.len() - 1], &changed, b"", b"\n", b"garbage", &[0xff; 100]];
+        for garbage in all_garbage {
+            fs::write(&path, garbage).unwrap();
+            assert!(matches!(SavedCluster::read(&path), Err(SavedError::Damaged)), "{}", garbage.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn former_members_are_kept_for_a_day() {
+        let (mut saved, me) = (saved(&[2, 3]), info(1, 1));
+        saved.update(&view(&[1, 2, 4]), &me, 100);
+        assert_eq!(ids(&saved), [2, 4, 3]);
+        saved.update(&view(&[1]), &me, 5 + FORMER_KEPT_MS);
+        assert_eq!(ids(&saved), [2, 4]);
+        saved.update(&view(&[1]), &me, 100 + FORMER_KEPT_MS);
+        assert_eq!(ids(&saved), [0_u128; 0]);
+    }
+}

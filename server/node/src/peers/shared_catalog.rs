@@ -1,0 +1,311 @@
+//! The node's [`Catalog`], as its threads share it, and the messages by which it follows those of the other members.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Condvar, Mutex};
+use rondache_cluster::member::View;
+use rondache_config::settings::{Settings, SettingsCell};
+use rondache_protocol::bus::identity::{ClusterId, Identity};
+use rondache_system::clock;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::{
+    catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages, version_entry},
+    version::{self, Rise},
+};
+
+/// Commands that change code run on every node, which may take this long. Meanwhile the catalog sends no code, or a node
+/// would refuse the command because it has the library already.
+const CODE_SETTLING_MS: u64 = 2_000;
+/// How long a command waits for a quorum.
+const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A message between the catalogs of two members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogMessage {
+    /// Entries that have changed, or that the receiver may lack.
+    Changes(Vec<Change>),
+    /// The receiver replies with all of its entries if its digest differs, and then with [`Self::Compared`].
+    Compare {
+        /// The sender's digest.
+        digest: u64,
+        /// Counts the sender's reads from a quorum.
+        round: u64,
+    },
+    /// The end of the reply.
+    Compared {
+        /// As in the question.
+        round: u64,
+        /// The items that the sender's configuration names.
+        configured: Configured,
+    },
+}
+
+/// Messages, each for one member or for all others.
+pub type Outbox = Vec<(Option<Identity>, CatalogMessage)>;
+
+/// The catalog behind its lock. Lock order: this one, then that of the settings. So both always agree.
+#[derive(Debug)]
+pub struct SharedCatalog {
+    state: Mutex<State>,
+    has_answers: Condvar,
+    /// Wakes the task that sends changes to the members.
+    pub has_news: Notify,
+    /// Wakes the task that saves the catalog.
+    pub has_changed: Notify,
+    /// Wakes the task that compiles scripts and libraries.
+    pub has_code: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    catalog: Catalog,
+    /// Changes that the other members have not been sent. Bound: one per item.
+    unsent: BTreeMap<Item, Change>,
+    /// Code that has not been applied yet. Bound: the items.
+    code: BTreeSet<Item>,
+    code_changed_ms: u64,
+    /// The latest read from a quorum that a command wants, and the latest that was sent.
+    round: u64,
+    sent_round: u64,
+    /// Each member's last answer: its round, and the member's configuration.
+    answers: BTreeMap<Identity, (u64, Configured)>,
+    /// How many members make a quorum, and how many are alive, this node included.
+    quorum: usize,
+    live: usize,
+    /// See [`version::spoken_by_half`].
+    version_of_half: u16,
+    is_founder: bool,
+    rise: Rise,
+}
+
+impl SharedCatalog {
+    pub(crate) fn new(catalog: Catalog) -> Self {
+        let state = State {
+            catalog,
+            unsent: BTreeMap::new(),
+            code: BTreeSet::new(),
+            code_changed_ms: 0,
+            round: 0,
+            sent_round: 0,
+            answers: BTreeMap::new(),
+            quorum: 1,
+            live: 1,
+            version_of_half: version::FIRST,
+            is_founder: false,
+            rise: Rise::default(),
+        };
+        let [has_news, has_changed, has_code] = std::array::from_fn(|_| Notify::new());
+        Self { state: Mutex::new(state), has_answers: Condvar::new(), has_news, has_changed, has_code }
+    }
+
+    /// Looks at the catalog.
+    pub fn read<R>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
+        read(&self.state.lock().catalog)
+    }
+
+    /// Whether this node has started its cluster, for the first time or again.
+    pub fn is_founder(&self) -> bool {
+        self.state.lock().is_founder
+    }
+
+    /// Keeps the catalog of an earlier run, for the case that the node finds that cluster again.
+    pub fn remember(&self, remembered: Remembered) {
+        self.state.lock().catalog.remember(remembered);
+    }
+
+    /// Notes that the node has joined or started a cluster.
+    pub fn enter(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
+        let mut state = self.state.lock();
+        state.is_founder = is_founder;
+        let items = state.catalog.enter(cluster, is_founder, clock::unix_ms());
+        self.apply(&mut state, items, cell);
+    }
+
+    /// Takes a configuration that was read again.
+    pub fn reconfigure(&self, configured: &Settings, cell: &SettingsCell) {
+        let mut state = self.state.lock();
+        let items = state.catalog.reconfigure(configured, clock::unix_ms());
+        self.apply(&mut state, items, cell);
+    }
+
+    /// Records that a client has changed these settings or users. The changes are already applied.
+    pub fn note(&self, items: &[Item], cell: &SettingsCell) {
+        let mut state = self.state.lock();
+        let changes = state.catalog.note(&cell.load(), items, clock::unix_ms());
+        self.send(&mut state, changes);
+    }
+
+    /// Records that a client has loaded or deleted code. Every node runs its command, so nothing is sent.
+    pub fn note_code(&self, item: Item, text: Option<&[u8]>) {
+        let (mut state, value) = (self.state.lock(), text.map(code_as_value));
+        if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
+            state.catalog.set(item, value, clock::unix_ms());
+            state.code_changed_ms = clock::boot_ms();
+            self.has_changed.notify_one();
+        }
+    }
+
+    /// Records that a client has deleted all code of a kind.
+    pub fn note_flush(&self, kind: Kind) {
+        let items: Vec<Item> = self.read(|catalog| catalog.names(kind).cloned().collect());
+        items.into_iter().for_each(|item| self.note_code(item, None));
+        self.state.lock().catalog.limit_tombstones();
+    }
+
+    /// Takes the code that other members have changed. `None`: it was deleted.
+    pub fn take_code(&self) -> Vec<(Item, Option<Vec<u8>>)> {
+        let state = &mut *self.state.lock();
+        let with_text = |item: Item| (state.catalog.get(&item).map(code_of_value), item);
+        std::mem::take(&mut state.code).into_iter().map(with_text).map(|(text, item)| (item, text)).collect()
+    }
+
+    /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if there is none.
+    pub(crate) fn read_from_quorum(&self) -> bool {
+        let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_PATIENCE);
+        state.round += 1;
+        let round = state.round;
+        self.has_news.notify_one();
+        loop {
+            let answered = 1 + state.answers.values().filter(|(of, _)| *of >= round).count();
+            if answered >= state.quorum || state.live < state.quorum || Instant::now() >= until {
+                return answered >= state.quorum;
+            }
+            self.has_answers.wait_until(&mut state, until);
+        }
+    }
+
+    fn send(&self, state: &mut State, changes: Vec<Change>) {
+        if changes.iter().any(|change| change.value.is_none()) {
+            state.catalog.limit_tombstones();
+        }
+        state.unsent.extend(changes.into_iter().map(|change| (change.item.clone(), change)));
+        self.has_news.notify_one();
+        self.has_changed.notify_one();
+    }
+
+    fn apply(&self, state: &mut State, items: Vec<Item>, cell: &SettingsCell) {
+        let (code, others): (Vec<Item>, Vec<Item>) = items.into_iter().partition(|item| item.0.is_code());
+        if !others.is_empty() {
+            let Ok(()) = cell.update(|settings| {
+                state.catalog.apply(settings, &others);
+                Ok::<(), std::convert::Infallible>(())
+            });
+        }
+        state.code.extend(code);
+        self.has_code.notify_one();
+        self.has_changed.notify_one();
+    }
+
+    /// Takes the messages that commands have caused.
+    pub fn take_news(&self) -> Outbox {
+        let state = &mut *self.state.lock();
+        let mut news: Outbox = in_messages(state.unsent.values())
+            .into_iter()
+            .map(|changes| (None, CatalogMessage::Changes(changes)))
+            .collect();
+        state.unsent.clear();
+        if std::mem::replace(&mut state.sent_round, state.round) != state.round {
+            news.push((None, state.question()));
+        }
+        news
+    }
+
+    /// The message by which this node asks another for what it has missed.
+    pub fn question(&self) -> CatalogMessage {
+        self.state.lock().question()
+    }
+
+    /// Takes a new view of the members.
+    pub fn see(&self, view: &View) {
+        let mut state = self.state.lock();
+        (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
+        state.version_of_half = version::spoken_by_half(view);
+        state.answers.retain(|member, _| view.is_alive(member));
+        self.has_answers.notify_all();
+    }
+
+    /// Handles a message, and applies what it changes to the settings. Returns the replies.
+    pub fn on_message(&self, from: Identity, message: CatalogMessage, cell: &SettingsCell) -> Outbox {
+        let state = &mut *self.state.lock();
+        match message {
+            CatalogMessage::Changes(changes) => {
+                let mut items = state.catalog.merge(changes);
+                let remembered = state.catalog.take_remembered(state.version_of_half);
+                if !remembered.is_empty() {
+                    items.extend(state.catalog.merge(remembered.clone()));
+                    self.send(state, remembered);
+                }
+                self.apply(state, items, cell);
+                Vec::new()
+            }
+            CatalogMessage::Compare { digest, round } => {
+                let has_new_code = clock::boot_ms() < state.code_changed_ms + CODE_SETTLING_MS;
+                let is_sent = |change: &&Change| !(has_new_code && change.item.0.is_code());
+                let differs = state.catalog.is_known() && digest != state.catalog.digest();
+                let changes = in_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
+                let end = CatalogMessage::Compared { round, configured: state.catalog.configured().clone() };
+                changes.into_iter().map(CatalogMessage::Changes).chain([end]).map(|reply| (Some(from), reply)).collect()
+            }
+            CatalogMessage::Compared { round, configured } => {
+                state.answers.insert(from, (round, configured));
+                self.has_answers.notify_all();
+                Vec::new()
+            }
+        }
+    }
+
+    /// Raises the cluster version if that is due.
+    pub fn raise_version(&self, view: &View, cell: &SettingsCell) {
+        let (state, settings) = (&mut *self.state.lock(), cell.load());
+        let due = state.rise.due(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
+        if let Some(version) = due.filter(|_| state.catalog.is_known()) {
+            tracing::info!(
+                "all members speak cluster version {version}, so it applies from now on; no node can go back"
+            );
+            let items = state.catalog.merge(vec![version_entry(version)]);
+            self.apply(state, items, cell);
+            self.send(state, vec![version_entry(version)]);
+        }
+    }
+
+    /// Changes the items on whose configuration all members agree, and returns the names of the others. Changes
+    /// nothing while a member is dead, or has not said what its configuration is.
+    pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
+        let state = &mut *self.state.lock();
+        let others: Vec<&Configured> = state.answers.values().map(|(_, configured)| configured).collect();
+        if others.len() + 1 < view.live().count() || !state.catalog.is_known() {
+            return String::new();
+        }
+        let has_heard_all = others.len() + 1 >= view.counted();
+        let changes = if has_heard_all { state.catalog.agree(&others, clock::unix_ms()) } else { Vec::new() };
+        if !changes.is_empty() {
+            let items: Vec<Item> = changes.iter().map(|change| change.item.clone()).collect();
+            let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();
+            tracing::info!(?agreed, "all members have these in their configuration, so they apply to the cluster now");
+            self.apply(state, items, cell);
+            self.send(state, changes);
+        }
+        let names: Vec<&str> = state.catalog.pending().map(|((_, name), _)| name.as_str()).collect();
+        names.join(", ")
+    }
+}
+
+impl State {
+    fn question(&self) -> CatalogMessage {
+        CatalogMessage::Compare { digest: self.catalog.digest(), round: self.sent_round }
+    }
+}
+
+/// Code may have any bytes. Each becomes the character with its number.
+fn code_as_value(text: &[u8]) -> String {
+    text.iter().copied().map(char::from).collect()
+}
+
+fn code_of_value(value: &str) -> Vec<u8> {
+    value.chars().map(|character| character as u8).collect()
+}

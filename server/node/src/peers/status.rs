@@ -1,0 +1,611 @@
+//! The cluster's state as one node knows it, for users and operators: one snapshot, which `CLUSTER …`, INFO, the admin
+//! port and `rondache status` read.
+//!
+//! The cluster layer publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
+//! single node, [`ClusterStatus::alone`] is used.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use hashbrown::HashMap;
+use parking_lot::RwLock;
+use rondache_cluster::member::{Addrs, WEIGHT_ONE};
+use rondache_protocol::{
+    bus::{hello::VERSIONS, identity::Identity},
+    slot::SLOTS,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    problems::Problem,
+    routing::{Route, Routing},
+    survey::Pulse,
+};
+
+/// The release of this program.
+pub const RELEASE: [u16; 3] = {
+    const fn number(digits: &str) -> u16 {
+        let Ok(number) = u16::from_str_radix(digits, 10) else { panic!("Cargo checks versions") };
+        number
+    }
+    [
+        number(env!("CARGO_PKG_VERSION_MAJOR")),
+        number(env!("CARGO_PKG_VERSION_MINOR")),
+        number(env!("CARGO_PKG_VERSION_PATCH")),
+    ]
+};
+
+/// A cluster as one of its nodes sees it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// The cluster's random id in hex. Empty if the node is not in a cluster yet.
+    pub cluster_id: String,
+    /// `cluster-name`
+    pub cluster_name: String,
+    /// See [`super::version`]. 0: not known yet.
+    pub cluster_version: u16,
+    /// `upgrade-delay`. `None`: the version is held.
+    pub upgrade_delay_ms: Option<u64>,
+    /// The index in `members` of the node that made this snapshot.
+    pub myself: u16,
+    /// Whether it has ever known another member. From then on the rules of a cluster apply.
+    pub is_clustered: bool,
+    /// Whether more than half of the known members are alive.
+    pub has_majority: bool,
+    /// Whether the node has had all the slots that the placement gave it, or is a single node. It stays so while further
+    /// slots move to it.
+    pub is_warm: bool,
+    /// Whether nothing is left to move: every slot has the planned owner and replicas, for the current live members.
+    #[serde(rename = "settled")]
+    pub is_settled: bool,
+    /// Members that are alive or only suspected.
+    pub live_members: u32,
+    /// The highest epoch of any slot.
+    pub epoch: u64,
+    /// Counts the changes of the node's view.
+    pub view_version: u64,
+    /// The number of the placement that the node knows. 0: none.
+    pub plan_version: u64,
+    /// `replicas`
+    pub replicas: usize,
+    /// The members. Dead ones are included until they are forgotten.
+    pub members: Vec<MemberStatus>,
+    /// Which members own and replicate the slots: consecutive slots with the same members form a range. In order, and
+    /// together all slots.
+    pub ranges: Vec<SlotRange>,
+    /// Slots that are moving.
+    pub rebalancing: Rebalancing,
+    /// Failovers since the node started.
+    pub takeovers: Takeovers,
+    /// Connections of the bus.
+    pub links: Vec<LinkStatus>,
+    /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
+    /// Absent if a node has no `maxmemory`.
+    pub headroom_bytes: Option<i64>,
+    /// What is wrong with the node that made this snapshot.
+    pub problems: Vec<Problem>,
+}
+
+/// The state of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberState {
+    /// It has joined and is receiving its slots.
+    Joining,
+    /// It serves requests.
+    Active,
+    /// It is handing off its slots.
+    Leaving,
+    /// It missed a probe.
+    Suspect,
+    /// It is gone without having left.
+    Dead,
+    /// It left in order, or was replaced after its death. No slot is missing.
+    Left,
+}
+
+impl MemberState {
+    /// The name of the state.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Active => "active",
+            Self::Leaving => "leaving",
+            Self::Suspect => "suspect",
+            Self::Dead => "dead",
+            Self::Left => "left",
+        }
+    }
+
+    /// Whether the member is gone.
+    #[must_use]
+    pub fn is_gone(self) -> bool {
+        matches!(self, Self::Dead | Self::Left)
+    }
+}
+
+/// One member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MemberStatus {
+    /// Its id: 40 hex digits, as in `CLUSTER NODES`.
+    pub id: String,
+    /// When its current run began (Unix time in ms).
+    pub generation: u64,
+    /// Its name for people.
+    pub name: String,
+    /// Its program's release.
+    pub release: String,
+    /// The highest cluster version that it speaks.
+    pub cluster_version_max: u16,
+    /// Its addresses.
+    pub addrs: Addrs,
+    /// Its state.
+    pub state: MemberState,
+    /// Its weight in hundredths.
+    pub weight: u32,
+    /// Its zone; empty: none.
+    pub zone: String,
+    /// Slots that it owns.
+    pub slots_owned: u32,
+    /// Slots that the placement gives it.
+    pub slots_planned: u32,
+    /// Slots of other nodes of which it has a replica in sync.
+    pub slots_copied: u32,
+    /// Keys that it owns, if known.
+    pub keys: Option<u64>,
+    /// Its reads, if known.
+    pub reads: Option<Reads>,
+    /// Memory that it uses, if known.
+    pub memory_bytes: Option<u64>,
+    /// Its `maxmemory`, if known. 0: no limit.
+    pub memory_bytes_max: Option<u64>,
+    /// Memory that compression saves there, if known.
+    pub saved_bytes: Option<u64>,
+    /// The largest delay of the replicas that it feeds (ms), if known.
+    pub lag_ms: Option<u64>,
+    /// How far its clock is ahead of this node's (ms), if known.
+    pub clock_skew_ms: Option<i64>,
+    /// Its recent traffic, if known.
+    #[serde(skip)]
+    pub pulse: Option<Pulse>,
+}
+
+/// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reads {
+    /// Those that found their key.
+    pub hits: u64,
+    /// Those that did not.
+    pub misses: u64,
+}
+
+/// Consecutive slots with the same owner and replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotRange {
+    /// The first slot.
+    pub first: u16,
+    /// The last slot.
+    pub last: u16,
+    /// The owner's index in the members. Absent: the slots are changing their owner.
+    pub owner: Option<u16>,
+    /// The indexes of the members with a replica in sync, the most preferred first.
+    pub replicas: Vec<u16>,
+}
+
+impl SlotRange {
+    /// How many slots.
+    #[must_use]
+    pub fn len(&self) -> u32 {
+        u32::from(self.last) - u32::from(self.first) + 1
+    }
+
+    /// Combines all slots into ranges. `holders` returns the owner and the replicas of a slot.
+    pub(crate) fn collect(mut holders: impl FnMut(u16) -> (Option<u16>, Vec<u16>)) -> Vec<Self> {
+        let mut ranges: Vec<Self> = Vec::new();
+        for slot in 0..SLOTS {
+            let (owner, replicas) = holders(slot);
+            match ranges.last_mut() {
+                Some(range) if range.owner == owner && range.replicas == replicas => range.last = slot,
+                _ => ranges.push(Self { first: slot, last: slot, owner, replicas }),
+            }
+        }
+        ranges
+    }
+}
+
+/// Slots that are moving between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Rebalancing {
+    /// Slots whose owner or replicas are not as planned yet.
+    pub slots_left: u32,
+    /// Slots of those that are being copied now.
+    pub slots_moving: u32,
+    /// Slots that have moved since this rebalancing began.
+    pub slots_done: u32,
+    /// Estimated bytes that have been sent since it began.
+    pub bytes_done: u64,
+    /// Estimated bytes that are left.
+    pub bytes_left: u64,
+    /// Mean bytes per second since it began.
+    pub bytes_per_s: u64,
+}
+
+impl Rebalancing {
+    /// Estimated seconds until it is complete. `None`: nothing is moving, or the speed is unknown.
+    #[must_use]
+    pub fn seconds_left(&self) -> Option<u64> {
+        (self.slots_left > 0).then(|| self.bytes_left.checked_div(self.bytes_per_s)).flatten()
+    }
+
+    /// The completed share, from 0 to 1. It is 1 if nothing is moving.
+    #[must_use]
+    pub fn share_done(&self) -> f64 {
+        let all = f64::from(self.slots_left) + f64::from(self.slots_done);
+        if self.slots_left == 0 { 1.0 } else { f64::from(self.slots_done) / all }
+    }
+}
+
+/// Failovers in which this node took over the slots of dead nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeovers {
+    /// With a quorum.
+    pub firm: u64,
+    /// Without a quorum. They lose to failovers with a quorum.
+    pub provisional: u64,
+    /// Slots of these that had no replica left.
+    pub cold: u64,
+}
+
+/// One connection of the bus.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkStatus {
+    /// The other node's id, as [`MemberStatus::id`].
+    pub node: String,
+    /// Whether this node opened the connection.
+    pub is_outgoing: bool,
+    /// When the other member was first seen (Unix time in ms).
+    pub since_ms: u64,
+    /// Bytes that wait to be sent.
+    pub waiting_bytes: u64,
+}
+
+impl ClusterStatus {
+    /// A cluster of one node.
+    #[must_use]
+    pub fn alone(identity: &Identity, name: String, addrs: Addrs, cluster_name: String) -> Self {
+        let slots = u32::from(SLOTS);
+        let myself = MemberStatus {
+            id: identity.id.to_string(),
+            generation: identity.generation,
+            name,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_version_max: VERSIONS.1,
+            addrs,
+            state: MemberState::Active,
+            weight: WEIGHT_ONE,
+            zone: String::new(),
+            slots_owned: slots,
+            slots_planned: slots,
+            slots_copied: 0,
+            keys: None,
+            reads: None,
+            memory_bytes: None,
+            memory_bytes_max: None,
+            saved_bytes: None,
+            lag_ms: None,
+            clock_skew_ms: None,
+            pulse: None,
+        };
+        Self {
+            cluster_id: String::new(),
+            cluster_name,
+            cluster_version: 0,
+            upgrade_delay_ms: None,
+            myself: 0,
+            is_clustered: false,
+            has_majority: true,
+            is_warm: true,
+            is_settled: true,
+            live_members: 1,
+            epoch: 0,
+            view_version: 0,
+            plan_version: 0,
+            replicas: 0,
+            members: vec![myself],
+            ranges: vec![SlotRange { first: 0, last: SLOTS - 1, owner: Some(0), replicas: Vec::new() }],
+            rebalancing: Rebalancing::default(),
+            takeovers: Takeovers::default(),
+            links: Vec::new(),
+            headroom_bytes: None,
+            problems: Vec::new(),
+        }
+    }
+
+    /// Whether the node is still looking for its cluster. It then shows itself as a cluster of one.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.cluster_id.is_empty() && !self.is_warm
+    }
+
+    /// The members with their indexes, without those that have left.
+    pub fn known_members(&self) -> impl Iterator<Item = (u16, &MemberStatus)> {
+        (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
+    }
+
+    /// A word by which `rondache forget` finds only this member: its name, or its address if another one has that name.
+    #[must_use]
+    pub fn unique_name(&self, member: &MemberStatus) -> String {
+        let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
+        if is_shared { member.addrs.client.to_string() } else { member.name.clone() }
+    }
+
+    /// The member that made this snapshot.
+    #[must_use]
+    pub fn me(&self) -> Option<&MemberStatus> {
+        self.members.get(usize::from(self.myself))
+    }
+
+    /// The pulses of the other live members, and this node's `own`.
+    pub fn pulses(&self, own: Pulse) -> Vec<Pulse> {
+        let others = self.known_members().filter(|(place, member)| *place != self.myself && !member.state.is_gone());
+        others.filter_map(|(_, member)| member.pulse).chain([own]).collect()
+    }
+
+    /// The member with that index.
+    #[must_use]
+    pub fn member(&self, place: u16) -> Option<&MemberStatus> {
+        self.members.get(usize::from(place))
+    }
+
+    /// The index of the member with this id of 40 hex digits.
+    #[must_use]
+    pub fn place_of(&self, id: &str) -> Option<u16> {
+        let found = self.members.iter().position(|member| member.id.eq_ignore_ascii_case(id))?;
+        u16::try_from(found).ok()
+    }
+
+    /// Slots whose owner is not dead.
+    #[must_use]
+    pub fn slots_served(&self) -> u32 {
+        let is_served = |range: &&SlotRange| {
+            range.owner.and_then(|owner| self.member(owner)).is_some_and(|owner| !owner.state.is_gone())
+        };
+        self.ranges.iter().filter(is_served).map(SlotRange::len).sum()
+    }
+
+    /// Slots with fewer live replicas than `replicas`, or than the members could hold, if they are fewer.
+    #[must_use]
+    pub fn slots_short_of_replicas(&self) -> u32 {
+        let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
+        let holders = self.members.iter().filter(|member| member.state != MemberState::Left && member.weight > 0);
+        let wanted = self.replicas.min(holders.count().saturating_sub(1));
+        let short = self.ranges.iter().filter(|range| range.replicas.iter().filter(is_live).count() < wanted);
+        short.map(SlotRange::len).sum()
+    }
+
+    /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
+        let changing =
+            self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
+        Some(match changing {
+            _ if self.is_searching() => "this node is not in a cluster yet".to_owned(),
+            _ if !self.has_majority => "this node has no quorum".to_owned(),
+            _ if unserved > 0 => format!("{unserved} slots have no live owner"),
+            _ if short > 0 => format!("{short} slots are short of replicas"),
+            Some(member) => format!("{} is {}", member.name, member.state.name()),
+            None if !self.is_settled => "slots are moving".to_owned(),
+            None => return None,
+        })
+    }
+}
+
+/// The latest snapshot, if the cluster layer has published one.
+#[derive(Debug, Default)]
+pub struct StatusCell {
+    latest: RwLock<Option<Arc<ClusterStatus>>>,
+}
+
+impl StatusCell {
+    /// Replaces the snapshot.
+    pub fn publish(&self, status: ClusterStatus) {
+        *self.latest.write() = Some(Arc::new(status));
+    }
+
+    /// The latest snapshot.
+    #[must_use]
+    pub(crate) fn latest(&self) -> Option<Arc<ClusterStatus>> {
+        self.latest.read().clone()
+    }
+}
+
+/// The snapshot with the owners from the routes. A slot without a current owner keeps the one in the snapshot.
+///
+/// A client that got `MOVED` and then asks for the slots must see the new owner.
+#[must_use]
+pub(crate) fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
+    if !routing.is_clustered() {
+        return snapshot;
+    }
+    let places: HashMap<&str, u16> = snapshot.members.iter().map(|member| member.id.as_str()).zip(0..).collect();
+    let peers: Vec<Option<u16>> =
+        routing.peers().iter().map(|peer| places.get(peer.identity.id.to_string().as_str()).copied()).collect();
+    let mut runs = snapshot.ranges.iter().peekable();
+    let ranges = SlotRange::collect(|slot| {
+        while runs.next_if(|run| run.last < slot).is_some() {}
+        let (was, replicas) = runs.peek().map_or((None, &[][..]), |run| (run.owner, &run.replicas));
+        let owner = match routing.route(slot) {
+            Route::Mine => Some(snapshot.myself),
+            Route::Peer(peer) => peers.get(usize::from(peer.0)).copied().flatten().or(was),
+            Route::Parked | Route::Down => was,
+        };
+        (owner, replicas.iter().copied().filter(|copy| Some(*copy) != owner).collect())
+    });
+    let mut members = snapshot.members.clone();
+    for (place, member) in (0..).zip(&mut members) {
+        member.slots_owned = ranges.iter().filter(|range| range.owner == Some(place)).map(SlotRange::len).sum();
+    }
+    Arc::new(ClusterStatus { ranges, members, ..ClusterStatus::clone(&snapshot) })
+}
+
+/// For tests: three nodes, each of which owns a range and replicates that of the previous node.
+#[cfg(any(test, feature = "testing"))]
+pub fn three_nodes() -> ClusterStatus {
+    let addrs = |port: u16| {
+        let at = |offset: u16| format!("127.0.0.1:{}", port + offset).parse().unwrap();
+        Addrs { client: at(0), redirect: at(1000), replica: at(3000), bus: at(10_000), admin: at(2000), tls: None }
+    };
+    let identity = |id| Identity { generation: 1, id: rondache_protocol::bus::identity::NodeId(id) };
+    let mut status = ClusterStatus::alone(&identity(1), "a".to_owned(), addrs(7001), "test".to_owned());
+    for (id, name, port) in [(2, "b", 7002), (3, "c", 7003)] {
+        let other = ClusterStatus::alone(&identity(id), name.to_owned(), addrs(port), String::new());
+        status.members.extend(other.members);
+    }
+    status.is_clustered = true;
+    status.ranges = SlotRange::collect(|slot| {
+        let owner = slot / 5462;
+        (Some(owner), vec![(owner + 1) % 3])
+    });
+    for (place, member) in status.members.iter_mut().enumerate() {
+        member.slots_owned = status.ranges[place].len();
+        member.slots_planned = member.slots_owned;
+        member.slots_copied = 5462;
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::bus::identity::{Identity, NodeId};
+
+    use super::*;
+    use crate::peers::routing::Peer;
+
+    #[test]
+    fn ranges_cover_all_slots_once() {
+        let ranges = three_nodes().ranges;
+        let bounds: Vec<_> = ranges.iter().map(|range| (range.first, range.last)).collect();
+        assert_eq!(bounds, [(0, 5461), (5462, 10_923), (10_924, 16_383)]);
+        assert_eq!(ranges.iter().map(SlotRange::len).sum::<u32>(), u32::from(SLOTS));
+    }
+
+    #[test]
+    fn status_survives_a_json_round_trip() {
+        let status = three_nodes();
+        let json = serde_json::to_string(&status).unwrap();
+        assert_eq!(serde_json::from_str::<ClusterStatus>(&json).unwrap(), status);
+        assert!(json.contains("\"state\":\"active\"") && json.contains("\"client\":\"127.0.0.1:7001\""), "{json}");
+    }
+
+    #[test]
+    fn slots_of_dead_members_are_not_served() {
+        let mut status = three_nodes();
+        assert_eq!(status.slots_served(), 16_384);
+        status.members[2].state = MemberState::Dead;
+        assert_eq!(status.slots_served(), 10_924);
+    }
+
+    #[test]
+    fn progress_is_estimated_from_the_speed() {
+        let idle = Rebalancing::default();
+        assert_eq!((idle.seconds_left(), idle.share_done()), (None, 1.0));
+        let busy = Rebalancing { slots_left: 30, slots_done: 10, bytes_left: 100, bytes_per_s: 10, ..idle };
+        assert_eq!((busy.seconds_left(), busy.share_done()), (Some(10), 0.25));
+        assert_eq!(Rebalancing { bytes_per_s: 0, ..busy }.seconds_left(), None);
+    }
+
+    #[test]
+    fn moved_slot_is_shown_at_once() {
+        let snapshot = Arc::new(three_nodes());
+        let routing = Routing::default();
+        assert_eq!(live(snapshot.clone(), &routing).ranges, snapshot.ranges, "alone, the snapshot stands");
+        routing.set_clustered(true);
+        let [b, c] = [2, 3].map(|id| {
+            let addrs = snapshot.members[id as usize - 1].addrs;
+            let peer = Peer { identity: Identity { generation: 1, id: NodeId(id) }, addrs, is_dead: false };
+            routing.put_peer(peer).unwrap()
+        });
+        for range in &snapshot.ranges {
+            for slot in range.first..=range.last {
+                routing.set(slot, [Route::Mine, Route::Peer(b), Route::Peer(c)][usize::from(slot / 5462)], false);
+            }
+        }
+        assert_eq!(live(snapshot.clone(), &routing).ranges, snapshot.ranges);
+        routing.set(0, Route::Peer(b), true);
+        routing.set(1, Route::Parked, true);
+        let now = live(snapshot, &routing);
+        assert_eq!((now.ranges[0].last, now.ranges[0].owner, now.ranges[0].replicas.len()), (0, Some(1), 0));
+        assert_eq!((now.ranges[1].first, now.ranges[1].owner), (1, Some(0)));
+        assert_eq!(now.members[1].slots_owned, 5463);
+    }
+}
+
+/// Counters of the cluster thread.
+#[derive(Debug, Default)]
+pub struct GossipStats {
+    /// Datagrams received and accepted.
+    pub datagrams_received: AtomicU64,
+    /// Datagrams sent.
+    pub datagrams_sent: AtomicU64,
+    /// Bytes of datagrams sent.
+    pub bytes_sent: AtomicU64,
+    /// Bytes sent by TCP to nodes in this node's zone, and to nodes that are no members yet.
+    pub bytes_in_zone: AtomicU64,
+    /// Bytes sent by TCP to members in other zones.
+    pub bytes_to_other_zones: AtomicU64,
+    /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
+    pub datagrams_refused: AtomicU64,
+    /// Datagrams dropped because their content was invalid although they could be decrypted.
+    pub datagrams_senseless: AtomicU64,
+    /// Control messages dropped because the coordinator was behind.
+    pub control_dropped: AtomicU64,
+    /// How often the others declared this node dead while it was running.
+    pub refuted_deaths: AtomicU64,
+}
+
+/// The state of a member, as it reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Keys that it owns.
+    pub keys: u64,
+    /// Its reads.
+    pub reads: Reads,
+    /// Memory that it uses.
+    pub memory_bytes: u64,
+    /// Its `maxmemory`; 0: no limit.
+    pub memory_bytes_max: u64,
+    /// Memory that compression saves there.
+    pub saved_bytes: u64,
+    /// The largest lag of the replicas that it feeds, in ms.
+    pub lag_ms: u64,
+    /// The bytes that it has sent to fill replicas, since its start.
+    pub copied_bytes: u64,
+    /// Whether clients have changed keys there that its change lists no longer show. A merge needs to know.
+    pub has_dropped_changes: bool,
+    /// Its clock (Unix time in ms).
+    pub now_ms: u64,
+    /// Its recent traffic.
+    pub pulse: Pulse,
+}
+
+/// Counters, for metrics.
+#[derive(Debug, Default)]
+pub struct ReplicationStats {
+    /// Replicas that were started.
+    pub copies_begun: AtomicU64,
+    /// Replicas that were completed.
+    pub copies_synced: AtomicU64,
+    /// Replicas that were lost, for any reason.
+    pub copies_lost: AtomicU64,
+    /// Bytes of slot data that were sent to make replicas.
+    pub copied_bytes: AtomicU64,
+    /// Records of other nodes that this node refused.
+    pub refused: AtomicU64,
+    /// Replicas that were found to differ from their owner.
+    pub diverged: AtomicU64,
+    /// Keys that were deleted because a node that came back had replaced or deleted them.
+    pub outdated_keys: AtomicU64,
+    /// Effects applied here.
+    pub applied: AtomicU64,
+}

@@ -1,0 +1,107 @@
+//! What members report for the console and for `rondache advise`: a few figures all the time, and details when asked.
+
+use rondache_store::sample::{Family, HotKey};
+use serde::{Deserialize, Serialize};
+
+use super::problems::Problem;
+use crate::advice::Observed;
+
+/// A member's traffic in the last seconds. It is part of each of its reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pulse {
+    /// The time in which the next four were counted.
+    pub elapsed_ms: u64,
+    /// Executed commands.
+    pub commands: u64,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Loads from the origin that the shield has prevented.
+    pub loads_saved: u64,
+    /// The median and the 99th percentile of the commands' execution times. `None`: none was timed.
+    pub latency_ns: Option<[u64; 2]>,
+    /// The results of the member's samples.
+    pub observed: Observed,
+}
+
+/// A question, or its answer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum SurveyMessage {
+    /// Asks for [`SurveyMessage::Details`].
+    Ask,
+    /// The sender's details.
+    Details(Box<Details>),
+    /// Asks the owner of a key for [`SurveyMessage::Found`]: the question's id, the database and the key.
+    LookUp(u64, u8, Vec<u8>),
+    /// The question's id, and the key if it exists.
+    Found(u64, Option<KeyFacts>),
+}
+
+/// All that a member knows for the console.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Details {
+    /// The member's name.
+    pub name: String,
+    /// The results of its samples.
+    pub observed: Observed,
+    pub(crate) families: Vec<Family>,
+    /// Its most read keys.
+    pub hot_keys: Vec<HotKey>,
+    /// Its counters for each rule of the shield.
+    pub rules: Vec<RuleCounts>,
+    /// Its latest slow commands.
+    pub slow: Vec<SlowCommand>,
+    /// What is wrong with it.
+    pub problems: Vec<Problem>,
+}
+
+/// The counters of a rule of the shield: see [`rondache_store::shield::tally::Report`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleCounts {
+    /// The rule's prefix.
+    pub prefix: String,
+    pub(crate) hits: u64,
+    pub(crate) loads: u64,
+    pub(crate) saved: u64,
+    pub(crate) unleased: u64,
+    pub(crate) waiting: u64,
+    pub(crate) load_p50_ms: u64,
+}
+
+impl RuleCounts {
+    /// Adds another member's counters.
+    pub fn add(&mut self, other: &Self) {
+        self.prefix.clone_from(&other.prefix);
+        self.hits += other.hits;
+        self.loads += other.loads;
+        self.saved += other.saved;
+        self.unleased += other.unleased;
+        self.waiting += other.waiting;
+        self.load_p50_ms = self.load_p50_ms.max(other.load_p50_ms);
+    }
+}
+
+/// An entry of the slow log, without values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowCommand {
+    /// When the command ran (Unix time).
+    pub at_ms: u64,
+    /// How long it took.
+    pub duration_us: u64,
+    /// The command, as the console shows it.
+    pub command: String,
+    /// Its first key.
+    pub key: Option<Vec<u8>>,
+}
+
+/// A key, without its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyFacts {
+    /// The key's type, as TYPE names it.
+    pub kind: String,
+    /// The time until the key expires. `None`: it does not.
+    pub ttl_ms: Option<u64>,
+    /// As MEMORY USAGE counts them.
+    pub bytes: u64,
+}

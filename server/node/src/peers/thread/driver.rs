@@ -1,0 +1,527 @@
+//! Drives the membership's state machine: passes in what happens, and carries out its outputs.
+
+use std::{
+    collections::HashMap,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use rondache_cluster::{
+    member::{MemberInfo, View},
+    membership::{
+        Membership, Output, Tuning,
+        seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
+    },
+};
+use rondache_protocol::bus::{
+    hello::{Peer, Purpose},
+    identity::{ClusterId, Identity},
+};
+use tokio::{
+    net::UdpSocket,
+    sync::{mpsc, oneshot, watch},
+    task::{JoinSet, yield_now},
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    joining::{Lookout, Search, Welcome},
+    net::{Command, Joined, Merge},
+    reach::Reach,
+};
+use crate::{
+    peers::{
+        bus::{
+            control::{Answer, Control, Introduction, Question},
+            credentials::Credentials,
+            dial::{dial, tell},
+            links::ControlLinks,
+            listener::Inbound,
+            paths::Path,
+        },
+        problems::Problems,
+        status::GossipStats,
+        version,
+    },
+    report::logging::Quiet,
+};
+
+/// In clusters of up to this many members all links are always open, so that the death of a process is detected at
+/// once.
+const EAGER_LINKS_MAX: usize = 32;
+/// Datagrams that are read before other events are handled.
+const DATAGRAMS_AT_ONCE: usize = 64;
+/// Messages and questions that are handled before other events.
+const INBOUND_AT_ONCE: usize = 64;
+/// A member asks its seeds again for nodes that it does not know: another cluster, or a part of its own that it has
+/// forgotten. The pause is an eighth of its age, within these limits, because such mistakes happen at a start.
+const LOOK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Another cluster is a problem if it has not merged after this time, and until it has not been seen for as long.
+const MERGE_PATIENCE: Duration = Duration::from_secs(15);
+/// Connections for single probes and datagrams that may be open. Further datagrams travel only by UDP.
+const ONE_OFF_CONNECTIONS_MAX: usize = 32;
+
+/// The driver's ends of sockets and channels.
+pub(super) struct Ends {
+    pub(super) udp: UdpSocket,
+    pub(super) inbound: mpsc::Receiver<Inbound>,
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) absent: mpsc::Receiver<Identity>,
+    pub(super) absent_sender: mpsc::Sender<Identity>,
+    pub(super) view: watch::Sender<Arc<View>>,
+    pub(super) joined: watch::Sender<Option<Joined>>,
+    pub(super) control: mpsc::Sender<(Identity, Control)>,
+    pub(super) scripts: mpsc::Sender<(Identity, Control)>,
+    pub(super) links: ControlLinks,
+    pub(super) merges: mpsc::Sender<Merge>,
+    pub(super) stats: Arc<GossipStats>,
+    pub(super) problems: Arc<Problems>,
+}
+
+pub(super) struct Driver {
+    ends: Ends,
+    credentials: Arc<Credentials>,
+    membership: Membership,
+    reach: Reach,
+    search: Search,
+    /// The other clusters at the seeds, by the last look.
+    at_seeds: Vec<ClusterId>,
+    /// When each other cluster was first and last seen. Bound: those of the last [`MERGE_PATIENCE`].
+    other_clusters: HashMap<ClusterId, (Instant, Instant)>,
+    /// Set once the node is in a cluster.
+    sealer: Option<Sealer>,
+    /// Limits log lines. `None`: datagrams from an address that is not admitted.
+    quiet: Quiet<Option<SealError>>,
+    /// The zero of the driver's clock.
+    started: Instant,
+    look_again_at: Instant,
+    /// While the node leaves: the channel to notify when the departure has been sent, and the time for that.
+    departure: Option<(oneshot::Sender<()>, Instant)>,
+    probes: JoinSet<()>,
+    lookouts: JoinSet<Lookout>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        ends: Ends,
+        credentials: Arc<Credentials>,
+        me: MemberInfo,
+        search: Search,
+        tuning: Tuning,
+    ) -> Self {
+        let mut this = Self {
+            ends,
+            membership: Membership::new(me, tuning, fastrand::u64(..), 0),
+            reach: Reach::new(credentials.clone()),
+            credentials,
+            search,
+            at_seeds: Vec::new(),
+            other_clusters: HashMap::new(),
+            sealer: None,
+            quiet: Quiet::default(),
+            started: Instant::now(),
+            look_again_at: Instant::now() + LOOK_PAUSE_MIN,
+            departure: None,
+            probes: JoinSet::new(),
+            lookouts: JoinSet::new(),
+        };
+        if !this.search.has_places() {
+            // The node was alone before, or is new.
+            this.enter_cluster(this.search.begin());
+        }
+        this.publish();
+        this
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut keys = self.credentials.keys();
+        // The secrets may have changed since the sealer was made.
+        keys.mark_changed();
+        if self.sealer.is_none() {
+            let mut search = pin!(self.search.clone().join(self.credentials.clone(), self.membership.me().clone()));
+            loop {
+                tokio::select! {
+                    welcome = &mut search => {
+                        self.enter_cluster(welcome);
+                        break;
+                    }
+                    Some(inbound) = self.ends.inbound.recv() => self.on_inbound(inbound),
+                    Some(command) = self.ends.commands.recv() => self.on_command(command),
+                }
+            }
+        }
+        loop {
+            self.act();
+            let due = self.started + Duration::from_millis(self.membership.next_due_ms());
+            tokio::select! {
+                readable = self.ends.udp.readable() => match readable {
+                    // A flood of datagrams must not delay the connections of this thread.
+                    Ok(()) if self.read_datagrams() => yield_now().await,
+                    Ok(()) => {}
+                    Err(error) => tracing::debug!(%error, "the gossip socket failed"),
+                },
+                Some(inbound) = self.ends.inbound.recv() => {
+                    self.on_inbound(inbound);
+                    for _ in 1..INBOUND_AT_ONCE {
+                        let Ok(inbound) = self.ends.inbound.try_recv() else { break };
+                        self.on_inbound(inbound);
+                    }
+                }
+                Some(absent) = self.ends.absent.recv() => self.membership.on_absent(self.now_ms(), absent),
+                Some(command) = self.ends.commands.recv() => self.on_command(command),
+                Ok(()) = keys.changed() => self.adopt_secrets(),
+                Some(_) = self.probes.join_next() => {}
+                Some(Ok(lookout)) = self.lookouts.join_next() => self.on_lookout(lookout),
+                paths = self.credentials.paths.take() => paths.into_iter().for_each(|(to, path)| self.on_path(to, path)),
+                Some(payloads) = self.reach.next_checked() => payloads.iter().for_each(|held| self.on_payload(held)),
+                () = sleep_until(due) => {}
+            }
+            // Checked after every event, so that timers also run in time during a flood of datagrams. Datagrams that
+            // have already arrived are read first. Otherwise members on a busy machine would suspect each other.
+            if self.now_ms() >= self.membership.next_due_ms() {
+                self.read_datagrams();
+                self.on_tick();
+            }
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    fn enter_cluster(&mut self, welcome: Welcome) {
+        let Welcome { facts, datagram_key, other_keys, members, role } = welcome;
+        if !self.credentials.join(facts) {
+            return;
+        }
+        tracing::info!(cluster = %facts.id, "this node is in a cluster");
+        self.sealer = Some(Sealer::new(&datagram_key, self.credentials.identity()));
+        self.adopt_secrets();
+        self.learn_keys(&other_keys);
+        self.membership.on_welcome(self.now_ms(), members);
+        // The view is published first, because the threads that wait for the node to join read it next.
+        self.publish();
+        self.ends.joined.send_replace(Some(Joined { facts, role }));
+    }
+
+    fn adopt_secrets(&mut self) {
+        if let Some(sealer) = &mut self.sealer {
+            sealer.set_secrets(self.credentials.keys().borrow().all());
+        }
+    }
+
+    fn on_tick(&mut self) {
+        self.membership.tick(self.now_ms());
+        let now = Instant::now();
+        if self.departure.as_ref().is_some_and(|(_, at)| now >= *at)
+            && let Some((told, _)) = self.departure.take()
+        {
+            let _ = told.send(());
+        }
+        if now >= self.look_again_at && self.search.has_places() && self.lookouts.is_empty() {
+            self.look_again_at = now + (self.started.elapsed() / 8).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX);
+            let (me, view) = (self.membership.me().clone(), self.membership.view());
+            self.lookouts.spawn(self.search.clone().look_again(self.credentials.clone(), me, view));
+        }
+        self.reach.raise(&self.ends.problems);
+        self.count_traffic();
+    }
+
+    fn count_traffic(&mut self) {
+        let (view, stats) = (self.membership.view(), &self.ends.stats);
+        let zone = &self.membership.me().zone;
+        self.credentials.traffic.take(|peer, bytes| {
+            let is_away = || view.get(peer).is_some_and(|member| member.info.zone != *zone);
+            if bytes > 0 {
+                if is_away() { &stats.bytes_to_other_zones } else { &stats.bytes_in_zone }.fetch_add(bytes, Relaxed);
+            }
+        });
+    }
+
+    /// Two clusters merge if each finds the other among its own seeds.
+    fn on_lookout(&mut self, Lookout { welcome, others, version_refusals }: Lookout) {
+        for refusal in version_refusals {
+            let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
+                          program's nodes with the newer release";
+            self.ends.problems.raise(2 * LOOK_PAUSE_MAX, refusal, remedy);
+        }
+        if let Some(welcome) = welcome {
+            self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
+            self.membership.on_welcome(self.now_ms(), welcome.members);
+        }
+        self.at_seeds = others.iter().map(|other| other.facts.id).collect();
+        let Some(own) = self.introduction(false) else { return };
+        let is_mutual = |other: &Introduction| other.at_seeds.contains(&own.facts.id);
+        others.iter().for_each(|other| self.raise_other_cluster(other.facts.id, "is among this node's seeds"));
+        // Only the best one counts. Otherwise two lesser clusters could merge first, and then outrank it.
+        let winner = others.into_iter().max_by_key(Introduction::rank).filter(is_mutual);
+        // A member that yields has lost its keys by the time that it could be refused.
+        let view = self.membership.view();
+        let suits_all = |version| view.live().all(|member| version::check(version, member.info.protocol).is_ok());
+        let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
+        if let Some(winner) = winner.filter(|winner| winner.rank() > own.rank()) {
+            // If the channel is full, the next look finds the same.
+            let _ = self.ends.merges.try_send(Merge::Yield(winner));
+        }
+    }
+
+    fn raise_other_cluster(&mut self, id: ClusterId, relation: &str) {
+        let now = Instant::now();
+        self.other_clusters.retain(|_, (_, last)| now - *last < MERGE_PATIENCE);
+        let (first, last) = self.other_clusters.entry(id).or_insert_with(|| {
+            tracing::info!("another cluster, {id}, {relation}");
+            (now, now)
+        });
+        *last = now;
+        if now - *first < MERGE_PATIENCE {
+            return;
+        }
+        self.ends.problems.raise(
+            MERGE_PATIENCE,
+            format!("another cluster with the same name and secret ({id}) {relation}"),
+            "the two merge if each has the other in its --join, and all nodes speak the larger one's cluster version; \
+             give clusters that are to stay apart their own --cluster-name",
+        );
+    }
+
+    fn introduction(&mut self, with_members: bool) -> Option<Introduction> {
+        let (facts, view, me) = (self.credentials.facts()?, self.membership.view(), self.membership.me());
+        let others = view.live().map(|member| &member.info).filter(|info| with_members && info.identity != me.identity);
+        Some(Introduction {
+            facts,
+            members: std::iter::once(me).chain(others).cloned().collect(),
+            counted: view.counted(),
+            since_ms: view.oldest()?.info.identity.generation,
+            at_seeds: self.at_seeds.clone(),
+            version: self.credentials.version(),
+        })
+    }
+
+    fn on_path(&mut self, doubted: Identity, path: Path) {
+        if self.reach.on_path(doubted, path) {
+            let (me, view) = (self.credentials.identity(), self.membership.view());
+            let others = view.live().map(|member| member.info.identity).filter(|to| ![me, doubted].contains(to));
+            self.ends.links.send_all(others, &Control::Doubt(doubted));
+        }
+    }
+
+    /// Reads datagrams. Returns whether there may be more.
+    fn read_datagrams(&mut self) -> bool {
+        // One byte more, so that a datagram that is too long is recognised.
+        let mut buf = [0; DATAGRAM_LEN_MAX + 1];
+        for _ in 0..DATAGRAMS_AT_ONCE {
+            match self.ends.udp.try_recv_from(&mut buf) {
+                Ok((len, from)) => self.on_datagram(&buf[..len], from),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                // An earlier datagram could not be delivered. That is not an error of this socket.
+                Err(error) => tracing::trace!(%error, "a datagram could not be delivered"),
+            }
+        }
+        true
+    }
+
+    fn on_datagram(&mut self, datagram: &[u8], from: SocketAddr) {
+        let Some(sealer) = &mut self.sealer else { return };
+        if let Err(refusal) = self.credentials.admits(from.ip()) {
+            return self.refuse_datagram(from, None, &refusal);
+        }
+        let opened = sealer.open(datagram);
+        let counter = match &opened {
+            Ok(_) => &self.ends.stats.datagrams_received,
+            // Networks repeat datagrams too, so this is not logged.
+            Err(SealError::Repeated) => &self.ends.stats.datagrams_refused,
+            Err(error) => return self.refuse_datagram(from, Some(*error), error),
+        };
+        counter.fetch_add(1, Relaxed);
+        self.on_opened(datagram, opened.ok(), false);
+    }
+
+    /// Handles the copy of a datagram that has come over a connection.
+    fn on_replica(&mut self, datagram: &[u8]) {
+        // The original has usually arrived already.
+        self.read_datagrams();
+        if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
+            self.on_opened(datagram, Some(payload), true);
+        }
+    }
+
+    /// `payload`: `None` if the datagram has arrived before.
+    fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_copy: bool) {
+        let Some(from) = Sealer::sender(datagram) else { return };
+        self.reach.note_datagram(from, is_copy);
+        if let Some(payload) = payload.and_then(|payload| self.reach.admit(from, payload)) {
+            self.on_payload(&payload);
+        }
+    }
+
+    fn on_payload(&mut self, payload: &[u8]) {
+        if let Err(error) = self.membership.on_payload(self.now_ms(), payload) {
+            self.ends.stats.datagrams_senseless.fetch_add(1, Relaxed);
+            tracing::debug!(%error, "dropped a datagram");
+        }
+    }
+
+    fn keys(&self) -> Option<Control> {
+        self.sealer.as_ref().map(|sealer| Control::DatagramKeys(sealer.keys().collect()))
+    }
+
+    /// Adds the keys of members that started the same cluster again separately, and passes on the new ones.
+    fn learn_keys(&mut self, keys: &[DatagramKey]) {
+        let Some(sealer) = &mut self.sealer else { return };
+        let new_count = keys.iter().filter(|key| sealer.learn(key)).count();
+        if new_count > 0
+            && let Some(keys) = self.keys()
+        {
+            let (me, view) = (self.credentials.identity(), self.ends.view.borrow().clone());
+            let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
+            // Further members get them with the next push-pull.
+            self.ends.links.send_all(others.take(EAGER_LINKS_MAX), &keys);
+        }
+    }
+
+    fn refuse_datagram(&mut self, from: SocketAddr, kind: Option<SealError>, reason: &dyn std::fmt::Display) {
+        self.ends.stats.datagrams_refused.fetch_add(1, Relaxed);
+        let now_ms = self.now_ms();
+        if self.quiet.may_mention(from.ip(), kind, now_ms) {
+            tracing::warn!(%from, "dropped a datagram on the bus port: {reason}");
+        }
+    }
+
+    fn on_inbound(&mut self, inbound: Inbound) {
+        match inbound {
+            Inbound::Control(from, Control::Members(message)) => {
+                if self.reach.hears(from.id) {
+                    self.membership.on_exchange(self.now_ms(), from, message);
+                }
+            }
+            Inbound::Control(_, Control::Datagram(datagram)) => self.on_replica(&datagram),
+            Inbound::Control(_, Control::Doubt(doubted)) => self.reach.check(doubted.id),
+            Inbound::Control(_, Control::Yield(winner)) => _ = self.ends.merges.try_send(Merge::Yield(*winner)),
+            Inbound::Control(_, Control::DatagramKeys(keys)) => self.learn_keys(&keys),
+            Inbound::Control(from, message) => {
+                let is_about_scripts = matches!(message, Control::Kill(_) | Control::Busy);
+                let queue = if is_about_scripts { &self.ends.scripts } else { &self.ends.control };
+                if queue.try_send((from, message)).is_err() {
+                    self.ends.stats.control_dropped.fetch_add(1, Relaxed);
+                }
+            }
+            Inbound::Question(peer, question, answer) => self.on_question(peer, question, answer),
+        }
+    }
+
+    /// A question that gets no answer here is asked again.
+    fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
+        let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
+        let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
+            return drop(answer.send(if self.search.saved.is_some() { Answer::Returning } else { Answer::NoCluster }));
+        };
+        let reply = match question {
+            Question::Introduce { is_seed } => {
+                let other = peer.cluster.filter(|id| is_seed && *id != facts.id);
+                if let Some(other) = other.filter(|id| !self.at_seeds.contains(id)) {
+                    self.raise_other_cluster(other, "has this node among its seeds");
+                    self.look_again_at = self.look_again_at.min(Instant::now() + LOOK_PAUSE_MIN / 4);
+                }
+                let with_members = is_seed && peer.cluster != Some(facts.id);
+                self.introduction(with_members).map_or(Answer::NoCluster, Answer::Introduction)
+            }
+            Question::Join(id, info) if id == facts.id => {
+                self.membership.on_joiner(self.now_ms(), *info);
+                Answer::Welcome { facts, datagram_key, members: self.membership.entries() }
+            }
+            Question::Join(..) => Answer::NoCluster,
+            Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
+            Question::Outdate(outdated) => return drop(self.ends.merges.try_send(Merge::Outdate(outdated, answer))),
+            Question::Datagram(datagram) => return self.on_replica(&datagram),
+        };
+        let _ = answer.send(reply);
+    }
+
+    fn on_command(&mut self, command: Command) {
+        let now_ms = self.now_ms();
+        match command {
+            Command::Change(change) => self.membership.change(now_ms, change),
+            Command::Forget(member) => _ = self.membership.forget(now_ms, member),
+            // No other node knows a node that is not in a cluster.
+            Command::Depart(told) if self.sealer.is_none() => drop(told.send(())),
+            Command::Depart(told) => {
+                self.membership.depart(now_ms);
+                self.departure = Some((told, Instant::now() + Duration::from_millis(500)));
+            }
+        }
+    }
+
+    /// Carries out the membership's outputs and publishes the view.
+    fn act(&mut self) {
+        for output in self.membership.take_outputs() {
+            match output {
+                Output::Datagram { to, payload } => self.send(to, &payload),
+                Output::Control { to, message } => {
+                    // The keys are sent first, because members that the message names may use another key than the
+                    // receiver's.
+                    if let Some(keys) = self.keys() {
+                        self.ends.links.send(to, &keys);
+                    }
+                    self.ends.links.send(to, &Control::Members(message));
+                }
+                Output::Probe(of) => self.probe(of),
+            }
+        }
+        self.publish();
+    }
+
+    fn send(&mut self, to: SocketAddr, payload: &[u8]) {
+        let Some(sealer) = &mut self.sealer else { return };
+        if self.credentials.admits(to.ip()).is_err() {
+            return;
+        }
+        // A member with this node's address is an earlier run of it.
+        let Some(datagram) = sealer.seal(payload).filter(|_| to != self.membership.me().addrs.bus) else { return };
+        // A datagram that the system does not take is lost, as it may be in the network.
+        if self.ends.udp.try_send_to(&datagram, to).is_ok() {
+            self.ends.stats.datagrams_sent.fetch_add(1, Relaxed);
+            self.ends.stats.bytes_sent.fetch_add(datagram.len() as u64, Relaxed);
+        }
+        if let Some(member) = self.membership.view().live().find(|member| member.info.addrs.bus == to) {
+            self.ends.links.send(member.info.identity, &Control::Datagram(datagram));
+        } else if self.probes.len() < ONE_OFF_CONNECTIONS_MAX {
+            let credentials = self.credentials.clone();
+            self.probes.spawn(async move { _ = tell(to, &credentials, &Question::Datagram(datagram)).await });
+        }
+    }
+
+    fn probe(&mut self, of: Identity) {
+        let view = self.ends.view.borrow().clone();
+        let Some(addr) = view.get(&of).map(|member| member.info.addrs.bus) else { return };
+        let (credentials, absent) = (self.credentials.clone(), self.ends.absent_sender.clone());
+        self.probes.spawn(async move {
+            if dial(addr, &credentials, Purpose::Ask, Some(of)).await.is_err_and(|error| error.proves_absence()) {
+                let _ = absent.send(of).await;
+            }
+        });
+    }
+
+    fn publish(&mut self) {
+        self.ends.stats.refuted_deaths.store(self.membership.refuted_deaths(), Relaxed);
+        let view = self.membership.view();
+        let has_changed = self.ends.view.send_if_modified(|shown| {
+            let is_new = !Arc::ptr_eq(shown, &view);
+            if is_new {
+                *shown = view.clone();
+            }
+            is_new
+        });
+        if has_changed {
+            self.reach.set_view(view.clone());
+        }
+        if has_changed && view.live().count() <= EAGER_LINKS_MAX {
+            let me = self.credentials.identity();
+            let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
+            others.for_each(|identity| self.ends.links.open(identity));
+        }
+    }
+}

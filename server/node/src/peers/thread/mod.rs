@@ -1,0 +1,260 @@
+//! The `cluster` thread: gossip, the bus port and the control links. It has a runtime of its own, so that no load on
+//! the storage makes a node look dead.
+//!
+//! ```text
+//!            UDP ─────► driver ◄───── commands (any thread)
+//! bus port (TCP) ─► handshake ─┬─ Ask, Control ─► driver ─► View, control messages ─► coordinator
+//!                              └─ Forward, Replicate ─► OnStream ─► a worker
+//! ```
+//!
+//! | module | holds |
+//! |---|---|
+//! | `driver` | drives the membership's state machine |
+//! | [`joining`] | finding the cluster, or starting it |
+//! | [`net`] | what other threads use |
+//! | `reach` | makes failure detection depend on the paths that data takes |
+//! | `resolve` | the addresses of seeds |
+//! | [`seeds`] | where to look for the cluster, and which node starts it |
+
+mod driver;
+pub mod joining;
+pub mod net;
+mod reach;
+mod resolve;
+pub mod seeds;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    io,
+    net::{SocketAddr, TcpListener, UdpSocket},
+    sync::Arc,
+    thread,
+    time::Instant,
+};
+
+use rondache_cluster::{
+    member::{MemberInfo, View},
+    membership::Tuning,
+};
+use rondache_protocol::bus::identity::Identity;
+use rondache_system::socket;
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    driver::Driver,
+    joining::Search,
+    net::{ClusterNet, Merge},
+};
+use super::{
+    bus::{
+        control::Control,
+        credentials::{Admits, Credentials, cut},
+        handshakes::Handshakes,
+        links::ControlLinks,
+        listener::{BusListener, OnRefusal, OnStream},
+    },
+    problems::Problems,
+    status::GossipStats,
+};
+use crate::memory::Memory;
+
+/// Messages from the bus port that may wait for the driver. Beyond that, the links wait.
+const INBOUND_LEN_MAX: usize = 256;
+/// Control messages that may wait for the coordinator. Beyond that, the newest is dropped and counted.
+const CONTROL_LEN_MAX: usize = 4096;
+/// Commands that may wait for the driver. Beyond that, the sender waits.
+const COMMANDS_LEN_MAX: usize = 64;
+/// Reports of absent members that may wait for the driver. Further ones are dropped, because they are repeated.
+const ABSENT_LEN_MAX: usize = 64;
+/// Bytes of datagrams that the system buffers while the thread is busy.
+const UDP_BUFFER_LEN: usize = 1024 * 1024;
+/// Connections that the system queues before they are accepted.
+const BACKLOG: i32 = 511;
+
+/// The parameters of the cluster thread.
+pub struct Options {
+    /// This node's own info. Names and zones that are too long are truncated.
+    pub me: MemberInfo,
+    /// The cluster's name.
+    pub cluster_name: String,
+    /// The secret of its members. May be empty.
+    pub secret: String,
+    /// Where to look for the cluster. Without any address this node starts one at once.
+    pub search: Search,
+    /// The settings of failure detection.
+    pub tuning: Tuning,
+    /// The bus port's sockets: see [`bind`].
+    pub sockets: Sockets,
+    /// Which nodes may be members.
+    pub admits: Admits,
+    /// Takes forward links and replication streams.
+    pub on_stream: OnStream,
+    /// Is told of refused connections.
+    pub on_refusal: OnRefusal,
+    /// The counters.
+    pub stats: Arc<GossipStats>,
+    /// Takes what is wrong with the network.
+    pub problems: Arc<Problems>,
+    /// Counts the thread's memory.
+    pub memory: Arc<Memory>,
+    /// Ends the thread when it is cancelled.
+    pub shutdown: CancellationToken,
+}
+
+/// The bus port: TCP and, on the same port, UDP.
+#[derive(Debug)]
+pub struct Sockets {
+    tcp: TcpListener,
+    udp: UdpSocket,
+}
+
+impl Sockets {
+    /// The address that was bound, with its actual port.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn addr(&self) -> io::Result<SocketAddr> {
+        self.tcp.local_addr()
+    }
+}
+
+/// Binds the bus port, or any free one for port 0.
+///
+/// # Errors
+/// The address is in use or does not belong to this machine.
+pub fn bind(addr: SocketAddr) -> io::Result<Sockets> {
+    // A free TCP port may be in use for UDP. Then another one is tried.
+    let attempts = if addr.port() == 0 { 16 } else { 1 };
+    let mut result = Err(io::ErrorKind::AddrInUse.into());
+    for _ in 0..attempts {
+        let tcp = socket::bind(addr, BACKLOG)?;
+        result = bind_udp(tcp.local_addr()?).map(|udp| Sockets { tcp, udp });
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
+    if addr.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_nonblocking(true)?;
+    // The system may allow less.
+    let _ = socket.set_recv_buffer_size(UDP_BUFFER_LEN);
+    socket.bind(&addr.into())?;
+    Ok(socket.into())
+}
+
+/// The thread, and its channels.
+#[derive(Debug)]
+pub struct Started {
+    /// The part that other threads use.
+    pub net: ClusterNet,
+    /// Control messages for the coordinator, each with its sender.
+    pub control: mpsc::Receiver<(Identity, Control)>,
+    /// Those about scripts. They bypass the coordinator, which may wait for the shards of a script.
+    pub scripts: mpsc::Receiver<(Identity, Control)>,
+    /// The steps of a merge with another cluster.
+    pub merges: mpsc::Receiver<Merge>,
+    /// The thread's runtime, for other tasks of the cluster layer. It ends with the thread.
+    pub runtime: tokio::runtime::Handle,
+    /// The thread.
+    pub thread: thread::JoinHandle<()>,
+}
+
+/// Starts the cluster thread.
+///
+/// # Errors
+/// The system's error for a thread, a runtime or a socket.
+pub fn start(options: Options) -> io::Result<Started> {
+    let Options {
+        mut me,
+        cluster_name,
+        secret,
+        search,
+        tuning,
+        sockets,
+        admits,
+        on_stream,
+        on_refusal,
+        stats,
+        problems,
+        memory,
+        shutdown,
+    } = options;
+    me.name = cut(&me.name).to_owned();
+    me.zone = cut(&me.zone).to_owned();
+    let runtime = memory.runtime()?;
+    let credentials = Arc::new(Credentials::new(me.identity, &cluster_name, &secret, admits));
+    let (view_sender, view) = watch::channel(Arc::new(View::default()));
+    let (joined_sender, joined) = watch::channel(None);
+    let (links, keeper) = ControlLinks::new();
+    let (inbound_sender, inbound) = mpsc::channel(INBOUND_LEN_MAX);
+    let (control_sender, control) = mpsc::channel(CONTROL_LEN_MAX);
+    let (scripts_sender, scripts) = mpsc::channel(CONTROL_LEN_MAX);
+    let (merges_sender, merges) = mpsc::channel(COMMANDS_LEN_MAX);
+    let (commands_sender, commands) = mpsc::channel(COMMANDS_LEN_MAX);
+    let (absent_sender, absent) = mpsc::channel(ABSENT_LEN_MAX);
+    let net = ClusterNet {
+        view: view.clone(),
+        joined,
+        links: links.clone(),
+        credentials: credentials.clone(),
+        commands: commands_sender,
+    };
+    let bus = Arc::new(BusListener {
+        credentials: credentials.clone(),
+        handshakes: Handshakes::default(),
+        view: view.clone(),
+        on_stream,
+        on_refusal,
+        inbound: inbound_sender,
+        quiet: std::sync::Mutex::default(),
+        started: Instant::now(),
+    });
+    let handle = runtime.handle().clone();
+    let (udp, tcp) = {
+        let _entered = runtime.enter();
+        (tokio::net::UdpSocket::from_std(sockets.udp)?, tokio::net::TcpListener::from_std(sockets.tcp)?)
+    };
+    let driver = Driver::new(
+        driver::Ends {
+            udp,
+            inbound,
+            commands,
+            absent,
+            absent_sender: absent_sender.clone(),
+            view: view_sender,
+            joined: joined_sender,
+            control: control_sender,
+            scripts: scripts_sender,
+            links,
+            merges: merges_sender,
+            stats,
+            problems,
+        },
+        credentials.clone(),
+        me,
+        search,
+        tuning,
+    );
+    let thread = memory.spawn("cluster", move || {
+        runtime.block_on(async move {
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = driver.run() => {}
+                () = bus.run(tcp) => {}
+                () = keeper.run(credentials, view, absent_sender) => {}
+            }
+        });
+        // Tasks that others have spawned here may still block. They are not worth waiting for.
+        runtime.shutdown_background();
+    })?;
+    Ok(Started { net, control, scripts, merges, runtime: handle, thread })
+}

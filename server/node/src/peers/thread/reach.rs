@@ -1,0 +1,186 @@
+//! Makes failure detection depend on the paths that data takes.
+//!
+//! Gossip travels by UDP, and data by TCP. A network may carry only one of the two.
+//!
+//! - **Without UDP.** Each datagram is also sent over the control link. The receiver uses the copy that arrives first.
+//! - **Without TCP.** If a connection to a member fails, this node checks the path, and asks the other members to do the
+//!   same. A node whose check fails ignores the member's gossip. A member that no node hears is declared dead.
+//!   Each further datagram of that member starts another check, and waits for it. So a path that works again loses
+//!   nothing.
+//!
+//! A check is a handshake, directly or through a third node. Its packets have the full size.
+
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
+
+use rondache_cluster::member::View;
+use rondache_protocol::bus::{
+    hello::Purpose,
+    identity::{Identity, NodeId},
+};
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::peers::{
+    bus::{credentials::Credentials, paths::Path, relay::try_paths},
+    problems,
+    problems::Problems,
+};
+
+/// Payloads of one member that may wait for a check. Further ones are dropped.
+const HELD_MAX: usize = 16;
+/// UDP from a member counts as blocked after this many copies without a datagram, in at least [`UDP_PATIENCE`].
+const COPIES_WITHOUT_UDP: u32 = 5;
+const UDP_PATIENCE: Duration = Duration::from_secs(3);
+/// A member that gossips but cannot be reached is remembered for this long after its last datagram.
+const GOSSIP_KEPT: Duration = Duration::from_secs(60);
+
+/// A third node passes a connection on for a minute. Then it is opened again.
+const RELAYED_KEPT: Duration = Duration::from_secs(65);
+
+/// The paths to one member.
+#[derive(Debug)]
+struct Member {
+    identity: Identity,
+    name: String,
+    addr: SocketAddr,
+    /// Whether the last check has failed.
+    is_unreachable: bool,
+    /// When it last gossiped although it was unreachable.
+    gossiped: Option<Instant>,
+    /// The payloads that wait for the running check. `None`: no check runs.
+    held: Option<Vec<Vec<u8>>>,
+    /// When it was last reached through a third node, unless it was reached directly since.
+    relayed: Option<Instant>,
+    /// Since its last datagram by UDP: when the first copy arrived, and how many have.
+    copies: Option<(Instant, u32)>,
+}
+
+/// The paths to all members. Bound: the view, and forgotten members that still gossip.
+pub(super) struct Reach {
+    credentials: Arc<Credentials>,
+    view: Arc<View>,
+    members: HashMap<NodeId, Member>,
+    checks: JoinSet<(NodeId, Option<Path>)>,
+}
+
+impl Reach {
+    pub(super) fn new(credentials: Arc<Credentials>) -> Self {
+        Self { credentials, view: Arc::default(), members: HashMap::new(), checks: JoinSet::new() }
+    }
+
+    pub(super) fn set_view(&mut self, view: Arc<View>) {
+        self.members.retain(|id, member| match view.members.get(id) {
+            Some(known) => known.info.identity == member.identity,
+            None => member.gossiped.is_some_and(|at| at.elapsed() < GOSSIP_KEPT),
+        });
+        for info in view.members.values().map(|member| &member.info) {
+            self.members.entry(info.identity.id).or_insert_with(|| Member {
+                identity: info.identity,
+                name: info.name.clone(),
+                addr: info.addrs.bus,
+                is_unreachable: false,
+                gossiped: None,
+                held: None,
+                relayed: None,
+                copies: None,
+            });
+        }
+        self.view = view;
+    }
+
+    /// Handles the result of any connection's attempt. Returns whether the other members should check their paths, too.
+    pub(super) fn on_path(&mut self, to: Identity, path: Path) -> bool {
+        let Some(member) = self.members.get_mut(&to.id).filter(|member| member.identity == to) else { return false };
+        if matches!(path, Path::Direct | Path::Relayed) {
+            member.reached(path);
+            return false;
+        }
+        let is_news = !member.is_unreachable && member.held.is_none();
+        if is_news {
+            self.check(to.id);
+        }
+        is_news && path == Path::Silent && self.view.is_alive(&to)
+    }
+
+    /// Starts a check, unless one is running.
+    pub(super) fn check(&mut self, id: NodeId) {
+        let me = self.credentials.identity();
+        let Some(member) = self.members.get_mut(&id).filter(|member| member.held.is_none() && id != me.id) else {
+            return;
+        };
+        member.held = Some(Vec::new());
+        let (to, addr, credentials) = (member.identity, member.addr, self.credentials.clone());
+        let others = self.view.bus_addrs_but(&[to, me]);
+        self.checks.spawn(async move { (id, try_paths(addr, &credentials, Purpose::Ask, to, others).await.0) });
+    }
+
+    /// Waits for the end of a check, and returns the payloads that may be used now. `None`: no check is running.
+    pub(super) async fn next_checked(&mut self) -> Option<Vec<Vec<u8>>> {
+        let Ok((id, path)) = self.checks.join_next().await? else { return Some(Vec::new()) };
+        let Some(member) = self.members.get_mut(&id) else { return Some(Vec::new()) };
+        let payloads = member.held.take().unwrap_or_default();
+        if matches!(path, Some(Path::Silent | Path::Refused)) {
+            member.is_unreachable = true;
+            member.gossiped = (!payloads.is_empty()).then(Instant::now).or(member.gossiped);
+            return Some(Vec::new());
+        }
+        // A member that rejects this node was reached, too.
+        member.reached(path.unwrap_or(Path::Direct));
+        Some(payloads)
+    }
+
+    /// Whether the member's gossip counts.
+    pub(super) fn hears(&self, id: NodeId) -> bool {
+        self.members.get(&id).is_none_or(|member| !member.is_unreachable)
+    }
+
+    /// Returns a member's payload if it may be used now.
+    pub(super) fn admit(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
+        if self.hears(from) {
+            return Some(payload);
+        }
+        self.check(from);
+        self.members.get_mut(&from)?.held.as_mut().filter(|held| held.len() < HELD_MAX)?.push(payload);
+        None
+    }
+
+    /// Records that a datagram has arrived by UDP, or that only its copy has.
+    pub(super) fn note_datagram(&mut self, from: NodeId, is_copy: bool) {
+        if let Some(member) = self.members.get_mut(&from) {
+            let (since, count) = member.copies.unwrap_or((Instant::now(), 0));
+            member.copies = is_copy.then_some((since, count.saturating_add(1)));
+        }
+    }
+
+    /// Raises what is wrong with the paths. Call it at least once a second.
+    pub(super) fn raise(&self, problems: &Problems) {
+        for Member { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
+            let raise = |what, remedy| problems.raise(problems::PRESENT, what, remedy);
+            if gossiped.is_some_and(|at| at.elapsed() < GOSSIP_KEPT) {
+                raise(
+                    format!("{name} sends gossip, but TCP to {addr} fails, so this node counts it as unreachable"),
+                    "open that port, and check that the network carries packets as large as the MTU",
+                );
+            } else if !self.view.is_alive(identity) {
+                continue;
+            }
+            if relayed.is_some_and(|at| at.elapsed() < RELAYED_KEPT) {
+                raise(
+                    format!("{name} at {addr} is reached only through a third node"),
+                    "check routes, firewalls and the MTU between the two",
+                );
+            }
+            if copies.is_some_and(|(since, count)| count >= COPIES_WITHOUT_UDP && since.elapsed() >= UDP_PATIENCE) {
+                raise(
+                    format!("no UDP arrives from {name}, so gossip uses TCP"),
+                    "the cluster works so, but lost packets delay its gossip more: open the bus port for UDP, too",
+                );
+            }
+        }
+    }
+}
+
+impl Member {
+    fn reached(&mut self, path: Path) {
+        (self.is_unreachable, self.gossiped, self.relayed) = (false, None, (path == Path::Relayed).then(Instant::now));
+    }
+}

@@ -1,0 +1,226 @@
+//! Where to look for the cluster, and which node starts it if there is none.
+//!
+//! `--join` names *client* ports, which the user knows. The bus port is 10,000 above, or is given after an `@` as in
+//! `CLUSTER NODES`: `HOST`, `HOST:PORT`, `HOST:PORT@BUSPORT`. `dnssrv+NAME` stands for the SRV
+//! records of a name. Names are resolved again for every attempt.
+
+use std::{collections::BTreeSet, fmt, str::FromStr};
+
+use rondache_config::ports::{BUS_OFFSET, Endpoint};
+use rondache_protocol::bus::identity::Identity;
+
+/// The client port if none is given.
+pub(crate) const DEFAULT_PORT: u16 = 6379;
+/// In how many consecutive rounds the seeds must agree that there is no cluster. Together the rounds take about a
+/// second. In that time the seeds of a fleet that starts at once can find each other.
+const ROUNDS_TO_FOUND: u32 = 4;
+
+/// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
+/// for this many rounds, of a second or more each, which gives a network time that comes up after the node.
+const ROUNDS_IN_SILENCE: u32 = 8;
+/// For how many rounds a former member waits for an older one to start the cluster again. The older one may not be able
+/// to.
+const ROUNDS_BEHIND_OTHERS: u32 = 16;
+
+/// An address where a member of the cluster may be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    /// A name or an address.
+    pub host: String,
+    /// The port for clients, as given.
+    pub(crate) client_port: u16,
+    /// The port for nodes.
+    pub bus_port: u16,
+}
+
+/// Why a text is not a seed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SeedError {
+    /// It is not a host with ports.
+    #[error("{0}")]
+    Invalid(String),
+    /// The port plus 10,000 is above 65535.
+    #[error("'{0}': the bus port would be above 65535; name it as HOST:PORT@BUSPORT")]
+    NoBusPort(String),
+}
+
+impl FromStr for Seed {
+    type Err = SeedError;
+
+    fn from_str(text: &str) -> Result<Self, SeedError> {
+        let Endpoint { host, port, bus_port } = text.parse().map_err(SeedError::Invalid)?;
+        let client_port = port.unwrap_or(DEFAULT_PORT);
+        let bus_port = match bus_port {
+            Some(bus_port) => bus_port,
+            None => client_port.checked_add(BUS_OFFSET).ok_or_else(|| SeedError::NoBusPort(text.to_owned()))?,
+        };
+        Ok(Self { host, client_port, bus_port })
+    }
+}
+
+impl Seed {
+    /// The name, if the seed stands for SRV records.
+    pub fn srv_name(&self) -> Option<&str> {
+        self.host.strip_prefix("dnssrv+")
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let port = self.srv_name().is_none().then_some(self.client_port);
+        Endpoint { host: self.host.clone(), port, bus_port: None }.fmt(f)
+    }
+}
+
+/// The result of one seed's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// This node.
+    Itself,
+    /// A node that also looks for a cluster.
+    Seeker(Identity),
+    /// For a new node: a former member of a cluster, which is about to start it again.
+    Former,
+    /// Nothing: the connection was refused.
+    Nobody,
+    /// No reply: there is no node, or the network is interrupted.
+    Silence,
+    /// A node that rejects this one: a mistake in the configuration.
+    Refusal,
+    /// Another program, or another cluster at the address of a former member.
+    Stranger,
+}
+
+/// Decides when this node starts the cluster. It does so if it is a seed, has the lowest identity of the reachable
+/// seeds, and none of them knows a cluster for some rounds. A former member of a cluster starts that one again, also if
+/// it is not a seed.
+#[derive(Debug, Default)]
+pub struct Founding {
+    rounds: u32,
+    was_member: bool,
+    nodes_expected: usize,
+}
+
+impl Founding {
+    /// `was_member`: the node was in a cluster before. Otherwise it waits for `nodes_expected`, itself included.
+    pub fn new(was_member: bool, nodes_expected: usize) -> Self {
+        Self { rounds: 0, was_member, nodes_expected }
+    }
+
+    /// How many more nodes a first start waits for.
+    pub(crate) fn nodes_missing(&self, found: &[Found]) -> usize {
+        let seekers =
+            found.iter().filter_map(|found| if let Found::Seeker(other) = found { Some(other) } else { None });
+        if self.was_member { 0 } else { self.nodes_expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) }
+    }
+
+    /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
+    pub fn may_found(&mut self, me: Identity, found: &[Found]) -> bool {
+        if self.was_member {
+            return self.may_begin_again(me, found);
+        }
+        let is_seed = found.contains(&Found::Itself);
+        let is_lowest = found.iter().all(|found| match found {
+            Found::Seeker(other) => me <= *other,
+            Found::Former | Found::Refusal | Found::Stranger => false,
+            Found::Itself | Found::Nobody | Found::Silence => true,
+        });
+        self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };
+        self.rounds >= ROUNDS_TO_FOUND
+    }
+
+    fn may_begin_again(&mut self, me: Identity, found: &[Found]) -> bool {
+        if found.contains(&Found::Refusal) {
+            // The cluster may be running, and this node may have the wrong secret.
+            self.rounds = 0;
+            return false;
+        }
+        self.rounds += 1;
+        let is_behind = found.iter().any(|found| matches!(found, Found::Seeker(other) if *other < me));
+        self.rounds
+            >= match found.contains(&Found::Silence) {
+                _ if is_behind => ROUNDS_BEHIND_OTHERS,
+                true => ROUNDS_IN_SILENCE,
+                false => ROUNDS_TO_FOUND,
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::bus::identity::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn seed_has_a_client_port_and_optionally_a_bus_port() {
+        let seed = |text: &str| text.parse::<Seed>().map(|seed| (seed.host, seed.client_port, seed.bus_port));
+        assert_eq!(seed("node-a"), Ok(("node-a".to_owned(), 6379, 16379)));
+        assert_eq!(seed("10.0.0.1:7001"), Ok(("10.0.0.1".to_owned(), 7001, 17001)));
+        assert_eq!(seed("[::1]:7001"), Ok(("::1".to_owned(), 7001, 17001)));
+        assert_eq!(seed("::1"), Ok(("::1".to_owned(), 6379, 16379)));
+        assert_eq!(seed("[::1]"), Ok(("::1".to_owned(), 6379, 16379)));
+        assert_eq!(seed("a:60000@123"), Ok(("a".to_owned(), 60000, 123)));
+    }
+
+    #[test]
+    fn invalid_seed_is_rejected_with_a_reason() {
+        let error = |text: &str| text.parse::<Seed>().expect_err("no seed");
+        for (text, reason) in
+            [(":7001", "no host"), ("a:0", "no valid port"), ("a:x", "no valid port"), ("a:1@", "no valid port")]
+        {
+            assert!(error(text).to_string().contains(reason), "{text}");
+        }
+        assert_eq!(error("a:60000"), SeedError::NoBusPort("a:60000".to_owned()));
+    }
+
+    fn node(id: u128) -> Identity {
+        Identity { generation: 1, id: NodeId(id) }
+    }
+
+    fn founds(me: Identity, found: &[Found]) -> bool {
+        let mut founding = Founding::default();
+        (0..ROUNDS_TO_FOUND).any(|_| founding.may_found(me, found))
+    }
+
+    #[test]
+    fn only_the_lowest_reachable_seed_starts_the_cluster() {
+        assert!(founds(node(1), &[Found::Itself, Found::Seeker(node(2)), Found::Nobody]));
+        assert!(!founds(node(2), &[Found::Seeker(node(1)), Found::Itself]));
+        assert!(!founds(node(1), &[Found::Seeker(node(2))]), "not a seed itself");
+        assert!(!founds(node(1), &[Found::Itself, Found::Refusal]), "another cluster may be there");
+    }
+
+    #[test]
+    fn first_start_waits_for_the_expected_nodes() {
+        let founds = |found: &[Found]| {
+            let mut founding = Founding::new(false, 3);
+            (0..ROUNDS_TO_FOUND).any(|_| founding.may_found(node(1), found))
+        };
+        assert!(!founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(2)), Found::Silence]));
+        assert!(founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(3))]));
+    }
+
+    #[test]
+    fn former_member_restarts_its_cluster_after_enough_rounds() {
+        let rounds = |me: Identity, found: &[Found]| {
+            let mut founding = Founding::new(true, 5);
+            (1..100).find(|_| founding.may_found(me, found))
+        };
+        assert_eq!(rounds(node(1), &[Found::Seeker(node(2)), Found::Nobody]), Some(ROUNDS_TO_FOUND));
+        assert_eq!(rounds(node(1), &[Found::Nobody, Found::Silence]), Some(ROUNDS_IN_SILENCE));
+        assert_eq!(rounds(node(2), &[Found::Seeker(node(1))]), Some(ROUNDS_BEHIND_OTHERS));
+        assert_eq!(rounds(node(1), &[Found::Nobody, Found::Refusal]), None);
+        assert_eq!(rounds(node(1), &[Found::Stranger]), Some(ROUNDS_TO_FOUND), "it has the place of a former member");
+    }
+
+    #[test]
+    fn seed_waits_for_a_lower_one_that_appears_in_time() {
+        let mut founding = Founding::default();
+        for _ in 1..ROUNDS_TO_FOUND {
+            assert!(!founding.may_found(node(2), &[Found::Itself, Found::Nobody]));
+        }
+        assert!(!founding.may_found(node(2), &[Found::Itself, Found::Seeker(node(1))]));
+        assert!(!founding.may_found(node(2), &[Found::Itself, Found::Nobody]), "counted anew");
+    }
+}

@@ -1,0 +1,133 @@
+//! The cluster version: which messages, effects, shared settings and files the members may use.
+//!
+//! Each release speaks a range of versions. The cluster has one, in its catalog, and every member's range contains it. It
+//! rises when all members have been there and able to speak a higher one for `upgrade-delay`. Until then
+//! a member uses nothing of the higher version, so any of them can go back to the release before.
+
+use rondache_cluster::member::View;
+use rondache_protocol::bus::identity::Identity;
+
+/// The version of a cluster whose catalog names none.
+pub const FIRST: u16 = 1;
+
+/// Checks that a program with this range of versions can be a member.
+///
+/// # Errors
+/// The reason why not, with the remedy.
+pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
+    let (age, remedy) = match version {
+        _ if version > max => ("old", "that cannot be undone, so start the release that the other members run"),
+        _ if version < min => ("new", "first upgrade all members to a release in between, and let the version rise"),
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "this program is too {age}: it speaks the cluster versions {min} to {max}, and the cluster has version {version}; {remedy}"
+    ))
+}
+
+/// The highest version that at least half of the live members speak.
+///
+/// A restarted node brings the version of its files up to this one. The members that lack it have missed the rise, and
+/// end. If most members lack it, the node has risen alone, and the cluster must not end because of that.
+pub(super) fn spoken_by_half(view: &View) -> u16 {
+    let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
+    versions.sort_unstable();
+    versions.get(versions.len() / 2).copied().unwrap_or(FIRST)
+}
+
+/// [`Rise::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
+const GAP_MS_MAX: u64 = 5_000;
+
+/// Decides when the version rises.
+#[derive(Debug, Default)]
+pub(super) struct Rise {
+    /// The members at the last call, if all of them were there and spoke a higher version.
+    members: Vec<Identity>,
+    /// The time of that call, and since when none of them has been away.
+    checked_ms: u64,
+    since_ms: u64,
+}
+
+impl Rise {
+    /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
+    ///
+    /// A member that is away may be on its way back to the release before. So the delay then begins anew.
+    pub(super) fn due(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
+        let before = std::mem::take(&mut self.members);
+        let common = view.live().map(|member| member.info.protocol.1).min().filter(|common| *common > version)?;
+        if view.counted() > view.live().count() || view.live().any(|member| member.info.is_leaving) {
+            return None;
+        }
+        let have_stayed = !before.is_empty() && before.iter().all(|member| view.is_alive(member));
+        if !have_stayed || now_ms - self.checked_ms > GAP_MS_MAX {
+            self.since_ms = now_ms;
+        }
+        (self.members, self.checked_ms) = (view.live().map(|member| member.info.identity).collect(), now_ms);
+        (now_ms - self.since_ms >= delay_ms?).then_some(common)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_cluster::{
+        member::{Health, Member, MemberInfo},
+        simulation::info,
+    };
+
+    use super::*;
+
+    /// A member's id, the highest version that it speaks, and its health.
+    type Members<'a> = &'a [(u128, u16, Health)];
+
+    const NEW: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 3, Health::Alive)];
+
+    fn view(members: Members<'_>) -> View {
+        let member = |(id, max, health): &(u128, u16, Health)| {
+            let info = MemberInfo { protocol: (1, *max), ..info(*id, 1) };
+            (info.identity.id, Member { info, health: *health })
+        };
+        View { version: 1, members: members.iter().map(member).collect() }
+    }
+
+    #[test]
+    fn one_new_member_outweighs_one_old_member_but_not_two() {
+        let members = [(1, 2, Health::Alive), (2, 1, Health::Alive), (3, 1, Health::Alive)];
+        assert_eq!([2, 3].map(|len| spoken_by_half(&view(&members[..len]))), [2, 1]);
+    }
+
+    /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
+    fn second_of_rise(seconds: impl Iterator<Item = u64>, members_at: impl Fn(u64) -> Members<'static>) -> Option<u64> {
+        let (mut rise, mut held) = (Rise::default(), Rise::default());
+        seconds.into_iter().find(|second| {
+            let view = view(members_at(*second));
+            assert_eq!(held.due(1, &view, None, second * 1000), None);
+            rise.due(1, &view, Some(10_000), second * 1000) == Some(2)
+        })
+    }
+
+    #[test]
+    fn version_rises_only_after_all_members_have_spoken_it_for_the_whole_delay() {
+        assert_eq!(second_of_rise(0..100, |_| NEW), Some(10));
+        let old: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 1, Health::Alive)];
+        let dead: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 2, Health::Dead)];
+        for members in [old, dead] {
+            assert_eq!(
+                second_of_rise(0..100, |second| if (9..30).contains(&second) { members } else { NEW }),
+                Some(40)
+            );
+        }
+    }
+
+    #[test]
+    fn delay_begins_anew_when_a_member_has_left_or_this_node_was_frozen() {
+        assert_eq!(second_of_rise(0..100, |second| if second < 9 { NEW } else { &NEW[..2] }), Some(19));
+        assert_eq!(second_of_rise((0..9).chain(50..100), |_| NEW), Some(60));
+    }
+
+    #[test]
+    fn program_outside_the_version_is_told_which_way() {
+        assert_eq!([check(2, (2, 3)), check(3, (2, 3))], [Ok(()), Ok(())]);
+        assert!(check(4, (2, 3)).is_err_and(|reason| reason.contains("too old")));
+        assert!(check(1, (2, 3)).is_err_and(|reason| reason.contains("too new")));
+    }
+}

@@ -1,0 +1,358 @@
+//! The audit log (`audit-log`): one JSON line for each event that concerns security.
+//!
+//! ```text
+//! workers, cluster thread ── lines, never waiting ──► queue ──► a task that writes them ──► file or standard output
+//! ```
+//! Lines that the queue has no room for are lost. The next line says how many.
+
+use std::{
+    fs::OpenOptions,
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use rondache_config::settings::{Settings, SettingsCell};
+use serde::Serialize;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tracing_subscriber::fmt::{
+    format::Writer,
+    time::{FormatTime as _, SystemTime},
+};
+
+/// The value of `audit-log` for standard output.
+const STDOUT: &str = "stdout";
+
+/// The largest number of lines that wait to be written.
+const LINES_MAX: usize = 4096;
+
+/// Lines that are written at once.
+const WRITTEN_AT_ONCE: usize = 256;
+
+/// Longer texts are cut, in bytes. Together with the length of the queue this limits its memory.
+const TEXT_LEN_MAX: usize = 1024;
+
+/// Only the node's own user may read the file.
+const MODE: u32 = 0o600;
+
+/// An event. `user` is the user of the client that caused it.
+#[derive(Clone, Debug, Serialize)]
+#[serde(tag = "event", rename_all = "kebab-case")]
+pub enum Event<'a> {
+    /// A client has logged in.
+    Login {
+        /// Its user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+    },
+    /// A login has failed.
+    LoginFailed {
+        /// The name that the client has given.
+        user: &'a str,
+        /// Its address.
+        client: String,
+    },
+    /// A command was denied.
+    Denied {
+        /// The client's user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+        /// The command.
+        command: &'a str,
+        /// The kind of thing that the user may not use: see [`Reason`](rondache_acl::log::Reason).
+        reason: &'static str,
+        /// The key, channel or database. Only with `audit-log-keys`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        object: Option<String>,
+    },
+    /// A command for operators was called.
+    Command {
+        /// The client's user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+        /// The command.
+        command: &'a str,
+    },
+    /// A user was created or changed.
+    UserChanged {
+        /// The client's user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+        /// The name of the changed user.
+        changed: &'a str,
+        /// Its permissions.
+        rules: &'a str,
+    },
+    /// A user was deleted.
+    UserDeleted {
+        /// The client's user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+        /// The name of the deleted user.
+        deleted: &'a str,
+    },
+    /// A setting was changed.
+    SettingChanged {
+        /// The client's user.
+        user: &'a str,
+        /// Its address.
+        client: String,
+        /// The parameter.
+        setting: &'a str,
+        /// Its new value, unless that is a secret.
+        value: &'a str,
+    },
+    /// The cluster's secrets were read again.
+    SecretsChanged {
+        /// `cluster-secret-file`
+        file: &'a str,
+    },
+    /// A node has joined the cluster.
+    MemberJoined {
+        /// Its name.
+        member: &'a str,
+        /// The address of its bus port.
+        address: String,
+    },
+    /// A node has left the cluster, or counts as dead.
+    MemberLeft {
+        /// Its name.
+        member: &'a str,
+        /// The address of its bus port.
+        address: String,
+    },
+    /// A connection to the bus port was refused.
+    MemberRefused {
+        /// Where it came from.
+        address: String,
+        /// Why.
+        reason: &'a str,
+    },
+    /// Lines are missing here.
+    LinesLost {
+        /// How many.
+        count: u64,
+    },
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    #[serde(flatten)]
+    event: &'a Event<'a>,
+}
+
+/// The audit log. Any thread can add events.
+#[derive(Debug)]
+pub struct Audit {
+    is_on: AtomicBool,
+    shows_keys: AtomicBool,
+    /// `audit-log`
+    path: Mutex<String>,
+    lines: mpsc::Sender<String>,
+    /// Taken by [`Audit::run`].
+    queue: Mutex<Option<mpsc::Receiver<String>>>,
+    lost: AtomicU64,
+}
+
+impl Audit {
+    /// A log that follows changes of the settings.
+    #[must_use]
+    pub(crate) fn new(settings: &SettingsCell) -> Arc<Self> {
+        let (lines, queue) = mpsc::channel(LINES_MAX);
+        let audit = Arc::new(Self {
+            is_on: AtomicBool::new(false),
+            shows_keys: AtomicBool::new(false),
+            path: Mutex::default(),
+            lines,
+            queue: Mutex::new(Some(queue)),
+            lost: AtomicU64::new(0),
+        });
+        let adopted = audit.clone();
+        settings.on_change(move |settings| adopted.adopt(settings));
+        audit
+    }
+
+    fn adopt(&self, settings: &Settings) {
+        self.path.lock().clone_from(&settings.audit_log);
+        self.shows_keys.store(settings.audits_keys, Relaxed);
+        self.is_on.store(!settings.audit_log.is_empty(), Relaxed);
+    }
+
+    /// Whether there is an audit log.
+    #[inline]
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// A key, channel or database for [`Event::Denied`], if the settings want it.
+    #[must_use]
+    pub(crate) fn object(&self, object: &str) -> Option<String> {
+        self.shows_keys.load(Relaxed).then(|| cut(object).to_owned())
+    }
+
+    /// Adds an event. Never waits.
+    pub fn add(&self, event: &Event<'_>) {
+        if self.is_on() && self.lines.try_send(line_of(event)).is_err() {
+            self.lost.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Writes the lines until the node shuts down. Only the first call does anything.
+    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        let Some(mut queue) = self.queue.lock().take() else { return };
+        let mut lines = Vec::new();
+        let mut has_failed = false;
+        loop {
+            let count = tokio::select! {
+                biased;
+                count = queue.recv_many(&mut lines, WRITTEN_AT_ONCE) => count,
+                () = shutdown.cancelled(), if !queue.is_closed() => {
+                    // The remaining lines are still written.
+                    queue.close();
+                    continue;
+                }
+            };
+            if count == 0 {
+                return;
+            }
+            let lost = self.lost.swap(0, Relaxed);
+            if lost > 0 {
+                lines.push(line_of(&Event::LinesLost { count: lost }));
+            }
+            let (path, text) = (self.path.lock().clone(), lines.concat());
+            lines.clear();
+            // Disks may be slow, and this thread accepts connections.
+            let written = tokio::task::spawn_blocking(move || write(&path, &text)).await;
+            let error = match written {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(error.to_string()),
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = &error {
+                self.lost.fetch_add(count as u64 + lost, Relaxed);
+                if !has_failed {
+                    tracing::error!(error, "the audit log cannot be written; its lines are lost");
+                }
+            }
+            has_failed = error.is_some();
+        }
+    }
+}
+
+fn line_of(event: &Event<'_>) -> String {
+    let mut time = String::new();
+    // Writing to a String cannot fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    // Nor can the encoding: all keys are strings.
+    serde_json::to_string(&Line { time, event }).unwrap_or_default() + "\n"
+}
+
+/// The beginning of a text that may be long.
+#[must_use]
+pub fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_LEN_MAX)]
+}
+
+/// Appends to the file. It is opened each time, so that it can be renamed and a new one begins.
+fn write(path: &str, text: &str) -> io::Result<()> {
+    if path == STDOUT {
+        let mut out = io::stdout().lock();
+        out.write_all(text.as_bytes())?;
+        return out.flush();
+    }
+    OpenOptions::new().append(true).create(true).mode(MODE).open(path)?.write_all(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn log_to(path: &str) -> (SettingsCell, Arc<Audit>) {
+        let settings = SettingsCell::new(Settings { audit_log: path.to_owned(), ..Settings::default() });
+        let audit = Audit::new(&settings);
+        (settings, audit)
+    }
+
+    fn command(name: &str) -> Event<'_> {
+        Event::Command { user: "u", client: "1.2.3.4:5".to_owned(), command: name }
+    }
+
+    /// Writes all lines of the queue, and returns the file without the times.
+    async fn written(audit: &Arc<Audit>, path: &str) -> Vec<String> {
+        let shutdown = CancellationToken::new();
+        shutdown.cancel();
+        audit.clone().run(shutdown).await;
+        let text = std::fs::read_to_string(path).unwrap();
+        text.lines().map(|line| line.split_once("Z\",").expect("a time").1.to_owned()).collect()
+    }
+
+    #[tokio::test]
+    async fn events_are_lines_of_json() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let path = path.to_str().unwrap();
+        let (settings, audit) = log_to(path);
+        let denied = |audit: &Audit| Event::Denied {
+            user: "a\"b",
+            client: "x".to_owned(),
+            command: "get",
+            reason: "key",
+            object: audit.object("secret"),
+        };
+        audit.add(&command("config|set"));
+        audit.add(&denied(&audit));
+        settings
+            .update(|settings| {
+                settings.audits_keys = true;
+                Ok::<(), ()>(())
+            })
+            .unwrap();
+        audit.add(&denied(&audit));
+        assert_eq!(
+            written(&audit, path).await,
+            [
+                r#""event":"command","user":"u","client":"1.2.3.4:5","command":"config|set"}"#,
+                r#""event":"denied","user":"a\"b","client":"x","command":"get","reason":"key"}"#,
+                r#""event":"denied","user":"a\"b","client":"x","command":"get","reason":"key","object":"secret"}"#,
+            ]
+        );
+    }
+
+    #[tokio::test]
+    async fn lines_beyond_the_queue_are_lost_and_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let path = path.to_str().unwrap();
+        let (_settings, audit) = log_to(path);
+        (0..LINES_MAX + 7).for_each(|_| audit.add(&command("x")));
+        let lines = written(&audit, path).await;
+        assert_eq!(lines.len(), LINES_MAX + 1);
+        assert_eq!(lines[WRITTEN_AT_ONCE], r#""event":"lines-lost","count":7}"#);
+    }
+
+    #[test]
+    fn nothing_is_queued_without_a_log() {
+        let (_settings, audit) = log_to("");
+        audit.add(&command("x"));
+        assert_eq!(audit.lines.capacity(), LINES_MAX);
+    }
+
+    #[test]
+    fn long_texts_are_cut_between_characters() {
+        assert_eq!(cut("short"), "short");
+        assert_eq!(cut(&"é".repeat(TEXT_LEN_MAX)).len(), TEXT_LEN_MAX);
+        assert_eq!(cut(&format!("x{}", "é".repeat(TEXT_LEN_MAX))).len(), TEXT_LEN_MAX - 1);
+    }
+}

@@ -1,0 +1,147 @@
+//! The logs of slow commands, of large requests and of large replies. A node logs the commands that it executes.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use rondache_config::settings::LogLimits;
+use rondache_protocol::command::{CommandSpec, Flags};
+use rondache_request::args::Args;
+use rondache_system::clock;
+
+use super::redact;
+use crate::clients::client::Client;
+
+/// The number of arguments that are stored. The last one contains the number of those left out.
+const ARGS_MAX: usize = 32;
+/// The number of bytes that are stored of each argument.
+const ARG_LEN_MAX: usize = 128;
+
+/// The three logs.
+#[derive(Debug, Default)]
+pub struct CommandLogs {
+    /// Commands by their duration in µs. This is also the log of SLOWLOG.
+    pub slow: CommandLog,
+    /// Commands by the bytes of their request.
+    pub large_requests: CommandLog,
+    /// Commands by the bytes of their reply.
+    pub large_replies: CommandLog,
+}
+
+/// A logged command.
+#[derive(Clone, Debug)]
+pub struct LoggedCommand {
+    /// Counts up from 0 since the start of the node.
+    pub id: u64,
+    /// When it was executed (Unix time in seconds).
+    pub time_s: u64,
+    /// Its duration or size.
+    pub amount: u64,
+    /// Its arguments, shortened.
+    pub args: Vec<Vec<u8>>,
+    /// The client's address.
+    pub client_addr: String,
+    /// The client's name.
+    pub client_name: String,
+}
+
+/// One log. Bound: [`LogLimits::len_max`]. The oldest entry is removed first.
+#[derive(Debug, Default)]
+pub struct CommandLog {
+    /// Guards the entries. Locked only for commands that are logged.
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    next_id: u64,
+    /// The latest first.
+    entries: VecDeque<LoggedCommand>,
+}
+
+impl CommandLog {
+    /// Adds a command if its duration or size reaches the threshold.
+    pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
+        if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
+            return;
+        }
+        let time_s = clock::unix_ms() / 1000;
+        let args = trimmed(spec, args);
+        let (client_addr, _) = client.shown_addrs();
+        let client_name = client.facts.lock().name.clone();
+        let mut inner = self.inner.lock();
+        let id = inner.next_id;
+        inner.next_id += 1;
+        inner.entries.push_front(LoggedCommand { id, time_s, amount, args, client_addr, client_name });
+        inner.entries.truncate(limits.len_max);
+    }
+
+    /// The latest entries.
+    #[must_use]
+    pub fn newest(&self, count: usize) -> Vec<LoggedCommand> {
+        self.inner.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// The number of entries.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.inner.lock().entries.len()
+    }
+
+    /// Removes all entries. Their ids are not used again.
+    pub fn reset(&self) {
+        self.inner.lock().entries.clear();
+    }
+}
+
+fn trimmed(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>> {
+    let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+    let mut out: Vec<Vec<u8>> = (0..kept)
+        .map(|index| {
+            let whole = |arg: &[u8]| (arg[..arg.len().min(ARG_LEN_MAX)].to_vec(), arg.len());
+            let (mut bytes, len) = match args.storable(index) {
+                _ if redact::hides(spec, args, index) => whole(redact::REPLACEMENT),
+                // Joining its pieces would copy megabytes.
+                Some(long) => (long.pieces().flatten().take(ARG_LEN_MAX).copied().collect(), long.len()),
+                None => whole(args.get(index)),
+            };
+            if len > ARG_LEN_MAX {
+                bytes.extend_from_slice(format!("... ({} more bytes)", len - ARG_LEN_MAX).as_bytes());
+            }
+            bytes
+        })
+        .collect();
+    if kept < args.len() {
+        out.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_protocol::command;
+    use rondache_request::args::OwnedArgs;
+
+    use super::*;
+
+    fn trimmed_text(parts: &[&str]) -> Vec<String> {
+        let args = OwnedArgs::from_parts(parts);
+        let spec = command::spec(command::lookup(parts[0].as_bytes()).unwrap());
+        trimmed(spec, &args.as_args()).into_iter().map(|arg| String::from_utf8(arg).unwrap()).collect()
+    }
+
+    #[test]
+    fn long_arguments_and_many_are_trimmed() {
+        let long = "x".repeat(130);
+        assert_eq!(trimmed_text(&["get", &long])[1], format!("{}... (2 more bytes)", "x".repeat(128)));
+        let many: Vec<_> = std::iter::once("del").chain(std::iter::repeat_n("k", 39)).collect();
+        let kept = trimmed_text(&many);
+        assert_eq!((kept.len(), kept[31].as_str()), (32, "... (9 more arguments)"));
+    }
+
+    #[test]
+    fn passwords_are_left_out() {
+        assert_eq!(trimmed_text(&["config", "set", "requirepass", "x", "hz", "1"])[3..], ["(redacted)", "hz", "1"]);
+        assert_eq!(trimmed_text(&["auth", "u", "p"])[1..], ["(redacted)", "(redacted)"]);
+        assert_eq!(trimmed_text(&["hello", "3", "auth", "u", "p"])[1..], ["3", "auth", "(redacted)", "(redacted)"]);
+    }
+}

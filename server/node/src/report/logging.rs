@@ -1,0 +1,230 @@
+//! The log: its output, its level, and limits for lines that clients can cause.
+
+use std::{
+    collections::HashMap,
+    fs::File,
+    hash::Hash,
+    io::{self, IsTerminal},
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::OnceLock,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use rondache_config::settings::{LogFormat, Settings};
+use rondache_system::clock;
+use tracing_subscriber::{
+    Registry,
+    filter::LevelFilter,
+    fmt::writer::{BoxMakeWriter, OptionalWriter},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
+};
+
+/// The level in force. Global, because the process has only one subscriber.
+static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
+
+/// Writes log lines to `logfile`, or else to a standard stream.
+/// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
+///
+/// # Errors
+/// The file cannot be opened.
+pub fn install(settings: &Settings) -> io::Result<()> {
+    let path = Path::new(&settings.dir).join(&settings.process.log_file);
+    let open = move || File::options().create(true).append(true).open(&path);
+    let (writer, is_terminal) = match settings.process.log_file.as_str() {
+        "" if settings.as_redis.is_some() => (BoxMakeWriter::new(io::stdout), io::stdout().is_terminal()),
+        "" => (BoxMakeWriter::new(io::stderr), io::stderr().is_terminal()),
+        name => {
+            open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
+            (BoxMakeWriter::new(move || OptionalWriter::from(open().ok())), false)
+        }
+    };
+    let (filter, handle) = reload::Layer::new(filter_of(settings.log_level));
+    let registry = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        .with_ansi(is_terminal)
+        // A line that cannot be written is lost, for example on a full disk. Reporting it would panic for the same
+        // reason.
+        .log_internal_errors(false)
+        .with_target(false);
+    let installed = match settings.log_format {
+        LogFormat::Text => registry.with(lines).try_init(),
+        LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
+    };
+    if installed.is_ok() {
+        // Cannot fail, because only the first installation succeeds.
+        let _ = LEVEL.set(handle);
+    }
+    Ok(())
+}
+
+/// Warns that settings have no effect, although a user who knows Redis may rely on them.
+pub fn warn_without_effect(names: &[&str]) {
+    if !names.is_empty() {
+        tracing::warn!("known for the sake of compatibility, and without effect here: {}", names.join(", "));
+    }
+}
+
+/// Says what `appendonly yes` means here.
+pub fn warn_of_append_only(settings: &Settings) {
+    if settings.snapshots.wants_log {
+        tracing::warn!(
+            "'appendonly yes': there is no append-only file here. Instead a snapshot is saved every ten seconds, or less \
+             often if it takes long, and a crash loses the writes since the last one"
+        );
+    }
+}
+
+/// Says that clients are served. Scripts wait for this line, and those for Redis for its wording.
+pub fn say_ready(settings: &Settings) {
+    let (threads, pid) = (settings.threads, std::process::id());
+    let ready = if settings.as_redis.is_some() { "Ready" } else { "ready" };
+    if !settings.unix_socket.is_empty() {
+        tracing::info!(threads, pid, "{ready} to accept connections on {}", settings.unix_socket);
+    }
+    for addr in settings.main_addrs() {
+        tracing::info!(threads, pid, "{ready} to accept connections on {addr}");
+    }
+}
+
+/// Changes the level. Does nothing if [`install`] was not called.
+pub(crate) fn set_level(level: usize) {
+    if let Some(handle) = LEVEL.get() {
+        let wanted = filter_of(level);
+        if handle.with_current(|current| *current != wanted).unwrap_or(false) {
+            let _ = handle.reload(wanted);
+        }
+    }
+}
+
+fn filter_of(level: usize) -> LevelFilter {
+    match level {
+        0 => LevelFilter::TRACE,
+        1 => LevelFilter::DEBUG,
+        2 => LevelFilter::INFO,
+        3 => LevelFilter::WARN,
+        _ => LevelFilter::OFF,
+    }
+}
+
+/// The kinds of incidents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Incident {
+    ForeignRequest,
+    WrongPassword,
+    FailedHandshake,
+}
+
+/// Logs each kind at most once a minute per address.
+#[derive(Debug, Default)]
+pub struct Incidents {
+    quiet: Mutex<Quiet<Incident>>,
+}
+
+impl Incidents {
+    /// A client has sent a request of another protocol, as browsers and programs for other servers do.
+    pub fn foreign_request(&self, client: SocketAddr) {
+        if self.is_due(client.ip(), Incident::ForeignRequest) {
+            tracing::warn!(
+                %client,
+                "possible attack: an HTTP or other foreign request came in on a port for clients, and its connection was \
+                 closed. Web pages can make browsers send such requests"
+            );
+        }
+    }
+
+    /// A client has failed to authenticate.
+    pub(crate) fn wrong_password(&self, client: SocketAddr) {
+        if self.is_due(client.ip(), Incident::WrongPassword) {
+            tracing::warn!(%client, "a client gave a wrong user name or password; further attempts are not logged for a minute");
+        }
+    }
+
+    /// A client has connected to a port with TLS, and could not be served there.
+    pub fn failed_handshake(&self, client: SocketAddr, error: &io::Error) {
+        if self.is_due(client.ip(), Incident::FailedHandshake) {
+            tracing::info!(%client, "a TLS handshake failed: {error}; further ones are not logged for a minute");
+        }
+    }
+
+    fn is_due(&self, from: IpAddr, incident: Incident) -> bool {
+        self.quiet.lock().may_mention(from.to_canonical(), incident, clock::boot_ms())
+    }
+}
+
+// Limits log lines about misbehaving peers: one a minute for each source and kind of problem. So a peer cannot fill
+// the disk with log lines.
+
+/// The time during which a source is not logged again.
+pub const SILENCE: Duration = Duration::from_secs(60);
+
+/// The number of sources and kinds that are remembered. Further ones are not logged.
+pub const SOURCES_MAX: usize = 1024;
+
+/// Decides which problems are logged. `K` is the kind of problem. There must be few kinds.
+#[derive(Debug)]
+pub struct Quiet<K> {
+    mentioned_ms: HashMap<(IpAddr, K), u64>,
+}
+
+impl<K> Default for Quiet<K> {
+    fn default() -> Self {
+        Self { mentioned_ms: HashMap::new() }
+    }
+}
+
+impl<K: Copy + Eq + Hash> Quiet<K> {
+    /// Whether to log a problem of `source`. `now_ms` may come from any monotonic clock.
+    pub(crate) fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
+        let source = (source, kind);
+        let silence_ms = SILENCE.as_millis() as u64;
+        if self.mentioned_ms.len() >= SOURCES_MAX {
+            self.mentioned_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < silence_ms);
+        }
+        let known = self.mentioned_ms.get(&source).copied();
+        let is_due = known.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= silence_ms);
+        let may = is_due && (known.is_some() || self.mentioned_ms.len() < SOURCES_MAX);
+        if may {
+            self.mentioned_ms.insert(source, now_ms);
+        }
+        may
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn source_is_logged_once_a_minute() {
+        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_mention(source, (), 1000));
+        assert!(!quiet.may_mention(source, (), 60_999));
+        assert!(quiet.may_mention(source, (), 61_000));
+    }
+
+    #[test]
+    fn other_kinds_of_the_same_source_are_logged() {
+        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_mention(source, "garbage", 0));
+        assert!(quiet.may_mention(source, "another secret", 1));
+        assert!(!quiet.may_mention(source, "garbage", 2));
+    }
+
+    #[test]
+    fn sources_beyond_the_limit_are_not_logged_until_others_expire() {
+        let mut quiet = Quiet::default();
+        let source = |index: u32| IpAddr::V4(Ipv4Addr::from_bits(index));
+        for index in 0..SOURCES_MAX as u32 {
+            assert!(quiet.may_mention(source(index), (), 0));
+        }
+        assert!(!quiet.may_mention(source(5000), (), 1));
+        assert!(quiet.may_mention(source(5000), (), 60_000));
+    }
+}

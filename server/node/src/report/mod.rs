@@ -1,0 +1,9 @@
+//! What a node records about its work: counters, slow commands, its log and the audit log.
+
+pub mod audit;
+pub mod command_log;
+pub mod histogram;
+pub mod latency;
+pub mod logging;
+pub(crate) mod redact;
+pub mod stats;

@@ -1,0 +1,302 @@
+//! Counters. Each worker writes to its own, on its own cache lines, and a reader adds them up. So no command writes to
+//! a cache line that several threads use.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
+use rondache_request::{error::CommandError, table};
+use rondache_store::keyspace::KeyspaceCounts;
+
+use super::histogram::{Distribution, Histogram};
+
+/// A counter with a single writer. It uses a plain load and store, and no locked instruction.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Adds `by`. Only the owning thread may call it.
+    #[inline]
+    pub fn add(&self, by: u64) {
+        self.0.store(self.0.load(Relaxed) + by, Relaxed);
+    }
+
+    /// The count.
+    #[must_use]
+    pub fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    /// Resets the counter. If its writer adds to it at the same moment, that may be lost.
+    pub fn reset(&self) {
+        self.0.store(0, Relaxed);
+    }
+}
+
+/// The counters of one command.
+#[derive(Debug, Default)]
+pub struct CommandCounters {
+    /// How often it was executed.
+    pub calls: Counter,
+    /// The total execution time in ns.
+    pub ns: Counter,
+    /// How often it was refused before its execution.
+    pub rejected: Counter,
+    /// How often its execution failed.
+    pub failed: Counter,
+    /// The distribution of its execution times. Created at the first execution.
+    pub(crate) times: OnceLock<Histogram>,
+}
+
+/// The counters of one worker.
+#[derive(Debug)]
+pub struct WorkerStats {
+    /// By index in the command table, followed by those of subcommands: see `table::subcommand_counter`.
+    pub commands: Box<[CommandCounters]>,
+    /// Executed commands.
+    pub executed: Counter,
+    /// Grows as long as the worker's runtime executes its tasks, even without commands.
+    pub(crate) beats: Counter,
+    /// Reads that found their key.
+    pub hits: Counter,
+    /// Reads that did not.
+    pub misses: Counter,
+    /// Changes to keys.
+    pub changes: Counter,
+    /// Expired keys that were removed.
+    pub expired: Counter,
+    /// Fields of hashes that expired.
+    pub expired_fields: Counter,
+    /// Evicted keys.
+    pub evicted: Counter,
+    /// Relative TTLs that were shortened by jitter.
+    pub ttls_jittered: Counter,
+    /// Reads of other nodes' keys that got the reply to an equal read.
+    pub merged_reads: Counter,
+    /// Received bytes.
+    pub bytes_in: Counter,
+    /// Sent bytes.
+    pub bytes_out: Counter,
+    /// Reads from sockets that returned data.
+    pub reads: Counter,
+    /// Writes to sockets.
+    pub writes: Counter,
+    /// Errors by code.
+    errors: Mutex<hashbrown::HashMap<String, u64>>,
+}
+
+impl Default for WorkerStats {
+    fn default() -> Self {
+        Self {
+            commands: (0..table::counters()).map(|_| CommandCounters::default()).collect(),
+            executed: Counter::default(),
+            beats: Counter::default(),
+            hits: Counter::default(),
+            misses: Counter::default(),
+            changes: Counter::default(),
+            expired: Counter::default(),
+            expired_fields: Counter::default(),
+            evicted: Counter::default(),
+            ttls_jittered: Counter::default(),
+            merged_reads: Counter::default(),
+            bytes_in: Counter::default(),
+            bytes_out: Counter::default(),
+            reads: Counter::default(),
+            writes: Counter::default(),
+            errors: Mutex::default(),
+        }
+    }
+}
+
+impl WorkerStats {
+    /// Counts an executed command.
+    #[inline]
+    pub fn count_call(&self, index: u16) {
+        self.count_calls(index, 1);
+    }
+
+    /// Counts several calls of the command with this index.
+    #[inline]
+    pub fn count_calls(&self, index: u16, count: u64) {
+        self.executed.add(count);
+        if let Some(counters) = self.commands.get(usize::from(index)) {
+            counters.calls.add(count);
+        }
+    }
+
+    /// Adds `times` executions of `ns` each to a command's time.
+    #[inline]
+    pub fn add_time(&self, slot: u16, ns: u64, times: u64, to_histogram: bool) {
+        let Some(counters) = self.commands.get(usize::from(slot)) else { return };
+        counters.ns.add(ns * times);
+        if to_histogram {
+            counters.times.get_or_init(Histogram::default).record(ns, times);
+        }
+    }
+
+    /// Counts a command that has failed.
+    pub fn count_failure(&self, index: u16, error: &CommandError) {
+        if let Some(counters) = self.commands.get(usize::from(index)) {
+            counters.failed.add(1);
+        }
+        self.count_error(error);
+    }
+
+    /// Counts a script whose reply is an error; `error` is `None` where its code was counted already, with the command that failed.
+    pub fn count_failed_reply(&self, index: u16, error: Option<&CommandError>) {
+        if let Some(counters) = self.commands.get(usize::from(index)) {
+            counters.failed.add(1);
+        }
+        if let Some(error) = error {
+            self.count_error(error);
+        }
+    }
+
+    /// Counts a command that was refused before its execution.
+    pub fn count_rejection(&self, index: Option<u16>, error: &CommandError) {
+        if let Some(counters) = index.and_then(|index| self.commands.get(usize::from(index))) {
+            counters.rejected.add(1);
+        }
+        self.count_error(error);
+    }
+
+    fn count_error(&self, error: &CommandError) {
+        /// The number of distinct error codes, as in Redis. It is limited, because clients could cause any number of
+        /// them.
+        const CODES_MAX: usize = 128;
+        let mut errors = self.errors.lock();
+        let code = error.code();
+        if errors.len() < CODES_MAX || errors.contains_key(code.as_ref()) {
+            *errors.entry_ref(code.as_ref()).or_insert(0) += 1;
+        }
+    }
+
+    /// Adds the counts of a keyspace.
+    #[inline]
+    pub fn add_keyspace(&self, counts: &KeyspaceCounts) {
+        self.hits.add(counts.hits);
+        self.misses.add(counts.misses);
+        self.changes.add(counts.changes);
+        self.expired.add(counts.expired);
+        self.expired_fields.add(counts.expired_fields);
+        self.evicted.add(counts.evicted);
+        self.ttls_jittered.add(counts.ttls_jittered);
+    }
+
+    fn reset(&self) {
+        for command in &self.commands {
+            for counter in [&command.calls, &command.ns, &command.rejected, &command.failed] {
+                counter.reset();
+            }
+            if let Some(times) = command.times.get() {
+                times.reset();
+            }
+        }
+        let plain = [
+            &self.executed,
+            &self.hits,
+            &self.misses,
+            &self.changes,
+            &self.expired,
+            &self.expired_fields,
+            &self.evicted,
+            &self.ttls_jittered,
+            &self.merged_reads,
+            &self.bytes_in,
+            &self.bytes_out,
+            &self.reads,
+            &self.writes,
+        ];
+        for counter in plain {
+            counter.reset();
+        }
+        self.errors.lock().clear();
+    }
+
+    /// Errors by code.
+    #[must_use]
+    pub fn errors(&self) -> Vec<(String, u64)> {
+        self.errors.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
+    }
+}
+
+/// The counters of all workers.
+#[derive(Debug, Default)]
+pub struct Stats {
+    workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
+    /// The counters of events outside of a batch. The lock admits one writer at a time.
+    background: Mutex<Option<Arc<CachePadded<WorkerStats>>>>,
+    /// Accepted connections.
+    pub connections: AtomicU64,
+    /// Refused connections.
+    pub connections_refused: AtomicU64,
+    /// Clients that were closed because of the size of their buffers.
+    pub clients_evicted: AtomicU64,
+}
+
+impl Stats {
+    /// Creates the counters of another worker.
+    pub fn register(&self) -> Arc<CachePadded<WorkerStats>> {
+        let stats = Arc::new(CachePadded::new(WorkerStats::default()));
+        self.workers.lock().push(stats.clone());
+        stats
+    }
+
+    /// Counts an event outside of a batch. Any thread may call it.
+    pub fn in_background(&self, count: impl FnOnce(&WorkerStats)) {
+        count(self.background.lock().get_or_insert_with(|| self.register()));
+    }
+
+    /// The sum over all workers.
+    pub fn sum(&self, of: impl Fn(&WorkerStats) -> u64) -> u64 {
+        self.workers.lock().iter().map(|worker| of(worker)).sum()
+    }
+
+    /// The distribution of execution times for these counters, over all workers. `None`: the command was never
+    /// executed.
+    #[must_use]
+    pub fn times_of(&self, slot: usize) -> Option<Distribution> {
+        Some(self.times_in(slot..slot + 1)).filter(|sum| sum.count() > 0)
+    }
+
+    /// The same for a range of counters together.
+    #[must_use]
+    pub fn times_in(&self, slots: std::ops::Range<usize>) -> Distribution {
+        let mut sum = Distribution::default();
+        for worker in self.workers() {
+            let commands = worker.commands.get(slots.clone()).unwrap_or_default();
+            commands.iter().filter_map(|counters| counters.times.get()).for_each(|times| times.add_to(&mut sum));
+        }
+        sum
+    }
+
+    /// Resets all counters (`CONFIG RESETSTAT`). Events at the same moment may be lost.
+    pub fn reset(&self) {
+        for worker in self.workers() {
+            worker.reset();
+        }
+        self.connections.store(0, Relaxed);
+        self.connections_refused.store(0, Relaxed);
+        self.clients_evicted.store(0, Relaxed);
+    }
+
+    /// The counters of each worker.
+    #[must_use]
+    pub fn workers(&self) -> Vec<Arc<CachePadded<WorkerStats>>> {
+        self.workers.lock().clone()
+    }
+}
+
+/// Average rates over the last 1.6 s.
+#[derive(Debug, Default)]
+pub struct Rates {
+    /// Commands per second.
+    pub commands: AtomicU64,
+    /// Received bytes per second.
+    pub bytes_in: AtomicU64,
+    /// Sent bytes per second.
+    pub bytes_out: AtomicU64,
+}

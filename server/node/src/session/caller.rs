@@ -1,0 +1,49 @@
+//! The source of a session's requests.
+
+/// Where a session's requests come from. Its rights and its routing follow from that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A client at one of the node's ports. Only this caller has to log in.
+    Client(PortKind),
+    /// The service that embeds this node. It sends requests for other nodes' slots there itself.
+    Embedding,
+    /// A node on behalf of one client. The client's own session has checked the request, and delivers messages.
+    Node,
+    /// Another node on behalf of all its clients that have no state here.
+    Link,
+    /// The owner of a slot that this node replicates.
+    Replication,
+}
+
+/// The kinds of ports for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortKind {
+    /// Serves every key.
+    Main,
+    /// Has the rules of Redis Cluster.
+    Redirect,
+    /// The same for reads from replicas. It accepts no writes.
+    Replica,
+}
+
+impl Caller {
+    /// Whether an entry node has done everything except the execution.
+    #[inline]
+    #[must_use]
+    pub const fn is_node(self) -> bool {
+        matches!(self, Self::Node | Self::Link)
+    }
+
+    /// Whether requests for slots of other nodes get `MOVED`.
+    #[inline]
+    #[must_use]
+    pub const fn is_redirected(self) -> bool {
+        matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
+    }
+
+    /// Whether this node appears as a replica.
+    #[must_use]
+    pub const fn is_on_replica_port(self) -> bool {
+        matches!(self, Self::Client(PortKind::Replica))
+    }
+}

@@ -1,0 +1,98 @@
+//! The user of a connection.
+
+use std::sync::Arc;
+
+use rondache_acl::{
+    user::{DEFAULT_USER, User},
+    users::Users,
+};
+
+use super::{
+    Session,
+    caller::{Caller, PortKind},
+};
+use crate::clients::client::Client;
+
+impl Session {
+    /// The state of a client that has just connected. Its user is the default one, until it logs in.
+    #[must_use]
+    pub fn connected(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
+        let mut session = Self::new(client, Caller::Client(port));
+        session.log_out(users);
+        session
+    }
+
+    /// The state of a client at the main port that may do everything.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn logged_in(client: Arc<Client>) -> Self {
+        Self {
+            login: super::Login { is_authenticated: true, ..Default::default() },
+            is_plain: true,
+            ..Self::new(client, Caller::Client(PortKind::Main))
+        }
+    }
+
+    /// A second session for a client that is logged in, with the same permissions.
+    #[must_use]
+    pub fn beside(client: Arc<Client>, users: &Users) -> Self {
+        let name = client.facts.lock().user.clone();
+        let mut session = Self::new(client, Caller::Client(PortKind::Main));
+        session.log_in(&find(users, name.as_deref().unwrap_or(users.default_user().name())), users);
+        session
+    }
+
+    /// Logs the client in.
+    pub fn log_in(&mut self, user: &Arc<User>, users: &Users) {
+        self.login.users_version = users.version();
+        self.login.is_authenticated = true;
+        self.set_user(user);
+        self.refresh_mode();
+    }
+
+    /// Makes the client one that has not logged in. It may run commands if the default user needs no password.
+    pub fn log_out(&mut self, users: &Users) {
+        self.login.users_version = users.version();
+        self.login.is_authenticated = users.default_user().is_open();
+        self.set_user(users.default_user());
+        self.refresh_mode();
+    }
+
+    /// Takes changed permissions into account. Called once per batch. Returns whether those of the client's user have
+    /// changed.
+    #[inline]
+    pub fn follow(&mut self, users: &Users) -> bool {
+        self.login.users_version != users.version() && self.look_up_user(users)
+    }
+
+    #[cold]
+    fn look_up_user(&mut self, users: &Users) -> bool {
+        self.login.users_version = users.version();
+        let Some(known) = &self.login.user else { return false };
+        let user = find(users, known.name());
+        let has_changed = *known != user;
+        self.set_user(&user);
+        has_changed
+    }
+
+    /// The id of the client's user for another node. 0: the default user, and it may do everything.
+    pub fn user_id(&self) -> u64 {
+        let is_special = self.login.is_restricted || self.user_name() != DEFAULT_USER;
+        self.login.user.as_ref().filter(|_| is_special).map_or(0, |user| user.id())
+    }
+
+    /// The name of the client's user.
+    pub fn user_name(&self) -> &str {
+        self.login.user.as_ref().map_or(DEFAULT_USER, |user| user.name())
+    }
+
+    fn set_user(&mut self, user: &Arc<User>) {
+        self.login.is_restricted = !user.is_unrestricted();
+        self.client.facts.lock().user = Some(user.name().clone());
+        self.login.user = Some(user.clone());
+    }
+}
+
+/// The user with this name. If it was deleted, the connection is about to be closed, and may do nothing until then.
+fn find(users: &Users, name: &str) -> Arc<User> {
+    users.get(name).cloned().unwrap_or_else(|| Arc::new(User::new(name, false)))
+}

@@ -1,0 +1,332 @@
+//! The state of a client's connection, without its socket. Only the connection's own task uses it.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`caller`] | where the requests come from |
+//! | `login` | the user |
+//! | [`transaction`] | queued commands and watched keys |
+//! | [`written`] | the writes, for WAIT |
+
+pub mod caller;
+mod login;
+pub mod transaction;
+pub mod written;
+
+use std::sync::{Arc, atomic::Ordering};
+
+use rondache_acl::user::User;
+use rondache_config::settings::Settings;
+use rondache_protocol::{
+    bus::forward::{Manner, Patience},
+    resp::{request::RequestLimits, writer::RespVersion},
+};
+use rondache_request::keys::Slots;
+use rondache_store::{
+    Store,
+    keyspace::{Written, shielded::ReadingClient},
+    types::hashing::KeyedMap,
+    waiters::WatchFlag,
+};
+
+use self::{caller::Caller, transaction::Transaction, written::WrittenSlots};
+use crate::clients::{
+    client::Client,
+    hub::{
+        Hub,
+        channels::{Kind, Subscriptions},
+        tracking::{Options, Tracker, TrackingState, Writer},
+    },
+};
+
+/// A connection's state. Only its own task accesses it.
+#[derive(Debug)]
+pub struct Session {
+    /// The part that other threads can access.
+    pub client: Arc<Client>,
+    /// Where the requests come from.
+    pub caller: Caller,
+    /// The selected database.
+    pub db: usize,
+    /// The protocol version for replies.
+    pub resp: RespVersion,
+    /// The client's user.
+    pub login: Login,
+    /// The open transaction.
+    pub transaction: Option<Box<Transaction>>,
+    /// The keys that are watched at this node. `None` if there are none.
+    pub watch: Option<Watch>,
+    /// The options that the client has chosen.
+    pub modes: Modes,
+    /// Subscriptions and tracking.
+    pub pushes: Pushes,
+    /// What the client's requests to other nodes need.
+    pub remote: RemoteState,
+    /// The wait of the client's last reads for other clients' loads.
+    pub read_wait: ReadWait,
+    /// Whether none of the special states applies, so that the common path checks only one flag: see
+    /// [`Session::refresh_mode`].
+    pub is_plain: bool,
+}
+
+/// Who the client is.
+#[derive(Debug, Default)]
+pub struct Login {
+    /// Whether the connection may run commands.
+    pub is_authenticated: bool,
+    /// The client's user. `None` if its calls need no check: they come from another node, or from this program itself.
+    pub user: Option<Arc<User>>,
+    /// Whether the user may not do everything, so that each call is checked.
+    pub is_restricted: bool,
+    /// The version of the users that `user` was looked up in.
+    pub users_version: u64,
+    /// Whether the audit log lacks the last call that was allowed.
+    pub is_audited: bool,
+}
+
+/// What the client has asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Modes {
+    /// Which replies are sent.
+    pub reply_mode: ReplyMode,
+    /// CLIENT NO-TOUCH
+    pub no_touch: bool,
+    /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
+    pub reads_replicas: bool,
+    /// CLIENT CAPA shared: many callers share the connection, so that its reads must not wait.
+    pub is_shared: bool,
+    /// Whether the connection closes after the present reply (QUIT, protocol errors).
+    pub closes: bool,
+}
+
+/// The messages that the client gets apart from replies.
+#[derive(Debug, Default)]
+pub struct Pushes {
+    /// The subscriptions. `None` if there are none.
+    pub subscriptions: Option<Box<Subscriptions>>,
+    /// CLIENT TRACKING
+    pub tracking: Option<Box<TrackingState>>,
+    /// The client of a remote request, if its entry node must learn which keys the request reads.
+    pub tracked_by: Option<Writer>,
+}
+
+/// What the client has left at other nodes.
+#[derive(Debug, Default)]
+pub struct RemoteState {
+    /// The slots of keys that are watched at other nodes.
+    pub watched: Slots,
+    /// The slots that the connection has written to, for WAIT. `None`: none, or the node never had other members.
+    pub written: Option<Box<WrittenSlots>>,
+    /// The reply of WAIT inside the running transaction.
+    pub acknowledged: i64,
+    /// Whether other nodes have state for this client. They must be notified when it ends.
+    pub is_held: bool,
+}
+
+/// The wait of the reads at the end of a pipeline, or of the keys of an MGET. They wait together, and only once.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadWait {
+    /// When the first of them began to wait (Unix time in ms).
+    pub since_ms: Option<u64>,
+    /// Whether none of them waits any more. The client has a lease, for which others may wait, or has sent more.
+    pub is_over: bool,
+    /// Whether the last batch has left received requests for the next one.
+    pub continues: bool,
+}
+
+/// The watched keys of a client.
+#[derive(Clone, Debug, Default)]
+pub struct Watch {
+    /// Raised when one of them changes.
+    pub flag: WatchFlag,
+    /// The keys with their databases, and whether each existed when the watch started.
+    pub keys: KeyedMap<(usize, Box<[u8]>), bool>,
+}
+
+impl Watch {
+    /// A watch that has already failed, for keys that may have changed unnoticed. Its transaction will abort.
+    pub fn broken() -> Self {
+        let watch = Self::default();
+        watch.flag.raise();
+        watch
+    }
+}
+
+/// CLIENT REPLY
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// Every reply is sent.
+    #[default]
+    On,
+    /// None is sent.
+    Off,
+    /// The next command's reply is not sent (CLIENT REPLY SKIP).
+    SkipNext,
+    /// The present command's reply is not sent.
+    Skipping,
+}
+
+impl Session {
+    /// Removes all registrations of the connection, at its end and for RESET.
+    pub fn unregister(&mut self, hub: &Hub) {
+        if let Some(subscriptions) = self.pushes.subscriptions.take() {
+            hub.channels.forget(self.client.id, &subscriptions);
+        }
+        self.stop_tracking(hub);
+        hub.monitors.remove(&self.client);
+        self.note_subscriptions();
+    }
+
+    /// Starts tracking, or changes its options. `prefixes` are added to the existing ones.
+    pub fn track<'a>(
+        &mut self,
+        hub: &Hub,
+        options: Options,
+        redirect: Option<Arc<Client>>,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let gets_local_changes_only = options.broadcast && self.caller.is_redirected();
+        let tracker = Tracker { client: self.client.clone(), redirect, options, gets_local_changes_only };
+        self.pushes.tracking = Some(hub.tracking.enable(tracker, self.pushes.tracking.take(), prefixes));
+        self.refresh_mode();
+    }
+
+    /// Ends tracking, if it is on.
+    pub fn stop_tracking(&mut self, hub: &Hub) {
+        if let Some(state) = self.pushes.tracking.take() {
+            hub.tracking.disable(&state);
+            self.refresh_mode();
+        }
+    }
+
+    /// A new session. That of a client needs a user, too: see [`Session::connected`].
+    #[must_use]
+    pub fn new(client: Arc<Client>, caller: Caller) -> Self {
+        let is_authenticated = !matches!(caller, Caller::Client(_));
+        Self {
+            client,
+            caller,
+            db: 0,
+            resp: RespVersion::V2,
+            login: Login { is_authenticated, ..Login::default() },
+            transaction: None,
+            watch: None,
+            modes: Modes::default(),
+            pushes: Pushes::default(),
+            remote: RemoteState::default(),
+            read_wait: ReadWait::default(),
+            is_plain: is_authenticated,
+        }
+    }
+
+    /// The slots of all keys that the client watches, at this node and at others.
+    pub fn watched_slots(&self, store: &Store) -> Slots {
+        let mut slots = self.remote.watched;
+        for (db, key) in self.watch.iter().flat_map(|watch| watch.keys.keys()) {
+            slots.add(store.database(*db).slot_of(key));
+        }
+        slots
+    }
+
+    /// Whether the rules of Redis Cluster apply. A whole database is served through every port, because cluster clients
+    /// would compute the wrong slots for its keys.
+    #[inline]
+    pub fn is_redirected(&self, store: &Store) -> bool {
+        self.caller.is_redirected() && store.database(self.db).whole_slot().is_none()
+    }
+
+    /// The database of the next command, after a SELECT that the open transaction may have queued.
+    pub fn queueing_db(&self) -> usize {
+        self.transaction.as_ref().and_then(|transaction| transaction.selected_db()).unwrap_or(self.db)
+    }
+
+    /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
+    pub fn refresh_mode(&mut self) {
+        let is_plain = self.login.is_authenticated
+            && self.modes.reply_mode == ReplyMode::On
+            && self.pushes.subscriptions.is_none()
+            && self.pushes.tracking.is_none()
+            && self.pushes.tracked_by.is_none();
+        self.is_plain = is_plain && self.transaction.is_none();
+        // One that stands for a client only shares its facts.
+        if !self.caller.is_node() {
+            self.client.is_plain.store(is_plain, Ordering::Relaxed);
+        }
+    }
+
+    /// The limits on the client's requests.
+    pub fn request_limits(&self, settings: &Settings) -> RequestLimits {
+        if !self.login.is_authenticated {
+            return RequestLimits::unauthenticated();
+        }
+        RequestLimits { bulk_len_max: settings.bulk_len_max, ..RequestLimits::default() }
+    }
+
+    /// The client as the shield sees it. `patience` is that of its next request.
+    pub fn reader(&self, patience: Patience, now_ms: u64) -> ReadingClient {
+        let wait = self.read_wait;
+        ReadingClient {
+            id: self.client.id,
+            patience: if wait.is_over || self.modes.is_shared { Patience::None } else { patience },
+            waited_ms: wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(1) as u32),
+        }
+    }
+
+    /// Remembers the slots that the connection has written to.
+    #[inline]
+    pub fn note_written(&mut self, written: &[Written]) {
+        for Written { slot, at } in written {
+            self.remote.written.get_or_insert_default().note(*slot, *at);
+        }
+    }
+
+    /// Whether only commands about subscriptions are allowed. In RESP2 a client cannot distinguish messages from other
+    /// replies.
+    #[must_use]
+    pub fn is_listening_only(&self) -> bool {
+        self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
+    }
+
+    /// Updates the number of subscriptions that other threads see. Must be called after a change.
+    pub fn note_subscriptions(&mut self) {
+        self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
+        let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
+        {
+            let mut facts = self.client.facts.lock();
+            facts.channels = len_of(Kind::Channel);
+            facts.patterns = len_of(Kind::Pattern);
+            facts.shard_channels = len_of(Kind::Shard);
+        }
+        self.client.is_subscribed.store(self.pushes.subscriptions.is_some(), Ordering::Relaxed);
+        self.refresh_mode();
+    }
+
+    /// Takes the state that a client had when it sent a remote request, which `origin` has numbered.
+    pub fn take_manner(&mut self, manner: &Manner, origin: u64) {
+        self.pushes.tracked_by = manner.is_tracked.then_some((origin, manner.client));
+        self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
+        self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        self.modes.no_touch = manner.no_touch;
+        self.refresh_mode();
+    }
+
+    /// Sets the protocol version for further replies.
+    pub fn set_resp(&mut self, version: RespVersion) {
+        self.resp = version;
+        let is_resp3 = version == RespVersion::V3;
+        self.client.is_resp3.store(is_resp3, Ordering::Relaxed);
+        self.client.facts.lock().resp = if is_resp3 { 3 } else { 2 };
+    }
+}
+
+/// Whether the client wants no reply to the present command (CLIENT REPLY). Call it once per command.
+pub fn take_silence(session: &mut Session) -> bool {
+    let (is_silent, next) = match session.modes.reply_mode {
+        ReplyMode::On => return false,
+        ReplyMode::Off => (true, ReplyMode::Off),
+        ReplyMode::SkipNext => (true, ReplyMode::Skipping),
+        ReplyMode::Skipping => (true, ReplyMode::On),
+    };
+    session.modes.reply_mode = next;
+    session.refresh_mode();
+    is_silent
+}

@@ -1,0 +1,145 @@
+//! The slots that a connection has written to, for WAIT.
+
+use hashbrown::HashMap;
+use rondache_protocol::{bus::replicate::SlotPosition, slot::SLOTS};
+
+/// The number of slots whose positions are remembered. With more, only the slots are.
+const POSITIONS_MAX: usize = 1024;
+
+/// The slots that a connection has written to, with the position of the last write in each.
+///
+/// Bound: [`POSITIONS_MAX`] positions, then one bit per slot. Without positions, writes that a failover has lost are
+/// not noticed. But WAIT still counts only replicas that have all present writes of these slots.
+#[derive(Debug, Default)]
+pub struct WrittenSlots {
+    positions: HashMap<u16, SlotPosition>,
+    /// All slots, if there are too many for positions.
+    slots: Option<Box<Bits>>,
+}
+
+const WORD_BITS: usize = u64::BITS as usize;
+
+/// One bit per slot. Every write of a busy connection sets a bit, without checking it first, so that the processor does
+/// not wait for memory.
+#[derive(Debug)]
+struct Bits([u64; SLOTS as usize / WORD_BITS]);
+
+impl Default for Bits {
+    fn default() -> Self {
+        Self([0; SLOTS as usize / WORD_BITS])
+    }
+}
+
+impl Bits {
+    #[inline]
+    fn insert(&mut self, slot: u16) {
+        let slot = usize::from(slot % SLOTS);
+        self.0[slot / WORD_BITS] |= 1 << (slot % WORD_BITS);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = u16> {
+        (0..SLOTS).filter(|slot| self.0[usize::from(*slot) / WORD_BITS] & 1 << (usize::from(*slot) % WORD_BITS) != 0)
+    }
+}
+
+impl WrittenSlots {
+    /// Records a write to a slot, and the slot's new position.
+    #[inline]
+    pub(crate) fn note(&mut self, slot: u16, at: SlotPosition) {
+        match &mut self.slots {
+            Some(slots) => slots.insert(slot),
+            None if self.positions.len() < POSITIONS_MAX => _ = self.positions.insert(slot, at),
+            None => self.note_beyond(slot, at),
+        }
+    }
+
+    #[cold]
+    fn note_beyond(&mut self, slot: u16, at: SlotPosition) {
+        match self.positions.get_mut(&slot) {
+            Some(known) => *known = at,
+            None => {
+                let slots = self.slots.get_or_insert_default();
+                self.positions.drain().for_each(|(slot, _)| slots.insert(slot));
+                slots.insert(slot);
+            }
+        }
+    }
+
+    /// Records a write to every slot.
+    pub fn note_all(&mut self) {
+        self.positions.clear();
+        self.slots.get_or_insert_default().0.fill(u64::MAX);
+    }
+
+    /// All slots, each with its position if it is known.
+    pub fn iter(&self) -> impl Iterator<Item = (u16, Option<SlotPosition>)> {
+        let known = self.positions.iter().map(|(slot, at)| (*slot, Some(*at)));
+        known.chain(self.slots.iter().flat_map(|slots| slots.iter()).map(|slot| (slot, None)))
+    }
+}
+
+/// Encodes slots in the format that [`parse`] reads.
+pub fn describe(slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> String {
+    use std::fmt::Write;
+    let mut words = COUNTED_SLOTS.to_owned();
+    for (slot, at) in slots {
+        // Writing to a string can't fail.
+        let _ = match at {
+            Some(SlotPosition { epoch, seq }) => write!(words, "{slot}@{epoch}.{seq},"),
+            None => write!(words, "{slot},"),
+        };
+    }
+    words
+}
+
+/// Decodes what follows [`COUNTED_SLOTS`]. `None` if it has another format.
+pub fn parse(words: &[u8]) -> Option<Vec<(u16, Option<SlotPosition>)>> {
+    let words = std::str::from_utf8(words).ok()?;
+    let entry = |word: &str| {
+        let Some((slot, at)) = word.split_once('@') else { return Some((word.parse().ok()?, None)) };
+        let (epoch, seq) = at.split_once('.')?;
+        Some((slot.parse().ok()?, Some(SlotPosition { epoch: epoch.parse().ok()?, seq: seq.parse().ok()? })))
+    };
+    words.split(',').filter(|word| !word.is_empty()).map(entry).collect()
+}
+
+/// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`written::describe`].
+pub const COUNTED_SLOTS: &str = "slots:";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(seq: u64) -> SlotPosition {
+        SlotPosition { epoch: 1, seq }
+    }
+
+    #[test]
+    fn the_last_position_of_each_slot_is_remembered() {
+        let mut written = WrittenSlots::default();
+        [(1, 5), (2, 6), (1, 7)].into_iter().for_each(|(slot, seq)| written.note(slot, at(seq)));
+        let mut all: Vec<_> = written.iter().collect();
+        all.sort_unstable_by_key(|(slot, _)| *slot);
+        assert_eq!(all, [(1, Some(at(7))), (2, Some(at(6)))]);
+        assert_eq!(parse(&describe(all.iter().copied()).as_bytes()[COUNTED_SLOTS.len()..]), Some(all));
+    }
+
+    #[test]
+    fn positions_are_dropped_if_there_are_too_many_slots() {
+        let mut written = WrittenSlots::default();
+        (0..POSITIONS_MAX as u16).for_each(|slot| written.note(slot, at(1)));
+        written.note(3, at(2));
+        assert!(written.iter().all(|(_, at)| at.is_some()));
+        written.note(9_999, at(1));
+        assert_eq!(written.iter().filter(|(_, at)| at.is_none()).count(), POSITIONS_MAX + 1);
+        assert!(written.positions.is_empty());
+    }
+
+    #[test]
+    fn invalid_lists_of_slots_are_refused() {
+        for words in ["x", "1@", "1@2", "1@2.x", "70000", "1,,@"] {
+            assert_eq!(parse(words.as_bytes()), None, "{words}");
+        }
+        assert_eq!(parse(b""), Some(Vec::new()));
+    }
+}

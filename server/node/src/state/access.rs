@@ -1,0 +1,155 @@
+//! Records failed logins and denied calls: for ACL LOG, for the audit log, and as log lines.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use parking_lot::Mutex;
+use rondache_acl::{
+    call::{Call, Denial},
+    failed_logins::FailedLogins,
+    log::{AccessLog, Context, Event, Reason},
+    user::User,
+};
+use rondache_config::settings::SettingsCell;
+use rondache_protocol::command::lookup;
+use rondache_request::{args::Args, error::CommandError, table::LastCommand};
+use rondache_system::clock;
+
+use super::Node;
+use crate::{
+    clients::client::{Client, describe},
+    report::{audit, audit::Audit},
+    session::Session,
+};
+
+/// The longest name of a failed login that is recorded, in bytes.
+const NAME_LEN_MAX: usize = 128;
+
+impl Node {
+    /// Records a denied call, and returns the error for the client.
+    #[cold]
+    pub fn deny(
+        &self,
+        client: &Client,
+        user: &User,
+        call: &Call<'_>,
+        denial: Denial,
+        context: Context,
+    ) -> CommandError {
+        self.note_denial(client, user, call, denial, context, call.shown());
+        CommandError::Other(format!("NOPERM {}", denial.reason(user.name(), call)).into())
+    }
+
+    /// Records a denied call. `running` is what the client has sent: the call itself, or the transaction or script that
+    /// contains it.
+    #[cold]
+    pub fn note_denial(
+        &self,
+        client: &Client,
+        user: &User,
+        call: &Call<'_>,
+        denial: Denial,
+        context: Context,
+        running: LastCommand,
+    ) {
+        let (reason, object) = (Reason::from(denial), denial.object(call));
+        let audit = &self.records.audit;
+        if audit.is_on() {
+            audit.add(&audit::Event::Denied {
+                user: user.name(),
+                client: client.addr.to_string(),
+                command: &call.name(),
+                reason: reason.name(),
+                object: audit.object(&object),
+            });
+        }
+        self.log_access(client, Some(running), Event { reason, context, object, user: user.name().to_string() });
+    }
+
+    /// Records a login.
+    pub fn note_login(&self, client: &Client, user: &User) {
+        self.note_login_from(client.addr, user);
+    }
+
+    /// Records a login from an address.
+    pub fn note_login_from(&self, addr: SocketAddr, user: &User) {
+        if self.records.audit.is_on() {
+            self.records.audit.add(&audit::Event::Login { user: user.name(), client: addr.to_string() });
+        }
+    }
+
+    /// Logs a client in as the first user that its certificate names. If there is none, the client stays one that has
+    /// not logged in.
+    pub fn log_in_certified(&self, session: &mut Session, names: &[String]) {
+        let users = self.settings.load().users.clone();
+        if let Some(user) = names.iter().filter_map(|name| users.get(name)).find(|user| user.is_on()) {
+            session.log_in(user, &users);
+            self.note_login(&session.client, user);
+        } else if let Some(name) = names.first() {
+            let (client, user) = (&session.client, name[..name.floor_char_boundary(NAME_LEN_MAX)].to_owned());
+            self.records.audit.add(&audit::Event::LoginFailed { user: &user, client: client.addr.to_string() });
+            let event = Event { reason: Reason::Certificate, context: Context::TopLevel, object: String::new(), user };
+            self.log_access(client, None, event);
+        }
+    }
+
+    /// Records a failed login. `args` are those of AUTH or HELLO. Returns how long the error must be delayed, in ms.
+    #[cold]
+    pub fn note_failed_login(&self, client: &Client, args: &Args<'_>, name: &[u8]) -> u64 {
+        let (user, delay_ms) = self.note_wrong_password(client.addr, name);
+        let object = String::from_utf8_lossy(args.get(0)).into_owned();
+        let running = LastCommand::of(lookup(args.get(0)).unwrap_or_default(), args);
+        self.log_access(
+            client,
+            Some(running),
+            Event { reason: Reason::Auth, context: Context::TopLevel, object, user },
+        );
+        delay_ms
+    }
+
+    /// As [`Node::note_failed_login`], for the console.
+    pub fn note_failed_console_login(&self, addr: SocketAddr, name: &[u8]) -> u64 {
+        let (user, delay_ms) = self.note_wrong_password(addr, name);
+        let event = Event { reason: Reason::Auth, context: Context::TopLevel, object: "console".to_owned(), user };
+        self.records.log.push(event, || format!("addr={addr}"), clock::unix_ms(), self.settings.load().acl_log_len_max);
+        delay_ms
+    }
+
+    /// Returns the name as it is recorded, and the delay of the error in ms.
+    fn note_wrong_password(&self, addr: SocketAddr, name: &[u8]) -> (String, u64) {
+        self.incidents.wrong_password(addr);
+        let name = String::from_utf8_lossy(&name[..name.len().min(NAME_LEN_MAX)]).into_owned();
+        if self.records.audit.is_on() {
+            self.records.audit.add(&audit::Event::LoginFailed { user: &name, client: addr.to_string() });
+        }
+        (name, self.records.failed_logins.lock().note(addr.ip(), clock::boot_ms()))
+    }
+
+    fn log_access(&self, client: &Client, running: Option<LastCommand>, event: Event) {
+        let now_ms = clock::unix_ms();
+        let shown = || {
+            let mut text = String::new();
+            describe(&mut text, client, now_ms, running);
+            text
+        };
+        self.records.log.push(event, shown, now_ms, self.settings.load().acl_log_len_max);
+    }
+}
+
+/// A node's records about its clients' logins and calls.
+#[derive(Debug)]
+pub struct Records {
+    /// ACL LOG.
+    pub log: AccessLog,
+    /// The audit log.
+    pub audit: Arc<Audit>,
+    /// Addresses with failed logins.
+    pub(crate) failed_logins: Mutex<FailedLogins>,
+}
+
+impl Records {
+    /// Empty records, which follow changes of the settings.
+    #[must_use]
+    pub(crate) fn new(settings: &SettingsCell) -> Self {
+        Self { log: AccessLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
+    }
+}

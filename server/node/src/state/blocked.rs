@@ -1,0 +1,378 @@
+//! The commands that are blocked, and the end of their waits. `executor/blocking.rs` describes the steps.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use dashmap::DashMap;
+use parking_lot::Mutex;
+use rondache_protocol::{
+    command::{self, Flags},
+    resp::writer::{ReplyWriter, RespVersion},
+};
+use rondache_request::{
+    args::{Args, OwnedArgs},
+    encode::request_with_timeout,
+    error::CommandError,
+    timeout::TimeoutReply,
+};
+use rondache_store::{
+    keyspace::{Circumstances, Keyspace, Written},
+    shield::tally::Wait,
+    waiters::{Ticket, Waiter},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{Node, unacked::UnackedWrite};
+use crate::{
+    clients::{client::Client, hub::tracking::Writer},
+    report::stats::Stats,
+};
+
+/// The reply after CLIENT UNBLOCK … ERROR.
+pub const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+
+/// A blocked command.
+#[derive(Debug)]
+pub struct BlockedCommand {
+    /// The client that waits.
+    pub client: Arc<Client>,
+    /// Those of its first attempt. A retry of a remote request finds the reply by their write id.
+    pub circumstances: Circumstances,
+    /// The protocol version of its reply.
+    pub resp: RespVersion,
+    /// The client, if it caches what the command reads.
+    pub tracked_by: Option<Writer>,
+    /// The command's index in the table.
+    pub command: u16,
+    /// The request, which runs again when a key changes.
+    pub args: OwnedArgs,
+    /// Whether the arguments differ from those that the client has sent.
+    pub is_resolved: bool,
+    /// The keys that it waits for.
+    pub keys: Vec<Box<[u8]>>,
+    /// Whether the command also runs again when a key is deleted or gets another type.
+    pub needs_keys: bool,
+    /// The reply if none of them is ready in time.
+    pub on_timeout: TimeoutReply,
+    /// Set if the command waits for another client's load.
+    pub load: Option<Wait>,
+    /// Ends the wait like its timeout.
+    pub until: Option<CancellationToken>,
+    /// Set when a retry waits in its place, because the link of this one is broken.
+    pub is_replaced: AtomicBool,
+    /// Taken by the thread that sends the reply. Lock order: before any shard, never while one is locked.
+    pub answer: Mutex<Option<oneshot::Sender<Answer>>>,
+}
+
+impl BlockedCommand {
+    fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
+        self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(Wait::count_nil);
+        self.on_timeout.write(reply);
+    }
+}
+
+/// All blocked commands of the node.
+///
+/// Bound: one per connection. `maxclients` limits the connections.
+#[derive(Default)]
+pub struct BlockedCommands {
+    next_ticket: AtomicU64,
+    by_ticket: DashMap<Ticket, Arc<BlockedCommand>>,
+    by_client: DashMap<u64, Ticket>,
+}
+
+/// The result for a blocked client.
+#[derive(Debug, Default)]
+pub struct Answer {
+    /// The encoded reply.
+    pub reply: Vec<u8>,
+    /// The command's writes that replicas must acknowledge before the reply is sent.
+    pub unacked: Vec<UnackedWrite>,
+    /// The command's writes, for WAIT.
+    pub written: Vec<Written>,
+}
+
+/// The connection's handle of its blocked command.
+#[derive(Debug)]
+pub struct Blocked {
+    ticket: Ticket,
+    waiting: Arc<BlockedCommand>,
+    /// Whether the client wants no reply (CLIENT REPLY).
+    pub is_silent: bool,
+    /// Resolves to the reply.
+    pub reply: oneshot::Receiver<Answer>,
+    /// The time to wait in ms. `None`: for ever.
+    pub timeout_ms: Option<u64>,
+}
+
+impl BlockedCommands {
+    /// Blocks a command, and adds it to the queues of its keys. Their shards must be locked.
+    pub fn add(
+        &self,
+        ks: &mut Keyspace<'_>,
+        waiting: BlockedCommand,
+        is_silent: bool,
+        timeout_ms: Option<u64>,
+    ) -> Blocked {
+        let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
+        let (sender, reply) = oneshot::channel();
+        let waiting = Arc::new(BlockedCommand { answer: Mutex::new(Some(sender)), ..waiting });
+        // Commands that only read do not take anything away from those behind them.
+        let takes = command::spec(waiting.command).flags.contains(Flags::WRITE);
+        waiting.client.facts.lock().is_blocked = true;
+        self.by_ticket.insert(ticket, waiting.clone());
+        self.by_client.insert(waiting.client.id, ticket);
+        for bytes in &waiting.keys {
+            let shard = ks.key(bytes).shard();
+            ks.shard_mut(shard).waiters.get_or_insert_default().join(
+                waiting.circumstances.db,
+                bytes,
+                Waiter { ticket, takes },
+            );
+        }
+        Blocked { ticket, waiting, is_silent, reply, timeout_ms }
+    }
+
+    /// Makes sure that the first attempt of a retry takes nothing. The shards of its keys must be locked.
+    pub fn replace(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
+        let Some(key) = retry.keys.first() else { return };
+        let shard = ks.key(key).shard();
+        let line = ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.line(retry.circumstances.db, key));
+        let earlier = line.into_iter().flatten().filter_map(|ticket| self.waiting(ticket));
+        earlier
+            .filter(|first| first.circumstances.write_id == retry.circumstances.write_id)
+            .for_each(|first| first.is_replaced.store(true, Ordering::Relaxed));
+    }
+
+    /// The number of blocked commands.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.by_ticket.len()
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.by_ticket.is_empty()
+    }
+
+    /// How many keys the commands wait for, and how many of these must exist for a command to go on waiting.
+    #[must_use]
+    pub fn count_keys(&self) -> (usize, usize) {
+        let all: Vec<Arc<BlockedCommand>> = self.by_ticket.iter().map(|entry| entry.value().clone()).collect();
+        let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
+        for waiting in &all {
+            for key in &waiting.keys {
+                *needed.entry((waiting.circumstances.db, key)).or_default() |= waiting.needs_keys;
+            }
+        }
+        (needed.len(), needed.values().filter(|is_needed| **is_needed).count())
+    }
+
+    /// Ends a client's wait (CLIENT UNBLOCK), either like its timeout or with an error. Returns `false` if the client
+    /// is not blocked, or is being served at this moment.
+    pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
+        let Some((ticket, waiting)) = self.of_client(client_id) else { return false };
+        self.end(ticket, &waiting, |reply| {
+            stats.in_background(|stats| stats.count_call(waiting.command));
+            if with_error {
+                reply.raw(UNBLOCKED);
+            } else {
+                waiting.write_timeout(reply);
+            }
+        })
+    }
+
+    /// Ends a client's wait if `refusal` returns an error for the command, which it gets with its arguments and its
+    /// database.
+    pub(crate) fn end_if_refused(
+        &self,
+        stats: &Stats,
+        client_id: u64,
+        refusal: impl FnOnce(u16, &Args<'_>, usize) -> Option<CommandError>,
+    ) {
+        if let Some((ticket, waiting)) = self.of_client(client_id)
+            && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
+        {
+            self.end(ticket, &waiting, |reply| {
+                stats.in_background(|stats| stats.count_rejection(Some(waiting.command), &error));
+                reply.error(error.to_string());
+            });
+        }
+    }
+
+    fn of_client(&self, client_id: u64) -> Option<(Ticket, Arc<BlockedCommand>)> {
+        let ticket = self.by_client.get(&client_id).map(|entry| *entry.value())?;
+        Some((ticket, self.waiting(ticket)?))
+    }
+
+    /// Ends a wait with a reply. Returns `false` if the client is being served at this moment.
+    fn end(&self, ticket: Ticket, waiting: &BlockedCommand, write: impl FnOnce(&mut ReplyWriter<'_>)) -> bool {
+        // The caller may be in a transaction and hold shards that the serving thread waits for. So never wait here.
+        let Some(sender) = waiting.answer.try_lock().and_then(|mut answer| answer.take()) else { return false };
+        self.answer(ticket, waiting, sender, Answer::default(), write);
+        true
+    }
+
+    /// The command with this ticket, if it still waits.
+    pub fn waiting(&self, ticket: Ticket) -> Option<Arc<BlockedCommand>> {
+        self.by_ticket.get(&ticket).map(|entry| entry.value().clone())
+    }
+
+    /// Sends `answer`, and what `write` appends to it, to a blocked client. The caller has taken its `sender`.
+    pub fn answer(
+        &self,
+        ticket: Ticket,
+        waiting: &BlockedCommand,
+        sender: oneshot::Sender<Answer>,
+        mut answer: Answer,
+        write: impl FnOnce(&mut ReplyWriter<'_>),
+    ) {
+        // The client may block again as soon as it has the reply, so remove everything before.
+        self.by_ticket.remove(&ticket);
+        self.by_client.remove(&waiting.client.id);
+        waiting.client.facts.lock().is_blocked = false;
+        write(&mut ReplyWriter::new(&mut answer.reply, waiting.resp));
+        // The send fails if the connection has ended, and then no reply is needed.
+        let _ = sender.send(answer);
+    }
+}
+
+/// How the wait of a blocked command has ended. The command has left the queues of its keys.
+#[derive(Debug)]
+pub enum Unblocked {
+    /// It has a reply, which may be that of its timeout.
+    Answered(Answer),
+    /// The slot of one of its keys has moved. The command must be sent to the new owner.
+    Moved,
+    /// The thread that ran the command has panicked.
+    Lost,
+}
+
+impl Blocked {
+    /// Waits for the end of a wait that started at `began`. The future may be dropped, and be created again.
+    pub async fn wait(&mut self, node: &Node, began: Instant) -> Unblocked {
+        let mut deadline = self.timeout_ms.and_then(|timeout_ms| began.checked_add(Duration::from_millis(timeout_ms)));
+        let until = self.waiting.until.clone().unwrap_or_default();
+        loop {
+            let seen = node.cluster.routing.changes();
+            if !self.is_here(node) && self.withdraw(node) {
+                return Unblocked::Moved;
+            }
+            tokio::select! {
+                biased;
+                answer = &mut self.reply => {
+                    self.leave(node);
+                    return answer.map_or(Unblocked::Lost, Unblocked::Answered);
+                }
+                _ = until.run_until_cancelled(sleep_until(deadline.unwrap_or(began))), if deadline.is_some() => {
+                    deadline = None;
+                    self.time_out(node);
+                }
+                () = node.cluster.routing.wait_beyond(seen) => {}
+            }
+        }
+    }
+
+    /// Whether another thread is running the command again, or has sent the reply. Messages that the command has caused
+    /// may already be in the mailbox then, but the reply must be sent first.
+    #[must_use]
+    pub fn is_being_served(&self) -> bool {
+        self.waiting.answer.try_lock().is_none_or(|answer| answer.is_none())
+    }
+
+    /// Ends the wait with the timeout's reply, unless another reply is on its way.
+    pub fn time_out(&self, node: &Node) {
+        self.end(node, |reply| {
+            node.stats.in_background(|stats| stats.count_call(self.waiting.command));
+            self.waiting.write_timeout(reply);
+        });
+    }
+
+    /// Ends the wait because the connection has ended.
+    pub fn abandon(&self, node: &Node) {
+        self.end(node, |_| {});
+        self.leave(node);
+    }
+
+    fn end(&self, node: &Node, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+        let sender = self.waiting.answer.lock().take();
+        if let Some(sender) = sender {
+            node.blocked.answer(self.ticket, &self.waiting, sender, Answer::default(), write);
+        }
+    }
+
+    /// Whether anything that the client sends ends the wait.
+    #[must_use]
+    pub fn yields_to_input(&self) -> bool {
+        self.waiting.load.is_some()
+    }
+
+    /// The id of the blocked client.
+    #[must_use]
+    pub fn client_id(&self) -> u64 {
+        self.waiting.client.id
+    }
+
+    /// Whether this node owns the slots of all keys that the command waits for.
+    #[must_use]
+    pub fn is_here(&self, node: &Node) -> bool {
+        let routing = &node.cluster.routing;
+        let db = node.store.database(self.waiting.circumstances.db);
+        !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
+    }
+
+    /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a
+    /// reply is on its way.
+    #[must_use]
+    pub fn withdraw(&self, node: &Node) -> bool {
+        if self.waiting.answer.lock().take().is_none() {
+            return false;
+        }
+        node.blocked.by_ticket.remove(&self.ticket);
+        node.blocked.by_client.remove(&self.waiting.client.id);
+        self.waiting.client.facts.lock().is_blocked = false;
+        self.leave(node);
+        true
+    }
+
+    /// Whether another node must get the command as [`Blocked::request`] encodes it, and not as the client has sent it.
+    #[must_use]
+    pub fn is_resolved(&self) -> bool {
+        self.waiting.is_resolved
+    }
+
+    /// Encodes the command as a request with the remaining time as its timeout.
+    #[must_use]
+    pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
+        if self.yields_to_input() {
+            let mut request = Vec::new();
+            rondache_request::encode::write_request(self.waiting.args.as_args().from(0), &mut request);
+            return request;
+        }
+        request_with_timeout(self.waiting.command, &self.waiting.args.as_args(), rest_ms)
+    }
+
+    /// Leaves the queues of the keys. Called after the reply.
+    pub fn leave(&self, node: &Node) {
+        for bytes in &self.waiting.keys {
+            let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());
+            if let Some(waiters) = &mut shard.waiters {
+                waiters.leave(self.waiting.circumstances.db, bytes, self.ticket);
+                if waiters.is_empty() {
+                    shard.waiters = None;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The cluster's status, completed with the node's own figures.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use rondache_store::SHARDS;
+
+use super::Node;
+use crate::peers::{
+    catalog::Catalog,
+    status,
+    status::{ClusterStatus, MemberState, Reads},
+};
+
+/// How long the count of keys waits for shards that commands have locked.
+const COUNT_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The number of keys on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCounts {
+    /// In slots that it owns.
+    pub owned: u64,
+    /// In slots that it replicates.
+    pub copied: u64,
+}
+
+impl Node {
+    /// The cluster's status as this node knows it.
+    #[must_use]
+    pub fn cluster_status(&self) -> Arc<ClusterStatus> {
+        status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
+    }
+
+    /// The same, with the node's own keys and memory. `keys` is the number of keys in slots that it owns.
+    #[must_use]
+    pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
+        let mut status = ClusterStatus::clone(&self.cluster_status());
+        let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
+        if let Some(me) = status.members.get_mut(myself) {
+            me.keys = Some(keys);
+            me.reads = Some(self.reads());
+            me.memory_bytes = Some(self.memory.used_bytes());
+            me.memory_bytes_max = Some(self.settings.load().maxmemory_bytes);
+            me.saved_bytes = Some(self.store.savings().saved_bytes());
+            if is_leaving {
+                me.state = MemberState::Leaving;
+            }
+        }
+        status
+    }
+
+    /// This node's lookups of keys.
+    #[must_use]
+    pub fn reads(&self) -> Reads {
+        Reads { hits: self.stats.sum(|worker| worker.hits.get()), misses: self.stats.sum(|worker| worker.misses.get()) }
+    }
+
+    /// The number of keys on this node, in all databases. Locks one shard after the other, so the caller must not have
+    /// locked any. If a long command has locked a shard, returns the previous counts.
+    #[must_use]
+    pub fn count_keys(&self) -> KeyCounts {
+        let counted = self.try_count_keys();
+        let mut known = self.key_counts.lock();
+        *known = counted.unwrap_or(*known);
+        *known
+    }
+
+    fn try_count_keys(&self) -> Option<KeyCounts> {
+        let deadline = Instant::now() + COUNT_PATIENCE;
+        let mut counts = KeyCounts::default();
+        for shard in 0..SHARDS {
+            let shard = self.store.lock_until(shard, deadline)?;
+            for db in (0..shard.db_count()).filter_map(|db| shard.db(db)) {
+                let owned = db.len_of(shard.served_slots());
+                counts.owned += owned as u64;
+                counts.copied += (db.table.len() - owned) as u64;
+            }
+        }
+        Some(counts)
+    }
+
+    /// Whether the node should get requests: it has got its share of the data, may write, and is not about to stop.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        !self.shutdown.is_cancelled()
+            && self.progress.stalled().is_none()
+            && !self.cluster.control.is_leaving()
+            && self.cluster.may_write()
+            && self.cluster.catalog.read(Catalog::is_known)
+            && !self.snapshots.is_loading()
+            // The awaited members may be started only once this one is ready.
+            && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
+    }
+}

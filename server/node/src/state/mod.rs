@@ -1,0 +1,287 @@
+//! The state that all threads of a node share.
+
+mod access;
+pub mod blocked;
+pub(crate) mod cluster_status;
+pub mod progress;
+pub mod snapshots;
+pub mod survey;
+pub mod unacked;
+mod users;
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use dashmap::DashMap;
+use parking_lot::Mutex;
+use rondache_config::settings::{Settings, SettingsCell};
+use rondache_protocol::{
+    bus::identity::NodeId,
+    command::{CommandSpec, ConnectionEffect, Flags},
+};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::named_subcommand,
+};
+use rondache_script::Scripts;
+use rondache_store::{
+    Store,
+    keyspace::{Circumstances, Keyspace, invalidation::Invalidation},
+    types::hashing::{self, HashKeys},
+};
+use rondache_system::{clock, secret::secret_u64};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use self::{access::Records, blocked::BlockedCommands};
+use crate::{
+    clients::{client::Clients, hub, pause},
+    memory,
+    peers::Cluster,
+    report::{command_log, latency, logging, redact, stats},
+    session::Session,
+    tls::current::CurrentTls,
+};
+
+/// How far one transaction or script may take the node beyond `maxmemory`, and how much it may write to a slot of a
+/// cluster.
+const UNIT_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+const UNIT_TOO_LARGE: CommandError =
+    CommandError::coded("OOM command not allowed: this transaction or script has already written 256 MiB");
+
+/// The state that all connections of a node share.
+pub struct Node {
+    /// The keys.
+    pub store: Store,
+    /// The node's state as a member of a cluster.
+    pub cluster: Cluster,
+    /// The settings in force.
+    pub settings: SettingsCell,
+    /// The TLS configuration for new connections.
+    pub tls: CurrentTls,
+    /// All connections.
+    pub clients: Clients,
+    /// All blocked commands.
+    pub blocked: BlockedCommands,
+    /// The running INVALIDATEs by their requests, each with the time of its last step.
+    ///
+    /// Bound: one for each connection of the cluster, and those that were abandoned within a minute.
+    pub invalidations: DashMap<(u64, u64), (Invalidation, u64)>,
+    /// Pub/sub, keyspace events and invalidations.
+    pub hub: hub::Hub,
+    /// CLIENT PAUSE
+    pub pause: pause::Pause,
+    /// Counters.
+    pub stats: stats::Stats,
+    /// Memory usage and its limit.
+    pub memory: Arc<memory::Memory>,
+    /// The state of saving and loading.
+    pub snapshots: snapshots::Snapshots,
+    /// Background work.
+    pub housekeeping: Housekeeping,
+    /// Whether the workers make progress.
+    pub progress: progress::Progress,
+    /// The result of the last count of keys.
+    key_counts: Mutex<cluster_status::KeyCounts>,
+    /// Scripts and functions.
+    pub scripts: Scripts,
+    /// Commands and bytes per second.
+    pub rates: stats::Rates,
+    /// Slow and large commands.
+    pub command_logs: command_log::CommandLogs,
+    /// What the console and the advice need.
+    pub survey: survey::Survey,
+    /// Slow events.
+    pub latency: latency::LatencyMonitor,
+    /// Log lines about clients.
+    pub incidents: logging::Incidents,
+    /// ACL LOG, and the audit log.
+    pub records: Records,
+    /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
+    pub settings_changed: Notify,
+    /// Cancelled when the node must stop.
+    pub shutdown: CancellationToken,
+    /// When the node started (Unix time in ms).
+    pub started_ms: u64,
+    /// The memory that was in use when the node became ready.
+    pub startup_bytes: OnceLock<u64>,
+    /// 40 random hex digits, new at every start.
+    pub run_id: String,
+}
+
+impl Node {
+    /// Access to the keys for the node's own work.
+    pub fn keyspace(&self) -> Keyspace<'_> {
+        Keyspace::new(&self.store, &self.hub, Circumstances::at(clock::unix_ms()))
+    }
+
+    /// A node with an empty store, and without threads and sockets.
+    #[must_use]
+    pub fn new(settings: Settings) -> Arc<Self> {
+        let memory = Arc::new(memory::Memory::default());
+        let _visit = memory.visit();
+        let settings = SettingsCell::new(settings);
+        let hub = hub::Hub::new(&settings);
+        // Has no effect if the process already runs another node: its collections use the existing keys.
+        let _ = hashing::set_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
+        let started_ms = clock::unix_ms();
+        let records = Records::new(&settings);
+        let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
+        let store = Store::new(secret_u64());
+        let whole = settings.load().cluster.whole_databases;
+        if store.database(0) != whole.database(0) {
+            store.reseed(store.seed(), whole);
+        }
+        let freeing = memory.clone();
+        store.set_disposer(Box::new(move |keys| freeing.free_in_background(keys)));
+        Arc::new(Self {
+            store,
+            cluster,
+            settings,
+            tls: CurrentTls::default(),
+            clients: Clients::default(),
+            blocked: BlockedCommands::default(),
+            invalidations: DashMap::new(),
+            hub,
+            pause: pause::Pause::default(),
+            stats: stats::Stats::default(),
+            memory: memory.clone(),
+            snapshots: snapshots::Snapshots::default(),
+            housekeeping: Housekeeping::default(),
+            progress: progress::Progress::default(),
+            key_counts: Mutex::default(),
+            scripts: Scripts::default(),
+            rates: stats::Rates::default(),
+            command_logs: command_log::CommandLogs::default(),
+            survey: survey::Survey::default(),
+            latency: latency::LatencyMonitor::default(),
+            incidents: logging::Incidents::default(),
+            records,
+            settings_changed: Notify::new(),
+            shutdown: CancellationToken::new(),
+            started_ms,
+            startup_bytes: OnceLock::new(),
+            run_id: (0..40).map(|_| char::from_digit(fastrand::u32(..16), 16).unwrap_or('0')).collect(),
+        })
+    }
+
+    /// Applies those settings that also exist in other places. The caller must not have locked any shard.
+    pub fn apply_settings(&self) {
+        let settings = self.settings.load();
+        self.memory.apply(&self.store, &settings);
+        logging::set_level(settings.log_level);
+    }
+
+    /// Checks the next command of a transaction or a script. Nothing is evicted or sent to replicas before their end,
+    /// so their memory needs a bound of its own.
+    ///
+    /// # Errors
+    /// The command would write, and the earlier ones have used up [`UNIT_BYTES_MAX`].
+    #[inline]
+    pub fn check_growth(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
+        let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_bytes() > UNIT_BYTES_MAX
+            || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(UNIT_BYTES_MAX as u64);
+        if is_exceeded { Err(UNIT_TOO_LARGE) } else { Ok(()) }
+    }
+
+    /// Stops the node. In a cluster it first hands its slots to the other members.
+    pub fn stop(&self) {
+        if self.cluster.routing.is_clustered() {
+            self.cluster.control.request_leave();
+        } else {
+            self.shutdown.cancel();
+        }
+    }
+
+    /// Whether commands need special checks: for MONITOR, for CLIENT PAUSE, because a script has run for too long, or
+    /// while a snapshot is loaded.
+    #[inline]
+    pub fn watches_commands(&self) -> bool {
+        self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy() || self.snapshots.is_loading()
+    }
+
+    /// Sends a command to MONITOR, before it runs.
+    #[cold]
+    pub fn observe_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+        if spec.connection == ConnectionEffect::Resets {
+            // For RESET, MONITOR's line would be written after the reply, where the client expects the next reply.
+            self.hub.monitors.remove(&session.client);
+        }
+        let flags = named_subcommand(spec, args).flags;
+        if !self.hub.has_monitors() || flags.intersects(Flags::SKIP_MONITOR | Flags::ADMIN) {
+            return;
+        }
+        self.show(session, &session.client.shown_addrs().0, spec, args);
+    }
+
+    /// Shows the monitors a command that a script runs, or the one that runs a script.
+    #[cold]
+    pub fn show_nested(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+        match spec.flags.contains(Flags::RUNS_COMMANDS) {
+            true => self.show(session, &session.client.shown_addrs().0, spec, args),
+            false => self.show(session, &"lua", spec, args),
+        }
+    }
+
+    fn show(&self, session: &Session, source: &dyn std::fmt::Display, spec: &'static CommandSpec, args: &Args<'_>) {
+        let words = args.from(0).enumerate().map(|(index, arg)| {
+            // Do not show users' names and passwords.
+            if redact::hides(spec, args, index) { redact::REPLACEMENT } else { arg }
+        });
+        self.hub.monitors.show(clock::unix_us(), session.db, source, words);
+    }
+
+    /// Checks that a snapshot would not replace a better one.
+    pub fn check_may_save(&self) -> CommandResult {
+        if self.snapshots.is_restarting.load(Relaxed) {
+            return Err(CommandError::coded("LOADING The node has not got its keys back yet"));
+        }
+        if self.cluster.control.is_leaving() {
+            Err(CommandError::err("the node is leaving its cluster"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The number of changes to keys by commands.
+    pub fn changes(&self) -> u64 {
+        self.stats.sum(|worker| worker.changes.get())
+    }
+
+    /// The number of clients that are blocked, or delayed by CLIENT PAUSE.
+    #[must_use]
+    pub fn blocked_clients(&self) -> usize {
+        self.blocked.len() + self.pause.waiting()
+    }
+}
+
+/// Switches and statistics of the sweep.
+#[derive(Debug)]
+pub struct Housekeeping {
+    /// Whether expired keys are deleted before a command accesses them (DEBUG SET-ACTIVE-EXPIRE).
+    pub expires_actively: AtomicBool,
+    /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
+    pub is_paused: AtomicBool,
+    /// The number of rounds that took longer than the interval between rounds.
+    pub long_rounds: AtomicU64,
+    /// The time of all slices in µs.
+    pub busy_us: AtomicU64,
+    /// The share of recently visited keys that had expired, in thousandths.
+    pub stale_permille: AtomicU64,
+}
+
+impl Default for Housekeeping {
+    fn default() -> Self {
+        Self {
+            expires_actively: AtomicBool::new(true),
+            is_paused: AtomicBool::new(false),
+            long_rounds: AtomicU64::new(0),
+            busy_us: AtomicU64::new(0),
+            stale_permille: AtomicU64::new(0),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Detects workers that make no progress.
+//!
+//! ```text
+//! worker 0 … n ── beats, commands ──► Progress ◄── looks ── StallWatch, on the cluster thread
+//! ```
+//! A worker whose command does not end serves no client. Neither does a worker that waits for a shard which such a
+//! command has locked. Gossip has its own thread, and would continue to report a healthy node. So the cluster thread
+//! stops while a worker is stalled. To the other nodes this looks like a frozen process, and they fail its slots over.
+//! When the worker continues, the frozen-node guard prevents this node from serving slots that it has lost.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
+
+use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::Node;
+use crate::{peers::routing::guard::BEAT_INTERVAL_MS, report::stats::WorkerStats};
+
+/// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
+/// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be
+/// copied back to the node.
+const SUSPICIONS: u64 = 3;
+
+/// The progress of all workers.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// Each worker's counters.
+    workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
+    /// For how long a worker has been stalled, in ms. 0: none is.
+    stalled_ms: AtomicU64,
+    /// See [`Progress::note_killable_script`].
+    script_beats: AtomicU64,
+}
+
+impl Progress {
+    /// Records that a long script still runs, and that operators will be able to kill it. It counts as progress of all
+    /// workers, because any of them may wait for its shards.
+    pub fn note_killable_script(&self) {
+        self.script_beats.fetch_add(1, Relaxed);
+    }
+
+    /// For how long a worker has been stalled. `None`: all make progress.
+    #[must_use]
+    pub fn stalled(&self) -> Option<Duration> {
+        Some(self.stalled_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+}
+
+/// Counts beats, which shows that a worker's runtime executes its tasks. Runs on that worker until it ends.
+pub async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
+    node.progress.workers.lock().push(stats.clone());
+    let mut ticks = interval(Duration::from_millis(BEAT_INTERVAL_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        stats.beats.add(1);
+        on_beat();
+    }
+}
+
+/// Finds stalled workers.
+///
+/// It counts its own calls instead of reading a clock. So no worker counts as stalled because the whole process was
+/// frozen, or the machine asleep.
+#[derive(Debug, Default)]
+pub struct StallWatch {
+    /// For each worker: its beats and commands at the last call, and the number of calls since they last changed.
+    seen: Vec<([u64; 2], u64)>,
+}
+
+impl StallWatch {
+    /// Checks all workers. Must be called every [`BEAT_INTERVAL_MS`]. Returns whether one is stalled.
+    fn look(&mut self, progress: &Progress, evictions: u64, suspicion_ms: u64) -> bool {
+        let workers = progress.workers.lock();
+        self.seen.resize(workers.len(), ([0; 2], 0));
+        let mut looks_max = 0;
+        for (stats, (seen, looks)) in workers.iter().zip(&mut self.seen) {
+            // Check the commands, too: under load, a runtime may execute many of them before it handles its timers.
+            let now = [stats.beats.get() + progress.script_beats.load(Relaxed) + evictions, stats.executed.get()];
+            *looks = if now == *seen { *looks + 1 } else { 0 };
+            *seen = now;
+            looks_max = looks_max.max(*looks);
+        }
+        let still_ms = looks_max * BEAT_INTERVAL_MS;
+        let is_stalled = still_ms > SUSPICIONS * suspicion_ms;
+        progress.stalled_ms.store(if is_stalled { still_ms } else { 0 }, Relaxed);
+        is_stalled
+    }
+
+    /// Blocks the calling thread, and everything that runs on it, while a worker is stalled.
+    pub fn stand_still_while_stalled(&mut self, node: &Node) {
+        let settings = node.settings.load();
+        let suspicion_ms = settings.cluster.suspicion_ms;
+        // Workers that have ended have no more beats.
+        let mut is_stalled = || {
+            !node.shutdown.is_cancelled()
+                && self.look(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
+        };
+        // Without replicas a failover would lose the node's keys, which is worse than a slow command.
+        if !is_stalled() || settings.cluster.replicas == 0 {
+            return;
+        }
+        tracing::error!(
+            "a worker has made no progress for {} ms: this node stops gossiping, so that other members take over its \
+             slots; SLOWLOG will name the command",
+            SUSPICIONS * suspicion_ms
+        );
+        while is_stalled() {
+            thread::sleep(Duration::from_millis(BEAT_INTERVAL_MS));
+        }
+        tracing::warn!("the worker makes progress again, and the node continues");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUSPICION_MS: u64 = 1000;
+    const LOOKS_MAX: u64 = SUSPICIONS * SUSPICION_MS / BEAT_INTERVAL_MS;
+
+    #[test]
+    fn stalled_worker_is_detected_until_it_continues() {
+        let workers: [Arc<CachePadded<WorkerStats>>; 2] = Default::default();
+        let progress = Progress { workers: Mutex::new(workers.to_vec()), ..Progress::default() };
+        let mut watch = StallWatch::default();
+        let mut look = |beating: &[usize]| {
+            beating.iter().for_each(|worker| workers[*worker].beats.add(1));
+            watch.look(&progress, 0, SUSPICION_MS)
+        };
+        assert!(!look(&[0, 1]));
+        for _ in 0..LOOKS_MAX {
+            assert!(!look(&[0]));
+            assert_eq!(progress.stalled(), None);
+        }
+        assert!(look(&[0]));
+        assert_eq!(progress.stalled(), Some(Duration::from_millis((LOOKS_MAX + 1) * BEAT_INTERVAL_MS)));
+        workers[1].executed.add(1);
+        assert!(!look(&[0]), "a command ran");
+        assert_eq!(progress.stalled(), None);
+    }
+}

@@ -1,0 +1,307 @@
+//! Gathers what the console and `rondache advise` show, from this node and from the other members.
+//!
+//! Details travel only while somebody looks at them, and at most once in [`ROUND`] for all who do. A member that does not
+//! answer in time is left out and named, so a report needs neither a quorum nor an owner for every slot.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use rondache_acl::{call::Call, user::User};
+use rondache_config::settings::EvictionPolicy;
+use rondache_protocol::{
+    bus::identity::Identity,
+    command::{self, keys_of},
+};
+use rondache_request::args::OwnedArgs;
+use rondache_store::{DATABASES, shield::rules::Rule};
+use rondache_system::clock;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Node;
+use crate::{
+    advice::{Advice, Observed, Reader, Shape},
+    peers::{
+        bus::{control::Control, links::ControlLinks},
+        routing::Route,
+        survey::{Details, KeyFacts, Pulse, RuleCounts, SlowCommand, SurveyMessage},
+    },
+    report::command_log::LoggedCommand,
+};
+
+/// Answers are used for this long after the question …
+const ROUND: Duration = Duration::from_millis(1500);
+/// … and are awaited for this long.
+const PATIENCE: Duration = Duration::from_millis(700);
+/// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
+const SHARD_PATIENCE: Duration = Duration::from_millis(200);
+/// Counts cover the present period and the one before. The first periods are short, so that the misses of a cold start
+/// soon stop counting.
+const PERIOD_MIN: Duration = Duration::from_mins(5);
+const PERIOD_MAX: Duration = Duration::from_mins(30);
+/// The messages that may wait for the admin thread. Further ones are dropped.
+const INBOX_LEN_MAX: usize = 1024;
+/// The largest number of a member's slow commands that are shown.
+const SLOW_LEN_MAX: usize = 20;
+
+/// A message of another member.
+pub(crate) type Received = (Identity, SurveyMessage);
+
+type Answers = HashMap<Identity, Arc<Details>>;
+
+/// The state of the gathering. No other lock is taken while one of these is held, but for the sampler's after `periods`.
+#[derive(Debug, Default)]
+pub struct Survey {
+    links: OnceLock<ControlLinks>,
+    inbox: OnceLock<mpsc::Sender<Received>>,
+    /// When the members were last asked, and their answers. Bound: one for each member.
+    round: Mutex<Option<(Instant, Answers)>>,
+    /// Bound: one for each connection of the admin port.
+    lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
+    /// The beginnings of the present period, of the one before, and of the first.
+    periods: Mutex<Option<[Mark; 3]>>,
+    /// This node's latest pulse.
+    pub pulse: Mutex<Pulse>,
+}
+
+/// The node's hits, misses and evictions at a moment.
+#[derive(Clone, Copy, Debug)]
+struct Mark(Instant, [u64; 3]);
+
+/// The details of all members that have answered, this node's first.
+pub struct Gathered {
+    /// The reports of the members that have replied.
+    pub members: Vec<Arc<Details>>,
+    /// The names of the others.
+    pub silent: Vec<String>,
+}
+
+impl Survey {
+    /// Sets the links over which other members are asked. Only the first call counts.
+    pub fn set_links(&self, links: ControlLinks) {
+        self.links.get_or_init(|| links);
+    }
+
+    /// The messages for [`Node::on_survey`]. Only the first caller gets any.
+    pub fn open_inbox(&self) -> mpsc::Receiver<Received> {
+        let (sender, receiver) = mpsc::channel(INBOX_LEN_MAX);
+        self.inbox.get_or_init(|| sender);
+        receiver
+    }
+
+    /// Passes a message to the admin thread. If that is busy, the sender will find this node silent.
+    pub fn receive(&self, from: Identity, message: SurveyMessage) {
+        if let Some(inbox) = self.inbox.get() {
+            let _ = inbox.try_send((from, message));
+        }
+    }
+
+    fn send(&self, to: impl IntoIterator<Item = Identity>, message: SurveyMessage) {
+        if let Some(links) = self.links.get() {
+            links.send_all(to, &Control::Survey(message));
+        }
+    }
+
+    /// Frees answers that are too old.
+    pub fn end_round(&self) {
+        self.round.lock().take_if(|(began, _)| began.elapsed() > ROUND);
+    }
+}
+
+/// Whether a user may GET a key in a database, or with `None` in all of them.
+pub fn may_read(user: &User, db: Option<usize>, key: &[u8]) -> bool {
+    let (args, get) = (OwnedArgs::from_parts([b"GET", key]), command::lookup(b"get").unwrap_or_default());
+    db.map_or(0..DATABASES, |db| db..db + 1).all(|db| user.check(&Call::new(get, &args.as_args(), db)).is_ok())
+}
+
+/// Whether a user may read the slow log.
+pub fn may_read_slow_log(user: &User) -> bool {
+    let (args, index) = (OwnedArgs::from_parts(["SLOWLOG", "GET"]), command::lookup(b"slowlog").unwrap_or_default());
+    user.check(&Call::new(index, &args.as_args(), 0)).is_ok()
+}
+
+fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Option<SlowCommand> {
+    let spec = command::spec(command::lookup(args.first()?)?);
+    let keys = keys_of(spec, args.len(), |index| args.get(index).map_or(&[][..], Vec::as_slice)).unwrap_or_default();
+    let key = keys.first().and_then(|key| args.get(key.index)).cloned();
+    Some(SlowCommand { at_ms: time_s * 1000, duration_us: amount, command: spec.name.to_uppercase(), key })
+}
+
+impl Node {
+    fn mark(&self) -> Mark {
+        let reads = self.reads();
+        Mark(Instant::now(), [reads.hits, reads.misses, self.stats.sum(|worker| worker.evicted.get())])
+    }
+
+    /// Forgets the counts behind the advice. They describe another size, or the node's counters were reset.
+    pub fn restart_observation(&self) {
+        let mark = self.mark();
+        let mut periods = self.survey.periods.lock();
+        (0..2).for_each(|_| self.store.sampler().begin_period());
+        *periods = Some([mark; 3]);
+    }
+
+    /// This node's counts behind the advice. Begins a new period if one is due.
+    pub fn observe(&self) -> Observed {
+        let (now, settings) = (self.mark(), self.settings.load());
+        let mut periods = self.survey.periods.lock();
+        let periods = periods.get_or_insert([now; 3]);
+        if periods[0].0.elapsed() > (periods[0].0 - periods[2].0).clamp(PERIOD_MIN, PERIOD_MAX) {
+            self.store.sampler().begin_period();
+            *periods = [now, periods[0], periods[2]];
+        }
+        let Mark(began, before) = periods[1];
+        let [hits, misses, evicted] = std::array::from_fn(|at| now.1[at].saturating_sub(before[at]));
+        Observed {
+            window_ms: began.elapsed().as_millis() as u64,
+            hits,
+            misses,
+            evicted,
+            simulated: self.store.sampler().simulated(),
+            used_bytes: self.memory.used_bytes(),
+            limit_bytes: settings.maxmemory_bytes,
+            evicts: settings.maxmemory_policy != EvictionPolicy::NoEviction,
+            evicts_all: settings.maxmemory_policy.evicts_all(),
+        }
+    }
+
+    /// The live members that hold keys, and `replicas`.
+    pub fn shape(&self) -> Shape {
+        let settings = self.settings.load();
+        let status = self.cluster.status(&settings);
+        let nodes = status.members.iter().filter(|member| !member.state.is_gone() && member.weight > 0).count();
+        Shape { nodes: nodes.max(1), replicas: settings.cluster.replicas }
+    }
+
+    fn details(&self) -> Details {
+        let (settings, now_ms) = (self.settings.load(), clock::unix_ms());
+        let counts = |rule: &Rule| {
+            let report = rule.report(now_ms);
+            RuleCounts {
+                prefix: String::from_utf8_lossy(&rule.prefix).into_owned(),
+                hits: report.hits,
+                loads: report.loads,
+                saved: report.saved,
+                unleased: report.unleased,
+                waiting: report.waiting,
+                load_p50_ms: report.load_p50_ms,
+            }
+        };
+        Details {
+            name: settings.node_name(),
+            observed: self.observe(),
+            families: self.store.sampler().families(),
+            hot_keys: self.store.sampler().hot_keys(),
+            rules: settings.shield.iter().map(counts).collect(),
+            slow: self.command_logs.slow.newest(SLOW_LEN_MAX).into_iter().filter_map(slow_command).collect(),
+            problems: self.cluster.problems.list(),
+        }
+    }
+
+    /// Handles a message of another member.
+    pub fn on_survey(&self, (from, message): Received) {
+        match message {
+            SurveyMessage::Ask => self.survey.send([from], SurveyMessage::Details(Box::new(self.details()))),
+            SurveyMessage::Details(details) => {
+                if let Some((_, answers)) = &mut *self.survey.round.lock() {
+                    answers.insert(from, details.into());
+                }
+            }
+            SurveyMessage::LookUp(id, db, key) => {
+                if let Some(found) = self.find_own(usize::from(db) % DATABASES, &key) {
+                    self.survey.send([from], SurveyMessage::Found(id, found));
+                }
+            }
+            SurveyMessage::Found(id, found) => {
+                let waiting = self.survey.lookups.lock().remove(&id);
+                waiting.into_iter().for_each(|waiting| _ = waiting.send(found.clone()));
+            }
+        }
+    }
+
+    /// The details of the members. `None`: they were asked, and the caller has to try again shortly.
+    pub fn try_gather(&self) -> Option<Gathered> {
+        let peers = self.cluster.routing.peers();
+        let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
+        self.survey.end_round();
+        let mut is_new = false;
+        let (began, answers) = self
+            .survey
+            .round
+            .lock()
+            .get_or_insert_with(|| {
+                is_new = true;
+                (Instant::now(), HashMap::new())
+            })
+            .clone();
+        if is_new {
+            self.survey.send(live(), SurveyMessage::Ask);
+        }
+        let silent: Vec<String> =
+            live().filter(|peer| !answers.contains_key(peer)).map(|peer| peer.id.to_string()).collect();
+        (silent.is_empty() || began.elapsed() > PATIENCE).then(|| {
+            let status = self.cluster.status(&self.settings.load());
+            let silent =
+                status.members.iter().filter(|member| silent.contains(&member.id)).map(|member| member.name.clone());
+            Gathered {
+                members: [self.details().into()].into_iter().chain(answers.into_values()).collect(),
+                silent: silent.collect(),
+            }
+        })
+    }
+
+    /// The advice for the whole cluster, with the names that a user may see.
+    pub fn advise(&self, gathered: &Gathered, user: &User) -> Advice {
+        let settings = self.settings.load();
+        let observed: Vec<Observed> = gathered.members.iter().map(|member| member.observed).collect();
+        let mut advice = Advice::predict(self.shape(), &observed);
+        let reader = Reader {
+            may_see: &|name| may_read(user, None, name.as_bytes()),
+            is_shielded: &|prefix| settings.shield.protecting(prefix.as_bytes()).is_some(),
+            seed: crate::peers::own_addrs(&settings).client.to_string(),
+        };
+        advice.explain(gathered.members.iter().flat_map(|member| &member.families), &reader);
+        advice.silent_members.clone_from(&gathered.silent);
+        advice
+    }
+
+    /// Describes a key, without counting as an access. `None`: this node does not own it, or a long command holds its shard.
+    #[expect(clippy::option_option, reason = "an answer, which may be that there is no such key")]
+    fn find_own(&self, db: usize, name: &[u8]) -> Option<Option<KeyFacts>> {
+        let mut ks = self.keyspace();
+        ks.select(db);
+        let key = ks.key(name);
+        if !ks.try_hold_one_for(key.shard(), SHARD_PATIENCE) || !self.cluster.routing.is_mine(key.slot) {
+            return None;
+        }
+        Some(ks.peek(&key).map(|entry| KeyFacts {
+            kind: entry.value().kind().name().to_owned(),
+            ttl_ms: entry.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(ks.now_ms())),
+            bytes: entry.plain_memory_usage() as u64,
+        }))
+    }
+
+    /// Asks the owner of a key about it.
+    ///
+    /// # Errors
+    /// The slot has no owner, or the owner has not answered.
+    pub async fn look_up(&self, db: usize, name: &[u8]) -> Result<Option<KeyFacts>, &'static str> {
+        const SILENT: &str = "The key's owner has not answered. Try again.";
+        let owner = match self.cluster.routing.route(self.store.key(db, name).slot) {
+            Route::Mine => return self.find_own(db, name).ok_or(SILENT),
+            Route::Peer(peer) => self.cluster.routing.peer(peer).ok_or(SILENT)?.identity,
+            Route::Parked | Route::Down => return Err("The key's slot has no owner at the moment."),
+        };
+        let (id, (sender, answer)) = (fastrand::u64(..), oneshot::channel());
+        {
+            let mut lookups = self.survey.lookups.lock();
+            lookups.retain(|_, waiting| !waiting.is_closed());
+            lookups.insert(id, sender);
+        }
+        self.survey.send([owner], SurveyMessage::LookUp(id, db as u8, name.to_vec()));
+        tokio::time::timeout(2 * PATIENCE, answer).await.ok().and_then(Result::ok).ok_or(SILENT)
+    }
+}

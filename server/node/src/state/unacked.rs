@@ -1,0 +1,181 @@
+//! Replies that wait until enough replicas have acknowledged their writes: `write-acks`.
+//!
+//! While a command holds its shards, the batch notes the replicas of each write and the write's place in their streams.
+//! The next commands run on. The replies of the whole batch are sent together, after all acknowledgements. A reply
+//! whose write is not acknowledged by the deadline becomes an error. If the slot has moved to an owner that may lack
+//! the write, no acknowledgement will come. Then the wait ends early, and the new owner is asked by the write's id.
+
+use std::{
+    future::poll_fn,
+    ops::Range,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use rondache_request::failure::ForwardFailure;
+use rondache_store::{keyspace::Written, replicate::outgoing::Outgoing};
+use tokio::time::{Instant, timeout_at};
+
+use super::Node;
+
+/// How often a waiting write checks for new replicas.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a reply waits for a confirmation that is optional.
+const OPTIONAL_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The streams of a slot's replicas. The number is a position in the stream: a replica that has acknowledged it has the
+/// write.
+type Replicas = Vec<(Arc<Outgoing>, u64)>;
+
+/// A write whose reply is delayed.
+#[derive(Debug)]
+pub struct UnackedWrite {
+    /// The slot, and its position after the write.
+    pub written: Written,
+    /// Other slots that the same command wrote to and that have the same replicas (FLUSHALL).
+    pub others: Vec<Written>,
+    /// The replicas that may confirm the write.
+    pub replicas: Replicas,
+    /// How many replicas must confirm it.
+    pub wanted: usize,
+    /// The range of its reply among the batch's replies.
+    pub reply: Range<usize>,
+    /// The request's index, if the requests of the batch are told apart.
+    pub nth: Option<usize>,
+    /// Whether this node has lost one of the slots without handing it off. Then no replica will confirm the write.
+    pub is_lost: bool,
+    /// Whether the client gets its reply even if no replica confirms the write in time.
+    pub is_optional: bool,
+}
+
+impl UnackedWrite {
+    /// The error for the client if the write stays unconfirmed.
+    pub fn failure(&self) -> ForwardFailure {
+        if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
+    }
+
+    /// Whether the reply may be sent. If so, the store is told that.
+    fn confirm(&self, node: &Node) -> bool {
+        let slots = || std::iter::once(&self.written).chain(&self.others);
+        let has_all =
+            |(outgoing, position): &&(Arc<Outgoing>, u64)| slots().all(|at| outgoing.is_applied(at.slot, *position));
+        self.replicas.iter().filter(has_all).count() >= self.wanted
+            && slots().all(|written| node.store.changes().confirm(*written))
+    }
+
+    /// Splits a write to many slots into groups with the same replicas, so that each group is checked at once.
+    pub fn grouped(
+        slots: impl Iterator<Item = (Written, Replicas)>,
+        wanted: usize,
+        reply: &Range<usize>,
+        nth: Option<usize>,
+    ) -> Vec<Self> {
+        let mut groups: Vec<Self> = Vec::new();
+        for (written, replicas) in slots {
+            let is_same = |group: &&mut Self| {
+                group.replicas.len() == replicas.len()
+                    && group.replicas.iter().zip(&replicas).all(|((one, _), (other, _))| Arc::ptr_eq(one, other))
+            };
+            match groups.iter_mut().find(is_same) {
+                Some(group) => {
+                    group.others.push(written);
+                    // At the highest of the slots' positions the replica has all of the writes.
+                    group
+                        .replicas
+                        .iter_mut()
+                        .zip(&replicas)
+                        .for_each(|((_, at), (_, of_slot))| *at = (*at).max(*of_slot));
+                }
+                None => {
+                    let reply = reply.clone();
+                    groups.push(Self {
+                        written,
+                        others: Vec::new(),
+                        replicas,
+                        wanted,
+                        reply,
+                        nth,
+                        is_lost: false,
+                        is_optional: false,
+                    });
+                }
+            }
+        }
+        groups
+    }
+
+    /// Checks the slot again, because replicas may have been lost or added.
+    ///
+    /// - This node still owns the slot: its present replicas count.
+    /// - This node has handed the slot off: the new owner had all writes by then, and counts as one confirmation. If
+    ///   more are wanted, the earlier replicas still count.
+    /// - The slot was taken from this node: the new owner may not have the write, so no acknowledgement counts any
+    ///   more.
+    fn look_again(mut self, node: &Node) -> Vec<Self> {
+        if self.is_optional {
+            return vec![self];
+        }
+        let mut slots = Vec::new();
+        for written in std::iter::once(&self.written).chain(&self.others) {
+            let (replicas, is_held, is_handed_off) = node.store.control(written.slot, |control| {
+                let is_held = control.holds(written.at);
+                let replicas = if is_held { control.acks() } else { Vec::new() };
+                (replicas, is_held, control.has_handed_off(written.at))
+            });
+            if !is_held && !is_handed_off {
+                self.is_lost = true;
+                return vec![self];
+            }
+            if is_handed_off && self.wanted <= 1 {
+                continue;
+            }
+            if !is_handed_off && replicas.len() < self.wanted {
+                node.cluster.awaited.insert(written.slot);
+            }
+            slots.push((*written, if replicas.is_empty() { self.replicas.clone() } else { replicas }));
+        }
+        Self::grouped(slots.into_iter(), self.wanted, &self.reply, self.nth)
+    }
+}
+
+/// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
+/// `unacked` contains the writes that were not confirmed.
+pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
+    unacked.retain(|write| !write.confirm(node));
+    if unacked.is_empty() {
+        return;
+    }
+    let is_optional = unacked.iter().all(|write| write.is_optional);
+    let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_PATIENCE) } else { patience };
+    let mut lost = Vec::new();
+    loop {
+        let until = deadline.min(Instant::now() + LOOK_INTERVAL);
+        let confirmed = timeout_at(until, poll_fn(|cx| poll(node, unacked, cx))).await;
+        if confirmed.is_ok() || Instant::now() >= deadline {
+            break;
+        }
+        *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.look_again(node)).collect();
+        lost.extend(unacked.extract_if(.., |write| write.is_lost));
+    }
+    unacked.append(&mut lost);
+    unacked.retain(|write| !write.is_optional);
+}
+
+/// Removes confirmed writes. Ready when none is left.
+fn poll(node: &Node, unacked: &mut Vec<UnackedWrite>, cx: &Context<'_>) -> Poll<()> {
+    unacked.retain(|write| !write.confirm(node));
+    for (outgoing, position) in unacked.iter().flat_map(|write| &write.replicas) {
+        let _ = outgoing.poll_acked(*position, cx);
+    }
+    // An acknowledgement may have arrived before its waker was registered.
+    unacked.retain(|write| !write.confirm(node));
+    if unacked.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+}
+
+/// How long a node waits for the replicas of a write that it executed. This is shorter than the request's deadline, so
+/// that the reply reaches the entry node in time.
+pub fn patience(node: &Node) -> Duration {
+    Duration::from_millis(node.settings.load().cluster.request_deadline_ms * 4 / 5)
+}

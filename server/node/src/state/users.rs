@@ -1,0 +1,148 @@
+//! Changes of users, and what follows from them for the cluster and for open connections.
+
+use std::{
+    collections::{HashMap, HashSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
+
+use rondache_acl::{
+    call::Call,
+    log::Context,
+    rules,
+    user::User,
+    users::{Users, UsersError},
+};
+use rondache_config::settings::Settings;
+use rondache_protocol::bus::hello::Refusal;
+use rondache_request::error::CommandError;
+
+use super::Node;
+use crate::{
+    clients::{client::Client, hub::channels::Kind, mailbox::CloseReason},
+    peers::{catalog, catalog::Item},
+    report::audit::{Event, cut},
+    session::Session,
+};
+
+const NO_QUORUM: CommandError = CommandError::coded(
+    "CLUSTERDOWN This change needs more than half of the members, and this node does not reach so many; nothing was \
+     changed. 'rondache forget' removes members that are gone for good",
+);
+
+impl Node {
+    /// Changes the users of the cluster. `session` belongs to the client that does it. When this returns, the change
+    /// applies to all connections of this node.
+    ///
+    /// # Errors
+    /// The error of `change`, or the other members could not trust this node any more. Then nothing has changed.
+    pub fn change_users<T>(
+        &self,
+        session: &mut Session,
+        change: impl FnOnce(&mut Users, &Settings) -> Result<T, UsersError>,
+    ) -> Result<T, CommandError> {
+        self.check_catalog_change()?;
+        let (before, changed) = self.settings.update(|settings| {
+            let before = settings.users.clone();
+            let mut users = Users::clone(&before);
+            let changed = change(&mut users, settings).map_err(CommandError::err)?;
+            settings.users = Arc::new(users);
+            self.check_trust(settings).map_err(CommandError::err)?;
+            Ok::<_, CommandError>((before, changed))
+        })?;
+        self.follow_users(session, &before);
+        Ok(changed)
+    }
+
+    /// Checks that the catalog may be changed. Under `partition-policy majority` that needs a quorum.
+    pub fn check_catalog_change(&self) -> Result<(), CommandError> {
+        if self.cluster.may_write() { Ok(()) } else { Err(NO_QUORUM) }
+    }
+
+    /// Fetches the catalog from a quorum before an item is edited. The edit of an old version could undo a deletion.
+    pub fn refresh_catalog(&self) -> Result<(), CommandError> {
+        if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
+    }
+
+    /// Checks that the present members would be admitted with these settings.
+    ///
+    /// # Errors
+    /// Why they would not.
+    pub fn check_trust(&self, settings: &Settings) -> Result<(), Refusal> {
+        match self.cluster.routing.has_others() {
+            true => settings.admits_node(Ipv4Addr::LOCALHOST.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Tells the cluster, the audit log and the open connections that a client has changed users.
+    pub fn follow_users(&self, session: &mut Session, before: &Users) {
+        let users = self.settings.load().users.clone();
+        let changed: Vec<Item> =
+            users.differences(before).map(|name| (catalog::Kind::User, name.to_string())).collect();
+        self.cluster.catalog.note(&changed, &self.settings);
+        changed.iter().for_each(|(_, name)| self.audit_user(session, name, users.get(name)));
+        self.enforce_users(before);
+        // Further commands of the same batch have the new permissions, too.
+        session.follow(&users);
+    }
+
+    fn audit_user(&self, session: &Session, name: &str, user: Option<&Arc<User>>) {
+        let audit = &self.records.audit;
+        if !audit.is_on() {
+            return;
+        }
+        let (by, client) = (session.user_name(), session.client.addr.to_string());
+        match user {
+            None => audit.add(&Event::UserDeleted { user: by, client, deleted: name }),
+            Some(user) => {
+                let rules = rules::describe(user);
+                let shown: Vec<&str> = rules.split(' ').filter(|rule| !rule.starts_with('#')).collect();
+                audit.add(&Event::UserChanged { user: by, client, changed: name, rules: cut(&shown.join(" ")) });
+            }
+        }
+    }
+
+    /// Applies changes of users to the open connections: closes those of deleted users, and those that listen to
+    /// channels which are now denied, and ends waits for commands that are now denied. Other commands are checked when
+    /// they arrive.
+    pub fn enforce_users(&self, before: &Users) {
+        let users = self.settings.load().users.clone();
+        let changed: HashSet<&Arc<str>> = users.differences(before).collect();
+        if changed.is_empty() {
+            return;
+        }
+        let mut listeners = HashMap::new();
+        for client in self.clients.all() {
+            let Some(name) = client.facts.lock().user.clone().filter(|name| changed.contains(name)) else { continue };
+            match users.get(&name) {
+                None => client.mailbox.close(CloseReason::Killed),
+                Some(user) if user.is_unrestricted() => {}
+                Some(user) => {
+                    self.end_denied_wait(&client, user);
+                    if client.is_subscribed() {
+                        listeners.insert(client.id, user);
+                    }
+                }
+            }
+        }
+        if !listeners.is_empty() {
+            self.hub.channels.for_each(|kind, name, client| {
+                let user = listeners.get(&client.id);
+                if user.is_some_and(|user| !user.may_listen(name, kind == Kind::Pattern)) {
+                    client.mailbox.close(CloseReason::Killed);
+                }
+            });
+        }
+    }
+
+    fn end_denied_wait(&self, client: &Client, user: &User) {
+        self.blocked.end_if_refused(&self.stats, client.id, |command, args, db| {
+            let call = Call::new(command, args, db);
+            let denial = user.check(&call).err()?;
+            Some(self.deny(client, user, &call, denial, Context::TopLevel))
+        });
+        // If its command waits at another node, the connection checks that itself.
+        client.mailbox.nudge();
+    }
+}

@@ -1,0 +1,252 @@
+//! Reads certificates and keys from their files, and makes the configuration of rustls.
+
+use std::{fs, io, path::Path, sync::Arc};
+
+use pkcs8::{
+    EncryptedPrivateKeyInfoRef, ObjectIdentifier, SecretDocument,
+    der::{
+        Decode as _, Reader as _, SliceReader, Tag, Tagged as _,
+        asn1::{AnyRef, GeneralizedTime, UtcTime},
+    },
+};
+use rondache_config::tls::{ClientCertificates, TlsSettings, TlsVersions, UserField};
+use rondache_system::clock;
+use tokio_rustls::rustls::{
+    Error as RustlsError, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    crypto::{CryptoProvider, ring},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::{
+        ClientCertVerifierBuilder, NoServerSessionStorage, ProducesTickets, VerifierBuilderError, WebPkiClientVerifier,
+    },
+    version::{TLS12, TLS13},
+};
+use webpki::EndEntityCert;
+
+use super::ciphers;
+
+/// The attribute CN of a certificate's subject.
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+
+/// Why TLS cannot be used with the present settings.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A parameter that is needed is empty.
+    #[error("No {0} configured!")]
+    Missing(&'static str),
+    /// Clients need certificates, but there is nobody to sign them.
+    #[error(
+        "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-auth-clients is enabled! 'tls-auth-clients no' \
+         accepts clients without a certificate"
+    )]
+    NoAuthority,
+    /// A file cannot be read.
+    #[error("{path}: {source}")]
+    File {
+        /// The file.
+        path: String,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A file does not contain what it should.
+    #[error("{path}: {problem}")]
+    Content {
+        /// The file.
+        path: String,
+        /// The mistake.
+        problem: &'static str,
+    },
+    /// The key does not belong to the certificate.
+    #[error("tls-key-file is not the key of the certificate in tls-cert-file")]
+    OtherKey,
+    /// A list selects no cipher suite.
+    #[error("{0} names no supported cipher suite: all have ECDHE, and AES-GCM or ChaCha20")]
+    NoCipher(&'static str),
+    /// rustls refuses something else.
+    #[error(transparent)]
+    Rustls(#[from] RustlsError),
+    /// rustls refuses the authorities.
+    #[error("the certificates of the authorities: {0}")]
+    Authorities(#[from] VerifierBuilderError),
+}
+
+/// Reads the files that the settings name.
+pub(super) fn configure(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
+    let chain = certificates(required("tls-cert-file", &settings.cert_file)?)?;
+    let key = private_key(required("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
+    // Set explicitly, because the default depends on the other crates in the process.
+    let provider = Arc::new(provider(settings)?);
+    let builder = ServerConfig::builder_with_provider(provider.clone());
+    let builder = builder.with_protocol_versions(&versions(settings.versions))?;
+    let builder = match settings.client_certificates {
+        ClientCertificates::Ignored => builder.with_no_client_auth(),
+        ClientCertificates::Required => builder.with_client_cert_verifier(verifier(settings, provider)?.build()?),
+        ClientCertificates::Optional => {
+            builder.with_client_cert_verifier(verifier(settings, provider)?.allow_unauthenticated().build()?)
+        }
+    };
+    let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
+        RustlsError::InconsistentKeys(_) => TlsError::OtherKey,
+        other => other.into(),
+    })?;
+    // Clients keep their sessions themselves, as tickets that only this configuration can read. So a client whose
+    // authority was removed cannot resume its session.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    if settings.resumes_sessions && settings.session_timeout_s > 0 {
+        config.ticketer = Arc::new(Tickets { keys: ring::Ticketer::new()?, lifetime_s: settings.session_timeout_s });
+    }
+    config.ignore_client_order = settings.prefers_own_ciphers;
+    Ok(config)
+}
+
+fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
+    let (newer, older) = (ciphers::of_1_3(&settings.ciphers_1_3), ciphers::of_1_2(&settings.ciphers_1_2));
+    if newer.is_empty() || older.is_empty() {
+        return Err(TlsError::NoCipher(if newer.is_empty() { "tls-ciphersuites" } else { "tls-ciphers" }));
+    }
+    Ok(CryptoProvider { cipher_suites: [newer, older].concat(), ..ring::default_provider() })
+}
+
+/// Session tickets that contain their deadline. Those of rustls alone are valid for hours.
+#[derive(Debug)]
+struct Tickets {
+    keys: Arc<dyn ProducesTickets>,
+    lifetime_s: u32,
+}
+
+impl ProducesTickets for Tickets {
+    fn enabled(&self) -> bool {
+        true
+    }
+
+    fn lifetime(&self) -> u32 {
+        self.lifetime_s.min(self.keys.lifetime())
+    }
+
+    fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
+        let deadline_ms = clock::boot_ms() + u64::from(self.lifetime_s) * 1000;
+        self.keys.encrypt(&[&deadline_ms.to_le_bytes(), session].concat())
+    }
+
+    fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
+        let content = self.keys.decrypt(ticket)?;
+        let (deadline_ms, session) = content.split_first_chunk()?;
+        (clock::boot_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
+    }
+}
+
+/// The names in a field of a client's certificate.
+pub fn names_in(certificate: &CertificateDer<'_>, field: UserField) -> Vec<String> {
+    let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    match field {
+        UserField::Off => Vec::new(),
+        UserField::CommonName => common_name(certificate.subject()).into_iter().collect(),
+        UserField::Uri => certificate.valid_uri_names().map(str::to_owned).collect(),
+    }
+}
+
+/// When the first certificate in the node's chain ends (Unix time in s). `None`: none has a date that can be read.
+pub(super) fn expiry_s(settings: &TlsSettings) -> Option<u64> {
+    certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
+}
+
+/// The validity is the third sequence in the signed part of a certificate (RFC 5280, section 4.1).
+fn not_after_s(certificate: &[u8]) -> Option<u64> {
+    let signed = elements(elements(certificate).next()?).next()?;
+    let validity = values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
+    let not_after = values(validity.value()).nth(1)?;
+    let short = not_after.decode_as().map(|time: UtcTime| time.to_unix_duration());
+    let time = short.or_else(|_| not_after.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
+    time.ok().map(|time| time.as_secs())
+}
+
+/// The first CN of a subject, which is a sequence of sets of attributes (RFC 5280, section 4.1.2.4).
+fn common_name(subject: &[u8]) -> Option<String> {
+    elements(subject).flat_map(elements).find_map(|attribute| {
+        let mut parts = elements(attribute);
+        let (kind, value) = (parts.next()?, parts.next()?);
+        String::from_utf8(value.to_vec()).ok().filter(|_| kind == COMMON_NAME.as_bytes())
+    })
+}
+
+/// The contents of consecutive DER values.
+fn elements(der: &[u8]) -> impl Iterator<Item = &[u8]> {
+    values(der).map(AnyRef::value)
+}
+
+fn values(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
+    let mut reader = SliceReader::new(der).ok();
+    std::iter::from_fn(move || reader.as_mut()?.decode().ok())
+}
+
+fn required<'a>(parameter: &'static str, path: &'a str) -> Result<&'a str, TlsError> {
+    if path.is_empty() { Err(TlsError::Missing(parameter)) } else { Ok(path) }
+}
+
+fn versions(versions: TlsVersions) -> Vec<&'static SupportedProtocolVersion> {
+    let supported = [(&TLS13, versions.has_1_3), (&TLS12, versions.has_1_2)];
+    supported.into_iter().filter_map(|(version, is_on)| is_on.then_some(version)).collect()
+}
+
+/// Accepts clients whose certificates one of the authorities has signed.
+fn verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientCertVerifierBuilder, TlsError> {
+    let mut authorities = Vec::new();
+    if !settings.ca_cert_file.is_empty() {
+        authorities.append(&mut certificates(&settings.ca_cert_file)?);
+    }
+    for path in files_in(&settings.ca_cert_dir)? {
+        // Other files in the directory do not matter.
+        authorities.append(&mut certificates(&path).unwrap_or_default());
+    }
+    if authorities.is_empty() {
+        return Err(TlsError::NoAuthority);
+    }
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots.add(authority)?;
+    }
+    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider))
+}
+
+/// The paths of a directory's files, in a fixed order. An empty path stands for no directory.
+pub(super) fn files_in(dir: &str) -> Result<Vec<String>, TlsError> {
+    if dir.is_empty() {
+        return Ok(Vec::new());
+    }
+    let unreadable = |source| TlsError::File { path: dir.to_owned(), source };
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(Path::new(dir)).map_err(unreadable)? {
+        paths.push(entry.map_err(unreadable)?.path().to_string_lossy().into_owned());
+    }
+    paths.sort_unstable();
+    Ok(paths)
+}
+
+fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let invalid = |problem| TlsError::Content { path: path.to_owned(), problem };
+    let pem = read(path)?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    match certificates {
+        Ok(certificates) if certificates.is_empty() => Err(invalid("the file holds no certificate in PEM format")),
+        Ok(certificates) => Ok(certificates),
+        Err(_) => Err(invalid("a certificate is damaged")),
+    }
+}
+
+fn private_key(path: &str, password: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let pem = read(path)?;
+    let problem =
+        "the file holds no private key in PEM format, or an encrypted one that tls-key-file-pass does not open";
+    let key = PrivateKeyDer::from_pem_slice(&pem).ok().or_else(|| decrypted_key(&pem, password));
+    key.ok_or_else(|| TlsError::Content { path: path.to_owned(), problem })
+}
+
+/// Decrypts a key in the format PKCS #8.
+fn decrypted_key(pem: &[u8], password: &str) -> Option<PrivateKeyDer<'static>> {
+    let (_, document) = SecretDocument::from_pem(std::str::from_utf8(pem).ok()?).ok()?;
+    let key = EncryptedPrivateKeyInfoRef::from_der(document.as_bytes()).ok()?.decrypt(password).ok()?;
+    Some(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
+}
+
+fn read(path: &str) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|source| TlsError::File { path: path.to_owned(), source })
+}

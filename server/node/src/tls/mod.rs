@@ -1,0 +1,13 @@
+//! TLS for clients and for the admin port, with rustls.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`certificates`] | reads certificates and keys |
+//! | `ciphers` | lists of cipher suites in OpenSSL's notation |
+//! | [`current`] | the configuration for new connections, which follows changes of the files |
+//!
+//! Connections between nodes do not use TLS: see [`bus`](crate::peers::bus).
+
+pub mod certificates;
+mod ciphers;
+pub mod current;

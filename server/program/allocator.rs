@@ -1,0 +1,121 @@
+//! The program's allocator, and what the node asks of it. See the manual of jemalloc, "MALLCTL NAMESPACE".
+#![allow(unsafe_code, reason = "the allocator's own interface")]
+
+use std::{
+    cell::Cell,
+    ffi::{CStr, c_char, c_uint},
+    ptr,
+    sync::LazyLock,
+};
+
+use rondache_node::memory::Allocator;
+use rondache_store::compact::Pages;
+use rondache_system::os;
+use tikv_jemalloc_sys::{mallctlbymib, mallctlnametomib};
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// The allocator's options.
+// SAFETY: the name is the one that jemalloc declares for this purpose, and the value is the C string that it expects.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static MALLOC_CONF: Option<&'static c_char> =
+    // SAFETY: a C string has at least its terminator.
+    Some(unsafe { &*os::ALLOCATOR_OPTIONS.as_ptr() });
+
+/// A size class is left alone if less than this part of its blocks is free.
+const FREE_SHARE_MIN: usize = 64;
+
+/// 4096 stands for all arenas.
+static PURGE: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.purge"));
+static DECAY: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.decay"));
+static ARENA_OF_BLOCK: LazyLock<Control> = LazyLock::new(|| Control::named(c"arenas.lookup"));
+static UTILIZATION: LazyLock<Control> = LazyLock::new(|| Control::named(c"experimental.utilization.query"));
+static THREAD_ARENA: LazyLock<Control> = LazyLock::new(|| Control::named(c"thread.arena"));
+static THREAD_CACHE: LazyLock<Control> = LazyLock::new(|| Control::named(c"thread.tcache.enabled"));
+
+thread_local! {
+    static ARENA: Cell<Option<c_uint>> = const { Cell::new(None) };
+}
+
+/// A name that was looked up once. Empty if jemalloc does not know it.
+struct Control(Vec<usize>);
+
+impl Control {
+    fn named(name: &CStr) -> Self {
+        let mut path = vec![0; 3];
+        let mut len = path.len();
+        // SAFETY: the name is a C string, and `path` has room for `len` numbers.
+        let error = unsafe { mallctlnametomib(name.as_ptr(), path.as_mut_ptr(), &raw mut len) };
+        path.truncate(if error == 0 { len } else { 0 });
+        Self(path)
+    }
+
+    /// `()` stands for no input, or no output.
+    ///
+    /// # Safety
+    /// The types are those of the manual, and so is the input's meaning.
+    unsafe fn call<In, Out: Default>(&self, mut input: In) -> Option<Out> {
+        let (mut output, mut len) = (Out::default(), size_of::<Out>());
+        let (old, old_len) =
+            if len == 0 { (ptr::null_mut(), ptr::null_mut()) } else { (&raw mut output, &raw mut len) };
+        let new = if size_of::<In>() == 0 { ptr::null_mut() } else { &raw mut input };
+        let path = Some(&self.0).filter(|path| !path.is_empty())?;
+        // SAFETY: each pointer is null, or comes with the size of its value.
+        let error =
+            unsafe { mallctlbymib(path.as_ptr(), path.len(), old.cast(), old_len, new.cast(), size_of::<In>()) };
+        (error == 0).then_some(output)
+    }
+}
+
+/// The use of a slab, which is a run of pages with blocks of one size, and of all such slabs of its arena.
+#[derive(Default)]
+#[repr(C)]
+struct Utilization {
+    /// The address of the slab that gets the next block.
+    next_slab: usize,
+    free: usize,
+    blocks: usize,
+    bytes: usize,
+    all_free: usize,
+    all_blocks: usize,
+}
+
+/// The global allocator.
+#[derive(Debug)]
+pub(crate) struct Jemalloc;
+
+impl Allocator for Jemalloc {
+    fn return_free_pages(&self, returns_all: bool) {
+        // SAFETY: both take and return nothing.
+        unsafe { if returns_all { &PURGE } else { &DECAY }.call::<(), ()>(()) };
+    }
+
+    fn bypass_thread_cache(&self) {
+        // SAFETY: it takes a `bool`.
+        unsafe { THREAD_CACHE.call::<bool, ()>(false) };
+    }
+}
+
+impl Pages for Jemalloc {
+    fn is_sparse(&self, block: *const u8) -> bool {
+        // SAFETY: the first takes any address. The second takes one that the first knows, and returns these six words.
+        let slab = unsafe { ARENA_OF_BLOCK.call::<_, c_uint>(block).and_then(|_| UTILIZATION.call(block)) };
+        let Some(slab): Option<Utilization> = slab else { return false };
+        let is_next = block.addr().wrapping_sub(slab.next_slab) < slab.bytes;
+        let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / FREE_SHARE_MIN);
+        // A slab with less than half of the average gap rather gets blocks than gives them.
+        is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
+    }
+
+    fn allocate_beside(&self, block: *const u8) {
+        // SAFETY: the first takes any address and returns an arena's number, which the second takes.
+        unsafe {
+            if let Some(arena) = ARENA_OF_BLOCK.call::<_, c_uint>(block)
+                && ARENA.replace(Some(arena)) != Some(arena)
+            {
+                THREAD_ARENA.call::<c_uint, ()>(arena);
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The `rondache` binary: parses its command line, and runs a node until a signal ends it, or one of the tools.
+
+mod allocator;
+mod demo;
+
+use std::{
+    env,
+    error::Error,
+    fs,
+    io::{self, Write as _},
+    os::unix::process::CommandExt,
+    path::PathBuf,
+    process::{Command, ExitCode, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
+    thread,
+};
+
+use rondache_cli::{self as cli, Demo, Invocation};
+use rondache_node::{Node, report::logging};
+use rondache_server::{
+    ConfigError, RunningNode, Settings,
+    program::{finish_merge, limits, reload, start, systemd},
+};
+use rondache_system::os;
+use tokio::{
+    runtime::Runtime,
+    signal::unix::{Signal, SignalKind, signal},
+};
+
+/// The exit code for wrong usage that shells expect.
+const EXIT_USAGE: u8 = 2;
+
+/// The exit code after an interrupt that shells expect.
+const EXIT_INTERRUPTED: i32 = 130;
+
+fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    resolve_without_plugins();
+    let invocation = match cli::parse(env::args_os(), env::vars_os()) {
+        Ok(invocation) => invocation,
+        Err(ConfigError::Usage(usage)) => usage.exit(),
+        Err(error) => {
+            complain(&error);
+            return ExitCode::from(EXIT_USAGE);
+        }
+    };
+    let ended = match invocation {
+        Invocation::Serve(settings) => {
+            let has_log_file = !settings.process.log_file.is_empty();
+            serve(*settings).inspect_err(|error| {
+                if has_log_file {
+                    tracing::error!("{error}")
+                }
+            })
+        }
+        Invocation::Transfer(transfer) => run_transfer(&transfer),
+        Invocation::Check(settings) => check(*settings),
+        Invocation::Demo(demo) => run_demo(demo),
+        Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
+        Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
+        Invocation::Advise(target, is_json) => cli::advise::run(&target, is_json).map_err(Into::into),
+        Invocation::Order(order) => cli::orders::run(&order).map_err(Into::into),
+        Invocation::Secret => print_secret(),
+        Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),
+    };
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Print it whatever the log level is, because this is why there is no node.
+            complain(&*error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Resolves names only by /etc/hosts and DNS. A static glibc would load the other plugins that /etc/nsswitch.conf names,
+/// which belong to the machine's own glibc, and may crash with it.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code, reason = "glibc's own interface")]
+fn resolve_without_plugins() {
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
+    }
+    // SAFETY: both arguments are C strings, and no other thread resolves a name yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+}
+
+fn complain(error: &dyn Error) {
+    // If the output cannot be written, for example on a full disk, the exit code is sufficient. Do not panic.
+    let _ = writeln!(io::stderr(), "rondache: {error}");
+}
+
+fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+    // First of all, so that no signal gets the system's default handling once the node runs.
+    let signals = Signals::new()?;
+    let hangup = signals.listen(SignalKind::hangup())?;
+    if settings.process.is_daemon && detach(&settings)? {
+        return Ok(());
+    }
+    logging::install(&settings)?;
+    tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
+    let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
+    start::enter_dir(&settings)?;
+    settings.cluster.is_saved = true;
+    limits::fit_memory(&mut settings);
+    // With a huge page for each arena, an empty node would need 11 MB more.
+    let starts_small = os::allow_huge_pages(false);
+    let running = RunningNode::start(settings.clone())?;
+    let node = running.node().clone();
+    node.memory.own_process(starts_small, &allocator::Jemalloc);
+    signals.runtime.spawn(systemd::report(node.clone()));
+    signals.runtime.spawn(reload_at(hangup, node.clone(), settings, started_in.clone()));
+    let stopped = node.clone();
+    signals.end(move || stopped.stop())?;
+    let pid_file = Some(node.settings.load().process.pid_file.clone()).filter(|path| !path.is_empty());
+    if let Some(Err(error)) = pid_file.as_ref().map(|path| fs::write(path, format!("{}\n", std::process::id()))) {
+        tracing::warn!("cannot write the pidfile: {error}");
+    }
+    running.wait();
+    // Nothing can be done if it stays.
+    let _ = pid_file.map(fs::remove_file);
+    if finish_merge(&node)? {
+        // The same process starts again, so that no supervisor has to.
+        let mut args = env::args_os();
+        let mut again = Command::new(env::current_exe()?);
+        return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
+    }
+    node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
+}
+
+/// Starts the program again in a session of its own. Returns `false` in that process, and under systemd.
+fn detach(settings: &Settings) -> Result<bool, Box<dyn Error>> {
+    const MARK: &str = "IS_RONDACHE_DAEMON";
+    if env::var_os("NOTIFY_SOCKET").is_some() {
+        return Ok(false);
+    }
+    if env::var_os(MARK).is_some() {
+        // It fails if the process has started again for a merge, and leads its session already.
+        let _ = rustix::process::setsid();
+        return Ok(false);
+    }
+    let (mut args, mut daemon) = (env::args_os(), Command::new(env::current_exe()?));
+    daemon.arg0(args.next().unwrap_or_default()).args(args).env(MARK, "1").current_dir(env::current_dir()?);
+    // Mistakes are reported while there still is a terminal.
+    start::enter_dir(settings)?;
+    start::prepare(&mut settings.clone())?;
+    daemon.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    Ok(true)
+}
+
+/// Reads the configuration again at each signal. `configured` is the first reading.
+async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
+    while signal.recv().await.is_some() {
+        let read = Settings::from_sources_in(&started_in, env::args_os(), env::vars_os());
+        let reloaded = read.map_err(|error| error.to_string()).and_then(|mut read| {
+            limits::fit_memory(&mut read);
+            reload(&node, &configured, &read).map(|()| read)
+        });
+        match reloaded {
+            Ok(read) => {
+                configured = read;
+                tracing::info!("SIGHUP received: the configuration was read again");
+            }
+            Err(error) => tracing::error!("SIGHUP received, but nothing has changed: {error}"),
+        }
+    }
+}
+
+fn check(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+    start::enter_dir(&settings)?;
+    start::prepare(&mut settings)?;
+    Ok(writeln!(io::stdout(), "The settings have no mistake. Ports and other nodes were not tried.")?)
+}
+
+fn print_secret() -> Result<(), Box<dyn Error>> {
+    writeln!(io::stdout(), "{}", cli::secret::new()?)?;
+    Ok(())
+}
+
+/// The first signal ends a copy. One that follows its source catches up first.
+fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    let stop = is_stopped.clone();
+    Signals::new()?.end(move || stop.store(true, Ordering::Relaxed))?;
+    Ok(cli::transfer::run(transfer, &is_stopped)?)
+}
+
+/// Runs a cluster in this process until a key or a signal ends it.
+fn run_demo(demo: Demo) -> Result<(), Box<dyn Error>> {
+    let signals = Signals::new()?;
+    let (keys, pressed) = mpsc::sync_channel(demo::KEYS_MAX);
+    let quit = keys.clone();
+    signals.end(move || _ = quit.send(demo::QUIT))?;
+    Ok(demo::run(demo, keys, &pressed)?)
+}
+
+/// The signals that end the node, and the runtime that waits for them.
+struct Signals {
+    runtime: Runtime,
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    fn new() -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (terminate, interrupt) = {
+            let _entered = runtime.enter();
+            // SIGXFSZ means that the log has reached the size limit for files (`ulimit -f`). The default is to end the
+            // process. With a handler, only log lines are lost.
+            drop(signal(SignalKind::from_raw(libc::SIGXFSZ))?);
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
+        };
+        Ok(Self { runtime, terminate, interrupt })
+    }
+
+    fn listen(&self, kind: SignalKind) -> io::Result<Signal> {
+        let _entered = self.runtime.enter();
+        signal(kind)
+    }
+
+    /// The first SIGTERM or SIGINT stops the node in an orderly way, the second one at once.
+    fn end(self, stop: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let Self { runtime, mut terminate, mut interrupt } = self;
+        thread::Builder::new().name("signals".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                let first = either(&mut terminate, &mut interrupt).await;
+                tracing::info!("{first} received");
+                stop();
+                let second = either(&mut terminate, &mut interrupt).await;
+                tracing::warn!("{second} received again: ending at once");
+                std::process::exit(EXIT_INTERRUPTED);
+            });
+        })?;
+        Ok(())
+    }
+}
+
+async fn either(terminate: &mut Signal, interrupt: &mut Signal) -> &'static str {
+    tokio::select! {
+        _ = terminate.recv() => "SIGTERM",
+        _ = interrupt.recv() => "SIGINT",
+    }
+}

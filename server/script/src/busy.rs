@@ -1,0 +1,165 @@
+//! Scripts that run longer than `busy-reply-threshold`.
+//!
+//! Such a script registers itself here from its instruction hook. From then on, commands that need one of its shards
+//! get a BUSY error instead of waiting. The script can be killed as long as it has not written anything.
+//!
+//! In a cluster, the request to kill it may wait on a link of the very worker that runs the script. So the entry node
+//! also sends it through the cluster layer, which has threads of its own. A script that cannot be killed makes its node
+//! count as stalled, so that the other members take its slots over.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use rondache_protocol::command::Flags;
+use rondache_request::{args::OwnedArgs, error::CommandError};
+use serde::{Deserialize, Serialize};
+
+/// How long after a kill through the cluster layer its request may still arrive.
+const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
+
+/// A script or a function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// A script: SCRIPT KILL ends it.
+    Script,
+    /// A function: FUNCTION KILL ends it.
+    Function,
+}
+
+impl Kind {
+    /// The error for commands that would have to wait for it.
+    pub const fn refusal(self) -> CommandError {
+        CommandError::coded(match self {
+            Self::Script => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
+            Self::Function => {
+                "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
+            }
+        })
+    }
+
+    /// The error for its own client after it was killed.
+    pub const fn killed(self) -> &'static str {
+        match self {
+            Self::Script => "ERR Script killed by user with SCRIPT KILL.",
+            Self::Function => "ERR Script killed by user with FUNCTION KILL.",
+        }
+    }
+}
+
+/// A script that has run for too long.
+#[derive(Debug)]
+pub struct Overdue {
+    /// Whether it is a script or a function.
+    pub kind: Kind,
+    /// The script's digest, or the function's name.
+    pub name: String,
+    /// The command that runs it.
+    pub command: OwnedArgs,
+    /// When it was started.
+    pub began: Instant,
+    /// Whether it holds all shards. Then no other command can run.
+    pub holds_all: bool,
+    /// Whether it has changed a key, so that it cannot be killed.
+    pub has_written: AtomicBool,
+    /// Whether it must end at its next check.
+    pub is_killed: AtomicBool,
+}
+
+/// The scripts that run for too long.
+#[derive(Debug, Default)]
+pub struct Busy {
+    /// The length of `list`. It is read before every command, so it needs no lock.
+    len: AtomicUsize,
+    list: Mutex<Vec<Arc<Overdue>>>,
+    /// The last kill through the cluster layer, until its request arrives. Lock order: after `list`.
+    killed_ahead: Mutex<Option<(Kind, Instant)>>,
+}
+
+impl Busy {
+    /// Whether there is any.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.len.load(Relaxed) > 0
+    }
+
+    /// The error for a command with these flags. If no script holds all shards, a command with keys can run if its own
+    /// shards are free. Further scripts are refused, or they could occupy one thread after the other.
+    #[cold]
+    pub fn refusal(&self, flags: Flags) -> Option<CommandError> {
+        if !self.is_busy() || flags.contains(Flags::ALLOW_BUSY) {
+            return None;
+        }
+        let is_refused = flags.intersects(Flags::WHOLE_KEYSPACE | Flags::RUNS_COMMANDS);
+        self.list.lock().iter().find(|overdue| is_refused || overdue.holds_all).map(|overdue| overdue.kind.refusal())
+    }
+
+    /// The error for a command that has waited too long for a shard.
+    #[cold]
+    pub fn refusal_of_shard(&self) -> CommandError {
+        self.list.lock().first().map_or(Kind::Script, |overdue| overdue.kind).refusal()
+    }
+
+    /// Lists a script that has passed the threshold.
+    pub fn begin(&self, overdue: Arc<Overdue>) {
+        let mut list = self.list.lock();
+        list.push(overdue);
+        self.len.store(list.len(), Relaxed);
+    }
+
+    /// Removes a script that has ended.
+    pub fn end(&self, overdue: &Arc<Overdue>) {
+        let mut list = self.list.lock();
+        list.retain(|other| !Arc::ptr_eq(other, overdue));
+        self.len.store(list.len(), Relaxed);
+    }
+
+    /// The one that was registered first.
+    pub fn first(&self) -> Option<Arc<Overdue>> {
+        self.list.lock().first().cloned()
+    }
+
+    /// As [`Busy::kill`], for a message of the cluster layer. The request that follows it reports the success.
+    pub fn kill_ahead(&self, kind: Kind) {
+        for overdue in self.list.lock().iter() {
+            if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {
+                *self.killed_ahead.lock() = Some((kind, Instant::now()));
+            }
+        }
+    }
+
+    /// Ends all scripts, or all functions, that have not written anything.
+    ///
+    /// # Errors
+    /// None is running, or all of them have already written.
+    pub fn kill(&self, kind: Kind) -> Result<(), CommandError> {
+        let list = self.list.lock();
+        let ahead = self.killed_ahead.lock().take_if(|(killed, _)| *killed == kind);
+        if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < REQUEST_LAG_MAX) {
+            return Ok(());
+        }
+        let Some(first) = list.first() else {
+            return Err(CommandError::coded("NOTBUSY No scripts in execution right now."));
+        };
+        let mut of_kind = list.iter().filter(|overdue| overdue.kind == kind).peekable();
+        if of_kind.peek().is_none() {
+            return Err(first.kind.refusal());
+        }
+        let killed = of_kind
+            .filter(|overdue| !overdue.has_written.load(Relaxed))
+            .map(|overdue| overdue.is_killed.store(true, Relaxed))
+            .count();
+        if killed == 0 {
+            return Err(CommandError::coded(
+                "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the \
+                 script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,244 @@
+//! How a function in Rust reaches the running script, raises errors in it, and keeps to its memory limit.
+//!
+//! [`during`] sets the [`Host`] that such functions act on, for the time of one run.
+
+use std::rc::Rc;
+
+use mlua::{Function, LightUserData, Lua, MultiValue, Value};
+use rondache_protocol::resp::writer::RespVersion;
+use rondache_request::args::Args;
+use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
+
+use crate::convert::Names;
+
+/// Whether a script may continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It may.
+    GoOn,
+    /// It must end, even if it catches the error.
+    Stop,
+}
+
+/// The running script, as the server's functions use it.
+pub trait Host {
+    /// Runs a command and writes its reply, which may be an error. It is one if the reply would exceed `len_max` bytes.
+    fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize);
+    /// Sets the protocol version in which the script reads replies.
+    fn set_resp(&mut self, version: RespVersion);
+    /// Called every thousand instructions. Decides whether the script may continue.
+    fn look(&mut self) -> Step;
+    /// Whether the script's user may call a command. `None`: there is no such command.
+    fn may_call(&mut self, args: &Args<'_>) -> Option<bool>;
+}
+
+struct HostRef<'h>(&'h mut (dyn Host + 'h));
+
+impl<'a, 'h> ReborrowMut<'a> for HostRef<'h> {
+    type Result = HostRef<'a>;
+
+    fn reborrow_mut(&'a mut self) -> HostRef<'a> {
+        HostRef(self.0)
+    }
+}
+
+scoped_thread_local!(static mut HOST: for<'h> HostRef<'h>);
+
+/// Runs `work`. Scripts that run in it act on `host`.
+pub fn during<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
+    HOST.set(HostRef(host), work)
+}
+
+pub(crate) fn with_host<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
+    HOST.is_set().then(|| HOST.with(|host| work(host.0)))
+}
+
+/// Calls [`Host::look`] if a script is running.
+pub(crate) fn look() -> Step {
+    with_host(|host| host.look()).unwrap_or(Step::GoOn)
+}
+
+/// Why a library's function failed.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// A message. The script's position is put before it.
+    Text(String),
+    /// A message about the argument with this number, counted from 1.
+    Argument(usize, String),
+    /// A value that is raised as it is.
+    Value(Value),
+    /// The script has reached its memory limit.
+    Memory,
+}
+
+impl From<mlua::Error> for Failure {
+    fn from(error: mlua::Error) -> Self {
+        match error {
+            mlua::Error::MemoryError(_) => Self::Memory,
+            error => Self::Text(error.to_string()),
+        }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self::Text(text)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+/// The return values of a library's function.
+pub(crate) type Returned = Result<MultiValue, Failure>;
+
+/// The most values that a function returns. The stack of a call has 8,000 places.
+pub(crate) const RESULTS_MAX: usize = 7990;
+
+/// The name of `sandbox.raising` in the interpreter's registry.
+pub(crate) const RAISING: &str = "raising";
+
+/// Creates a library's function, which raises errors as Lua's own functions do. `call_host` in
+/// `server/lua/c/sandbox.c` describes the results that stand for a failure.
+pub(crate) fn fallible(lua: &Lua, run: impl Fn(&Lua, MultiValue) -> Returned + 'static) -> mlua::Result<Function> {
+    let function = lua.create_function(move |lua, args: MultiValue| {
+        let text = |text: String, how: Value| match lua.create_string(text) {
+            Ok(text) => (Value::String(text), how),
+            Err(_) => (Value::Nil, Value::Boolean(false)),
+        };
+        let (value, how) = match run(lua, args) {
+            Ok(values) => return Ok(values),
+            Err(Failure::Text(message)) => text(message, Value::Boolean(true)),
+            Err(Failure::Argument(number, message)) => text(message, Value::Integer(number as i64)),
+            Err(Failure::Value(value)) => (value, Value::Nil),
+            Err(Failure::Memory) => (Value::Nil, Value::Boolean(false)),
+        };
+        Ok(MultiValue::from_vec(vec![Value::LightUserData(LightUserData(std::ptr::dangling_mut())), value, how]))
+    })?;
+    lua.named_registry_value::<Function>(RAISING)?.call(function)
+}
+
+/// Creates a function of `redis`. Its errors are tables, like the errors of commands.
+pub(crate) fn answering(
+    lua: &Lua,
+    names: &Rc<Names>,
+    run: impl Fn(&Lua, MultiValue) -> Returned + 'static,
+) -> mlua::Result<Function> {
+    let names = names.clone();
+    fallible(lua, move |lua, args| match run(lua, args) {
+        Err(Failure::Text(text)) => Err(Failure::Value(names.new_error(lua, format!("ERR {text}").as_bytes())?)),
+        returned => returned,
+    })
+}
+
+/// The value as a number, whether the interpreter stores it as an integer or as a float.
+pub(crate) fn number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(number) => Some(*number as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// A single return value.
+pub(crate) fn one(value: Value) -> Returned {
+    Ok(MultiValue::from_vec(vec![value]))
+}
+
+/// The name that Lua's `type` returns.
+pub(crate) fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) | Value::Error(_) | Value::Other(_) => "userdata",
+        value => value.type_name(),
+    }
+}
+
+fn wrong_type(args: &MultiValue, index: usize, expected: &str) -> Failure {
+    Failure::Argument(index + 1, format!("{expected} expected, got {}", args.get(index).map_or("no value", type_name)))
+}
+
+/// An argument that must be a string. Numbers are converted, as in Lua.
+pub(crate) fn string_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<mlua::LuaString, Failure> {
+    lua.coerce_string(args.get(index).cloned().unwrap_or_default())?.ok_or_else(|| wrong_type(args, index, "string"))
+}
+
+/// An argument that must be a number. Strings are converted, as in Lua.
+pub(crate) fn number_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64, Failure> {
+    lua.coerce_number(args.get(index).cloned().unwrap_or_default())?.ok_or_else(|| wrong_type(args, index, "number"))
+}
+
+/// As [`number_arg`], for an argument that may be nil or missing.
+pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<Option<f64>, Failure> {
+    args.get(index).filter(|value| !value.is_nil()).map(|_| number_arg(lua, args, index)).transpose()
+}
+
+/// The memory limit of an interpreter. A script that needs more fails.
+pub(crate) const MEMORY_MAX: usize = 256 * 1024 * 1024;
+
+/// The bytes that the script may still allocate.
+pub(crate) fn room(lua: &Lua) -> usize {
+    MEMORY_MAX.saturating_sub(lua.used_memory())
+}
+
+/// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
+/// creating most values. `work` must keep to the limit with a [`Budget`].
+pub(crate) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
+    lua.set_memory_limit(0)?;
+    let result = work();
+    lua.set_memory_limit(MEMORY_MAX)?;
+    result
+}
+
+/// The number of steps between two looks of a [`Budget`] at the interpreter's memory and at the script.
+const STEPS_PER_LOOK: u32 = 1024;
+
+/// Keeps a function in Rust within the script's memory limit, and ends it when the script is killed.
+pub(crate) struct Budget<'l> {
+    lua: &'l Lua,
+    room: usize,
+    steps: u32,
+}
+
+impl<'l> Budget<'l> {
+    pub(crate) fn new(lua: &'l Lua) -> Self {
+        Self { lua, room: room(lua), steps: 0 }
+    }
+
+    /// Counts one value that is read or written. `buffered`: the length that the function's output will have with it.
+    /// That counts twice, because it is copied into the interpreter at the end.
+    pub(crate) fn step(&mut self, buffered: usize) -> Result<(), Failure> {
+        self.steps = self.steps.wrapping_add(1);
+        if self.steps.is_multiple_of(STEPS_PER_LOOK) {
+            self.room = room(self.lua);
+            if look() == Step::Stop {
+                return Err("the script was ended".into());
+            }
+        }
+        if buffered < self.room / 2 { Ok(()) } else { Err(Failure::Memory) }
+    }
+}
+
+/// The number of stack frames that are searched for the script's position. Errors are raised near the top.
+pub(crate) const LEVELS_MAX: usize = 16;
+
+/// Returns the source and line of the innermost script function among the first `levels` callers.
+pub(crate) fn place(lua: &Lua, levels: usize) -> Option<(String, usize)> {
+    for level in 1..=levels {
+        let found = lua.inspect_stack(level, |frame| {
+            let source = frame.source();
+            let is_script =
+                source.what != "C" && source.source.as_deref().is_some_and(|source| source.starts_with('@'));
+            is_script.then(|| (source.source.map(|source| source.into_owned()), frame.current_line()))
+        });
+        match found {
+            Some(Some((Some(source), Some(line)))) => return Some((source, line)),
+            Some(_) => {}
+            None => break,
+        }
+    }
+    None
+}

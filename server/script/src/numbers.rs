@@ -1,0 +1,161 @@
+//! Numbers for scripts: the library `bit`, random numbers, and C's number format.
+
+use std::{cell::Cell, rc::Rc};
+
+use mlua::{Lua, MultiValue, Table, Value};
+
+use crate::host::{Failure, Returned, fallible, number_arg, one};
+
+/// Formats a number like C's `%.{precision}g`, which Lua and its libraries use.
+pub(crate) fn general(value: f64, precision: usize) -> String {
+    if !value.is_finite() {
+        return if value.is_nan() {
+            "nan"
+        } else if value > 0.0 {
+            "inf"
+        } else {
+            "-inf"
+        }
+        .to_owned();
+    }
+    let precision = precision.max(1);
+    let scientific = format!("{value:.*e}", precision - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    let trimmed = |digits: &str| match digits.contains('.') {
+        true => digits.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => digits.to_owned(),
+    };
+    if (-4..precision as i32).contains(&exponent) {
+        return trimmed(&format!("{value:.*}", (precision as i32 - 1 - exponent) as usize));
+    }
+    let sign = if exponent < 0 { '-' } else { '+' };
+    format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs())
+}
+
+/// The lowest 32 bits of a rounded number, as a signed integer. Adding 2⁵² + 2⁵¹ moves them to the end of the mantissa,
+/// as LuaBitOp does.
+fn to_bits(value: f64) -> i32 {
+    (value + 6_755_399_441_055_744.0).to_bits() as i32
+}
+
+type Fold = fn(i32, i32) -> i32;
+type Shift = fn(i32, u32) -> i32;
+type Change = fn(i32) -> i32;
+
+/// The library `bit`: operations on 32-bit integers.
+pub(crate) fn bit(lua: &Lua) -> mlua::Result<Table> {
+    let library = lua.create_table()?;
+    let folds: [(&str, Fold); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
+    for (name, fold) in folds {
+        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+            let mut bits = to_bits(number_arg(lua, &args, 0)?);
+            for index in (1..args.len()).rev() {
+                bits = fold(bits, to_bits(number_arg(lua, &args, index)?));
+            }
+            one(Value::Integer(bits.into()))
+        };
+        library.raw_set(name, fallible(lua, run)?)?;
+    }
+    let shifts: [(&str, Shift); 5] = [
+        ("lshift", |bits, by| bits << by),
+        ("rshift", |bits, by| (bits as u32 >> by) as i32),
+        ("arshift", |bits, by| bits >> by),
+        ("rol", i32::rotate_left),
+        ("ror", i32::rotate_right),
+    ];
+    for (name, shift) in shifts {
+        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+            let (bits, by) = (number_arg(lua, &args, 0)?, number_arg(lua, &args, 1)?);
+            one(Value::Integer(shift(to_bits(bits), to_bits(by) as u32 & 31).into()))
+        };
+        library.raw_set(name, fallible(lua, run)?)?;
+    }
+    let singles: [(&str, Change); 3] = [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
+    for (name, change) in singles {
+        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+            one(Value::Integer(change(to_bits(number_arg(lua, &args, 0)?)).into()))
+        };
+        library.raw_set(name, fallible(lua, run)?)?;
+    }
+    library.raw_set("tohex", fallible(lua, tohex)?)?;
+    Ok(library)
+}
+
+/// `bit.tohex(x [, digits])`. A negative number of digits selects uppercase.
+fn tohex(lua: &Lua, args: MultiValue) -> Returned {
+    let bits = to_bits(number_arg(lua, &args, 0)?) as u32;
+    let digits = if args.len() > 1 { to_bits(number_arg(lua, &args, 1)?) } else { 8 };
+    let all = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
+    let shown = digits.unsigned_abs().min(8) as usize;
+    one(Value::String(lua.create_string(&all[8 - shown..])?))
+}
+
+/// The state of the generator after `math.randomseed`. `None`: the script has set no seed.
+pub(crate) type Seeded = Rc<Cell<Option<u64>>>;
+
+/// A number from 0 up to 1. With a seed the generator is POSIX's `lrand48`, as in Redis.
+fn draw(seeded: &Seeded) -> f64 {
+    let Some(state) = seeded.get() else { return fastrand::f64() };
+    let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);
+    seeded.set(Some(state));
+    f64::from((state >> 17) as i32 % i32::MAX) / f64::from(i32::MAX)
+}
+
+/// Adds `random` and `randomseed`.
+pub(crate) fn add_random(lua: &Lua, host: &Table, seeded: &Seeded) -> mlua::Result<()> {
+    let (of_random, of_seed) = (seeded.clone(), seeded.clone());
+    let random = move |lua: &Lua, args: MultiValue| -> Returned {
+        let share = draw(&of_random);
+        let whole = |index| number_arg(lua, &args, index).map(f64::trunc);
+        let (from, to) = match args.len() {
+            0 => return one(Value::Number(share)),
+            1 => (1.0, whole(0)?),
+            2 => (whole(0)?, whole(1)?),
+            _ => return Err("wrong number of arguments".into()),
+        };
+        if from > to {
+            return Err(Failure::Argument(args.len(), "interval is empty".into()));
+        }
+        one(Value::Number((share * (to - from + 1.0)).floor() + from))
+    };
+    host.raw_set("random", fallible(lua, random)?)?;
+    let seed = move |lua: &Lua, args: MultiValue| -> Returned {
+        let seed = number_arg(lua, &args, 0)? as i64 as u32;
+        of_seed.set(Some(u64::from(seed) << 16 | 0x330e));
+        Ok(MultiValue::new())
+    };
+    host.raw_set("randomseed", fallible(lua, seed)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_printed_as_c_does() {
+        let cases = [
+            (0.0, "0"),
+            (-5000.0, "-5000"),
+            (0.0003, "0.0003"),
+            (1023.2, "1023.2"),
+            (0.1, "0.1"),
+            (1e20, "1e+20"),
+            (12_345_678_901_234_567_890.0, "1.2345678901235e+19"),
+            (0.000_012_3, "1.23e-05"),
+            (99_999_999_999_999.9, "1e+14"),
+            (f64::NEG_INFINITY, "-inf"),
+        ];
+        for (value, text) in cases {
+            assert_eq!(general(value, 14), text);
+        }
+    }
+
+    #[test]
+    fn bits_are_those_of_a_signed_integer() {
+        assert_eq!(to_bits(4_294_967_295.0), -1);
+        assert_eq!(to_bits(-1.0), -1);
+        assert_eq!(to_bits(2_147_483_648.0), i32::MIN);
+        assert_eq!(to_bits(1.5), 2);
+    }
+}

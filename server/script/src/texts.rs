@@ -1,0 +1,249 @@
+//! The known scripts by SHA-1 digest, for EVALSHA.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rondache_store::types::hashing::KeyedMap;
+use sha1::{Digest as _, Sha1};
+
+use crate::flags::ScriptFlags;
+
+/// SHA-1 of a script's text.
+pub type Digest = [u8; 20];
+
+/// The largest number of scripts that are known from EVAL. The least recently used one is dropped first. Scripts from
+/// SCRIPT LOAD are kept.
+const EVALUATED_MAX: usize = 500;
+
+/// Formats a digest as hexadecimal digits.
+pub fn hex(digest: &Digest) -> String {
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Parses a digest of 40 hexadecimal digits, in any case.
+pub fn parse_digest(text: &[u8]) -> Option<Digest> {
+    let nibble = |byte: u8| (byte as char).to_digit(16).map(|digit| digit as u8);
+    let mut digest = Digest::default();
+    if text.len() != 2 * digest.len() {
+        return None;
+    }
+    for (byte, digits) in digest.iter_mut().zip(text.chunks_exact(2)) {
+        *byte = nibble(digits[0])? << 4 | nibble(digits[1])?;
+    }
+    Some(digest)
+}
+
+/// Which keys a script has used so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// It has not run to its end yet.
+    Unknown = 0,
+    /// Only declared keys.
+    Declared = 1,
+    /// Undeclared keys, too.
+    Beyond = 2,
+}
+
+/// A [`Reach`] that threads share.
+#[derive(Debug, Default)]
+pub struct SharedReach(AtomicU8);
+
+impl SharedReach {
+    /// What the runs so far have shown.
+    pub fn get(&self) -> Reach {
+        match self.0.load(Relaxed) {
+            0 => Reach::Unknown,
+            1 => Reach::Declared,
+            _ => Reach::Beyond,
+        }
+    }
+
+    /// Records which keys a run has used. [`Reach::Beyond`] is permanent.
+    pub fn note(&self, reach: Reach) {
+        self.0.fetch_max(reach as u8, Relaxed);
+    }
+}
+
+/// A script.
+#[derive(Debug)]
+pub struct Script {
+    /// The SHA-1 of its text.
+    pub digest: Digest,
+    /// Its source code.
+    pub text: Box<[u8]>,
+    /// The flags of its `#!lua` line.
+    pub flags: ScriptFlags,
+    /// The offset of the code, after a line that names the engine.
+    pub(crate) code_at: usize,
+    /// Which keys its runs have used.
+    pub reach: SharedReach,
+    /// The id of the [`Texts`] it belongs to. A process may run several nodes.
+    of_texts: u64,
+    /// Cleared when the script is dropped, because threads may still have it compiled.
+    is_known: AtomicBool,
+    /// Whether it comes from SCRIPT LOAD.
+    is_loaded: AtomicBool,
+    /// The value of [`Texts::newest`] at the last use.
+    used_at: AtomicU64,
+}
+
+impl Script {
+    pub(crate) fn is_known(&self) -> bool {
+        self.is_known.load(Relaxed)
+    }
+
+    /// Whether the script belongs to `texts`, and has not been dropped.
+    pub(crate) fn is_known_to(&self, texts: &Texts) -> bool {
+        self.of_texts == texts.id && self.is_known()
+    }
+
+    /// The digest as an argument of EVALSHA.
+    pub fn name(&self) -> String {
+        hex(&self.digest)
+    }
+}
+
+/// The scripts that a node knows.
+///
+/// Bound: [`EVALUATED_MAX`] scripts from EVAL. Scripts from SCRIPT LOAD have no limit.
+#[derive(Debug)]
+pub struct Texts {
+    /// Unique in the process.
+    id: u64,
+    by_digest: Mutex<KeyedMap<Digest, Arc<Script>>>,
+    /// Counts the new scripts, as a clock for [`Script::used_at`]. Uses write nothing as long as no script is added.
+    newest: AtomicU64,
+    evicted: AtomicU64,
+}
+
+impl Default for Texts {
+    fn default() -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Self {
+            id: NEXT_ID.fetch_add(1, Relaxed),
+            by_digest: Mutex::default(),
+            newest: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Texts {
+    /// The digest of a text.
+    pub fn digest_of(text: &[u8]) -> Digest {
+        Sha1::digest(text).into()
+    }
+
+    /// The script with that digest.
+    pub fn find(&self, digest: &Digest) -> Option<Arc<Script>> {
+        self.by_digest.lock().get(digest).cloned()
+    }
+
+    /// Records that a script is used.
+    #[inline]
+    pub fn note_use(&self, script: &Script) {
+        let newest = self.newest.load(Relaxed);
+        if script.used_at.load(Relaxed) != newest {
+            script.used_at.store(newest, Relaxed);
+        }
+    }
+
+    /// Adds a script. Its text must compile.
+    pub fn add(&self, digest: Digest, text: &[u8], flags: ScriptFlags, code_at: usize, loaded: bool) -> Arc<Script> {
+        let mut scripts = self.by_digest.lock();
+        if let Some(script) = scripts.get(&digest) {
+            script.is_loaded.fetch_or(loaded, Relaxed);
+            return script.clone();
+        }
+        if !loaded {
+            self.make_room(&mut scripts);
+        }
+        let script = Arc::new(Script {
+            digest,
+            text: text.into(),
+            flags,
+            code_at,
+            reach: SharedReach::default(),
+            of_texts: self.id,
+            is_known: AtomicBool::new(true),
+            is_loaded: AtomicBool::new(loaded),
+            used_at: AtomicU64::new(self.newest.fetch_add(1, Relaxed) + 1),
+        });
+        scripts.insert(digest, script.clone());
+        script
+    }
+
+    fn make_room(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>) {
+        let evaluated = || scripts.values().filter(|script| !script.is_loaded.load(Relaxed));
+        if evaluated().count() < EVALUATED_MAX {
+            return;
+        }
+        let oldest = evaluated().min_by_key(|script| script.used_at.load(Relaxed)).map(|script| script.digest);
+        if let Some(script) = oldest.and_then(|digest| scripts.remove(&digest)) {
+            script.is_known.store(false, Relaxed);
+            self.evicted.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Drops all scripts.
+    pub fn flush(&self) {
+        let scripts = std::mem::take(&mut *self.by_digest.lock());
+        scripts.values().for_each(|script| script.is_known.store(false, Relaxed));
+    }
+
+    /// Drops one script.
+    pub fn remove(&self, digest: &Digest) {
+        if let Some(script) = self.by_digest.lock().remove(digest) {
+            script.is_known.store(false, Relaxed);
+        }
+    }
+
+    /// The number of scripts, and their memory in bytes.
+    pub fn size(&self) -> (usize, usize) {
+        let scripts = self.by_digest.lock();
+        let bytes = scripts.values().map(|script| script.text.len() + size_of::<Script>()).sum();
+        (scripts.len(), bytes)
+    }
+
+    /// How many scripts from EVAL were dropped to make room.
+    pub fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
+    }
+
+    /// Resets the counter of dropped scripts.
+    pub fn reset_evicted(&self) {
+        self.evicted.store(0, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(texts: &Texts, text: &str, loaded: bool) -> Arc<Script> {
+        texts.add(Texts::digest_of(text.as_bytes()), text.as_bytes(), ScriptFlags::default(), 0, loaded)
+    }
+
+    #[test]
+    fn digests_are_read_in_any_case() {
+        let digest = Texts::digest_of(b"return 1");
+        assert_eq!(hex(&digest), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
+        assert_eq!(parse_digest(hex(&digest).to_uppercase().as_bytes()), Some(digest));
+        assert_eq!(parse_digest(b"e0e1"), None);
+        assert_eq!(parse_digest(&[b'x'; 40]), None);
+    }
+
+    #[test]
+    fn the_script_that_was_not_used_for_longest_makes_room_and_loaded_ones_stay() {
+        let texts = Texts::default();
+        let loaded = add(&texts, "loaded", true);
+        let scripts: Vec<_> = (0..EVALUATED_MAX).map(|at| add(&texts, &format!("return {at}"), false)).collect();
+        texts.note_use(&scripts[0]);
+        add(&texts, "return 'new'", false);
+        assert!(scripts[0].is_known() && !scripts[1].is_known() && scripts[2].is_known() && loaded.is_known());
+        assert_eq!((texts.size().0, texts.evicted()), (EVALUATED_MAX + 1, 1));
+    }
+}

@@ -1,0 +1,79 @@
+//! The node's clocks. The store does not read them. Its callers pass the time in.
+
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+/// The Unix time in ms.
+#[must_use]
+pub fn unix_ms() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(times) = simulated::times() {
+        return times.unix_ms;
+    }
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+/// The Unix time in µs.
+#[must_use]
+pub fn unix_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+}
+
+/// Milliseconds since the machine started. This clock cannot be set, and it also counts while the machine sleeps.
+#[must_use]
+pub fn boot_ms() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(times) = simulated::times() {
+        return times.boot_ms;
+    }
+    let now = rustix::time::clock_gettime(super::os::BOOT_CLOCK);
+    u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+}
+
+/// [`Instant::now`] for code that the simulation runs.
+#[must_use]
+pub fn instant() -> Instant {
+    #[cfg(feature = "testing")]
+    if let Some(times) = simulated::times() {
+        return simulated::instant_at(times.boot_ms);
+    }
+    Instant::now()
+}
+
+/// Simulated clocks. Each thread has its own.
+#[cfg(feature = "testing")]
+pub mod simulated {
+    use std::{
+        cell::Cell,
+        sync::LazyLock,
+        time::{Duration, Instant},
+    };
+
+    /// The times that the simulated clocks show.
+    #[derive(Clone, Copy, Debug)]
+    pub struct Times {
+        /// Since 1970.
+        pub unix_ms: u64,
+        /// Since the machine started.
+        pub boot_ms: u64,
+    }
+
+    thread_local! {
+        static TIMES: Cell<Option<Times>> = const { Cell::new(None) };
+    }
+
+    /// Sets this thread's clocks. `None`: use the machine's clocks again.
+    pub fn set(times: Option<Times>) {
+        TIMES.set(times);
+    }
+
+    /// The instant of a simulated boot time. It is a year ahead of the machine's clock, so the machine's speed cannot
+    /// decide a comparison of the two.
+    pub fn instant_at(boot_ms: u64) -> Instant {
+        static BOOT: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_hours(365 * 24));
+        *BOOT + Duration::from_millis(boot_ms)
+    }
+
+    pub(crate) fn times() -> Option<Times> {
+        TIMES.get()
+    }
+}

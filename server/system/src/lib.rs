@@ -1,0 +1,9 @@
+//! What the operating system provides to a node: clocks, limits, durable files, secret random numbers and listening sockets.
+//! Only [`os`] may use what a single system has.
+
+pub mod clock;
+pub mod disk;
+pub mod limits;
+pub mod os;
+pub mod secret;
+pub mod socket;

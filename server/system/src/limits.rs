@@ -1,0 +1,28 @@
+//! The limit of this process's open files.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Clients get none of the last quarter of the open files, up to this many.
+const FILES_RESERVED_MAX: usize = 4096;
+/// macOS calls its hard limit infinite, and accepts no more than this.
+const FILES_OF_MACOS: u64 = 10_240;
+
+/// The largest number of open files.
+#[must_use]
+pub fn files() -> usize {
+    getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
+}
+
+/// The number of open files beyond which clients are refused. The rest is for other nodes and the admin port.
+#[must_use]
+pub fn files_for_clients() -> usize {
+    let files = files();
+    files - (files / 4).min(FILES_RESERVED_MAX)
+}
+
+/// Raises the limit of open files to the hard limit. If that fails, it stays as it is.
+pub fn raise_files() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    let _ = raise(maximum).or_else(|_| raise(current.map(|files| files.max(FILES_OF_MACOS))));
+}

@@ -1,0 +1,118 @@
+//! Clusters that form themselves: whole nodes in this process, on free ports.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_node::peers::routing::Route;
+use rondache_protocol::slot::{SLOTS, slot_of};
+use rondache_server::{Node, RunningNode, Settings};
+use rondache_test_kit::wire::Wire;
+
+use super::support::settings;
+
+/// Long enough for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Nodes that have formed a cluster.
+pub(crate) struct Formed {
+    pub(crate) nodes: Vec<RunningNode>,
+}
+
+impl Formed {
+    /// A single node.
+    pub(crate) fn alone(change: impl Fn(&mut Settings)) -> Self {
+        Self::launch(1, change)
+    }
+
+    /// Starts nodes with one replica per slot, and waits until every slot has it and none moves any more.
+    pub(crate) fn start(count: usize, change: impl Fn(&mut Settings)) -> Self {
+        let formed = Self::launch(count, change);
+        formed.wait_until("every node owns slots, and every slot has a replica", |formed| {
+            let slots = || 0..SLOTS;
+            let owns = |at| slots().filter(|slot| formed.owner(*slot) == Some(at)).count();
+            let fair = usize::from(SLOTS) / count;
+            let statuses = || formed.nodes.iter().map(|running| running.node().cluster_status());
+            statuses().all(|status| status.is_settled && status.live_members as usize == count)
+                && (0..count).all(|at| owns(at) * 2 > fair)
+                && slots().all(|slot| formed.owner(slot).is_some() && formed.replica(slot).is_some())
+        });
+        formed
+    }
+
+    fn launch(count: usize, change: impl Fn(&mut Settings)) -> Self {
+        let mut formed = Self { nodes: Vec::new() };
+        (0..count).for_each(|_| formed.add(&change));
+        formed
+    }
+
+    /// Starts one more node, which joins the others.
+    pub(crate) fn add(&mut self, change: impl Fn(&mut Settings)) {
+        let mut settings = settings();
+        // With a secret the connections between nodes are encrypted. Tests with real processes use unencrypted ones.
+        settings.cluster.secret = "the secret of nodes in tests".to_owned();
+        if let Some(first) = self.nodes.first() {
+            let bus = first.node().settings.load().cluster.bus_listen[0].port();
+            settings.cluster.join = vec![format!("{}@{bus}", first.addr())];
+        }
+        change(&mut settings);
+        self.nodes.push(Node::start(settings).expect("loopback has ports"));
+    }
+
+    /// Waits for a condition without an event, such as an agreement of all nodes, by polling.
+    pub(crate) fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + PATIENCE;
+        while !is_so(self) {
+            assert!(Instant::now() < deadline, "not in time: {what}; {}", self.describe());
+            thread::yield_now();
+            thread::park_timeout(Duration::from_millis(5));
+        }
+    }
+
+    /// The number of slots that each node owns and replicates.
+    fn describe(&self) -> String {
+        let slots = || 0..SLOTS;
+        let shares = self.nodes.iter().map(|node| {
+            let routing = &node.node().cluster.routing;
+            let count = |is_so: &dyn Fn(u16) -> bool| slots().filter(|slot| is_so(*slot)).count();
+            (count(&|slot| routing.is_mine(slot)), count(&|slot| routing.is_replica(slot)), routing.peers().len())
+        });
+        format!("(owned, copied, peers) {:?}", shares.collect::<Vec<_>>())
+    }
+
+    /// The node that executes a slot's commands.
+    pub(crate) fn owner(&self, slot: u16) -> Option<usize> {
+        self.nodes.iter().position(|node| node.node().cluster.routing.route(slot) == Route::Mine)
+    }
+
+    /// A node with a replica of a slot that is in sync.
+    pub(crate) fn replica(&self, slot: u16) -> Option<usize> {
+        self.nodes.iter().position(|node| node.node().cluster.routing.is_replica(slot))
+    }
+
+    /// A key that one node owns and another replicates.
+    pub(crate) fn key_with(&self, owner: usize, replica: usize) -> String {
+        let fits = |key: &String| {
+            let slot = slot_of(key.as_bytes());
+            self.owner(slot) == Some(owner) && self.replica(slot) == Some(replica)
+        };
+        (0..100_000).map(|number| format!("key:{number}")).find(fits).expect("such a key is among so many")
+    }
+
+    /// A connection to a node's main port.
+    pub(crate) fn connect(&self, at: usize) -> Wire {
+        Wire::connect(self.nodes[at].addr())
+    }
+
+    /// A connection to a node's redirect port.
+    pub(crate) fn connect_redirecting(&self, at: usize) -> Wire {
+        Wire::connect(self.nodes[at].redirect_addrs()[0])
+    }
+}
+
+impl Drop for Formed {
+    fn drop(&mut self) {
+        self.nodes.iter().for_each(RunningNode::shutdown);
+    }
+}

@@ -1,0 +1,160 @@
+//! Transactions through any node.
+
+use rondache_node::peers::routing::Route;
+use rondache_protocol::slot::slot_of;
+
+use super::support::Cluster;
+
+#[test]
+fn a_transaction_runs_at_the_owner_of_its_slot() {
+    let cluster = Cluster::start(2);
+    for at in 0..2 {
+        let mut client = cluster.connect(at);
+        client.send_all(&["DEL {t}a {t}b", "MULTI", "INCR {t}a", "INCRBY {t}b 5", "GET {t}a", "EXEC", "GET {t}b"]);
+        client.line();
+        client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:5\r\n$1\r\n1\r\n$1\r\n5\r\n");
+    }
+}
+
+#[test]
+fn transaction_over_several_slots_replies_in_the_order_of_its_commands() {
+    let cluster = Cluster::start(3);
+    for at in 0..3 {
+        let mut client = cluster.connect(at);
+        client.send_all(&[
+            "SET before 1",
+            "MULTI",
+            "MSET a 1 b 2 c 3",
+            "INCR b",
+            "RPUSH l x y",
+            "PING",
+            "MGET c nil a b",
+            "HGET a f",
+        ]);
+        client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+        client.send_all(&["LRANGE l 0 -1", "DEL a b c l", "EXEC", "EXISTS a b c l"]);
+        client.expect("+QUEUED\r\n+QUEUED\r\n*8\r\n+OK\r\n:3\r\n:2\r\n+PONG\r\n");
+        client.expect("*4\r\n$1\r\n3\r\n$-1\r\n$1\r\n1\r\n$1\r\n3\r\n");
+        client.expect("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n");
+        client.expect("*2\r\n$1\r\nx\r\n$1\r\ny\r\n:4\r\n:0\r\n");
+    }
+}
+
+#[test]
+fn command_that_cannot_be_split_is_refused_in_a_transaction() {
+    let cluster = Cluster::start(2);
+    let mut client = cluster.connect(0);
+    client.send_all(&["MULTI", "RENAME a b", "EXEC"]);
+    client.expect("+OK\r\n");
+    assert!(client.line().starts_with("-CROSSSLOT "));
+    client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n");
+}
+
+#[test]
+fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
+    let cluster = Cluster::start(2);
+    for (at, owner) in [(0, 0), (0, 1)] {
+        let (watched, others) = (cluster.key_of(owner, 0), [cluster.key_of(0, 1), cluster.key_of(1, 1)]);
+        let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
+        let sets = others.each_ref().map(|key| format!("SET {key} {owner}"));
+        client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
+        client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+        other.call(&format!("SET {watched} 9"), "+OK\r\n");
+        client.call("EXEC", "*-1\r\n");
+        client.call(&format!("EXISTS {} {}", others[0], others[1]), ":0\r\n");
+        client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1], "EXEC"]);
+        client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
+        other.call(&format!("SET {watched} 9"), "+OK\r\n");
+        client.send_all(&["MULTI", &format!("DEL {} {}", others[0], others[1]), "EXEC"]);
+        client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
+    }
+}
+
+#[test]
+fn keys_in_several_slots_cannot_be_watched_together() {
+    let cluster = Cluster::start(2);
+    let mut client = cluster.connect(0);
+    client.send_all(&["WATCH a", "WATCH b", "MULTI", "SET c 1", "EXEC"]);
+    client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
+    assert!(client.line().starts_with("-CROSSSLOT "));
+}
+
+#[test]
+fn select_in_a_transaction_applies_to_the_commands_after_it() {
+    let cluster = Cluster::start(2);
+    let keys = [cluster.key_of(0, 0), cluster.key_of(1, 0)];
+    for keys in [&keys[..], &keys[1..]] {
+        let mut client = cluster.connect(0);
+        for key in keys {
+            client.send_all(&["MULTI", &format!("SET {key} 0"), "SELECT 3", &format!("SET {key} 3"), "EXEC"]);
+            client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n+OK\r\n+OK\r\n");
+            client.send_all(&[&format!("GET {key}"), "SELECT 0", &format!("GET {key}")]);
+            client.expect("$1\r\n3\r\n+OK\r\n$1\r\n0\r\n");
+        }
+        let all = keys.join(" ");
+        client.send_all(&["MULTI", "SELECT 3", &format!("DEL {all}"), "SELECT 0", &format!("DEL {all}"), "EXEC"]);
+        client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+        client.expect(&format!("*4\r\n+OK\r\n:{0}\r\n+OK\r\n:{0}\r\n", keys.len()));
+    }
+}
+
+#[test]
+fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
+    let cluster = Cluster::start(2);
+    for at in 0..2 {
+        let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
+        client.send_all(&["SET {w}k 1", "WATCH {w}k", "MULTI", "SET {w}k 2"]);
+        client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
+        other.call("SET {w}k 9", "+OK\r\n");
+        client.call("EXEC", "*-1\r\n");
+        client.send_all(&["WATCH {w}k", "MULTI", "SET {w}k 3", "EXEC", "GET {w}k"]);
+        client.expect("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n3\r\n");
+    }
+}
+
+#[test]
+fn change_after_unwatch_does_not_abort_the_transaction() {
+    let cluster = Cluster::start(2);
+    let key = cluster.key_of(1, 0);
+    let (mut client, mut other) = (cluster.connect(0), cluster.connect(1));
+    client.send_all(&[&format!("WATCH {key}"), "UNWATCH"]);
+    client.expect("+OK\r\n+OK\r\n");
+    other.call(&format!("SET {key} 1"), "+OK\r\n");
+    client.send_all(&["MULTI", &format!("INCR {key}"), "EXEC"]);
+    client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
+}
+
+#[test]
+fn a_transaction_whose_watched_slot_has_moved_is_aborted() {
+    let cluster = Cluster::start(2);
+    let key = cluster.key_of(1, 0);
+    let mut client = cluster.connect(0);
+    client.send_all(&[&format!("WATCH {key}"), "MULTI", &format!("SET {key} 1")]);
+    client.expect("+OK\r\n+OK\r\n+QUEUED\r\n");
+    cluster.assign(rondache_protocol::slot::slot_of(key.as_bytes()), 0);
+    client.call("EXEC", "*-1\r\n");
+}
+
+#[test]
+fn commands_over_all_nodes_are_not_queued() {
+    let cluster = Cluster::start(2);
+    let mut client = cluster.connect(0);
+    client.call("MULTI", "+OK\r\n");
+    assert!(client.ask("FLUSHALL").starts_with("-ERR FLUSHALL is not allowed in a transaction"));
+}
+
+#[test]
+fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
+    let cluster = Cluster::start(2);
+    let (watched, marker) = (cluster.key_of(1, 0), cluster.key_of(0, 0));
+    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(watched.as_bytes()));
+    for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
+        cluster.set(0, slot, Route::Parked);
+        client.send(&format!("WATCH {watched}|RPUSH {marker} sent"));
+        other.text(&format!("BLPOP {marker} 0"));
+        cluster.assign(slot, 0);
+        client.expect("+OK|:1|");
+        other.text(&format!("{between} {watched}"));
+        client.call(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
+    }
+}
