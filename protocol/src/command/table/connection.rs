@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Returns the given text.", "O(1)"),
     command("hello", -1, "6.0.0")
         .secrets(SecretArgs::AfterAuth)
-        .syntax("[protover [AUTH username password] [SETNAME name]]")
+        .syntax("[protover [AUTH username password] [SETNAME name] [SHARED] [CLUSTERID]]")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::IDEMPOTENT])
         .acl(&[C::CONNECTION])
         .connection(ConnectionEffect::LogsIn)

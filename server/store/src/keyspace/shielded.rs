@@ -189,7 +189,7 @@ impl<'s> Keyspace<'s> {
 
     /// As [`Keyspace::read_protected`], for a client that uses tokens. The key need not have a rule.
     pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: Fetch) -> Option<Verdict> {
-        self.store.has_tokens.store(true, Ordering::Relaxed);
+        self.use_tokens();
         let rule = self.rule_of_fetched(key)?;
         let found = match self.find(key, &rule.options) {
             Some(Found::Nothing) => Found::Nothing,
@@ -197,6 +197,12 @@ impl<'s> Keyspace<'s> {
             found => found?,
         };
         self.read_under(rule, key, found, client, Some(fetch))
+    }
+
+    /// From now on a change makes tokens void, also a change by a later command of this batch.
+    fn use_tokens(&mut self) {
+        self.store.has_tokens.store(true, Ordering::Relaxed);
+        self.shield.near_end_ms = self.shield.near_end_ms.max(1);
     }
 
     /// `fetch`: set if the client uses tokens.
@@ -482,6 +488,16 @@ impl<'s> Keyspace<'s> {
         };
         self.end_fill(rule, fill);
         Some(self.protect(rule, key, ttl, fill.doubt_ms))
+    }
+
+    /// Deletes a key. The reply waits for a replica, as if the key had a rule.
+    pub fn release_all(&mut self, key: &Key<'_>) {
+        self.use_tokens();
+        if self.remove(key) {
+            self.changed(key, EventClass::GENERIC, "del");
+            self.effect(key, &[b"DEL", key.bytes]);
+        }
+        self.shield.is_invalidating = true;
     }
 
     /// Ends a load without a value, so that another client can load. `absent_ms`: remembers for this time that the origin

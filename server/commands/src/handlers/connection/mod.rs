@@ -82,11 +82,15 @@ fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) 
 /// The server's name. Clients derive from it which commands they may use, so it is that of Redis.
 const SERVER: &str = "redis";
 
-/// `HELLO [protover [AUTH username password] [SETNAME name]]`
+/// `HELLO [protover [AUTH username password] [SETNAME name] [SHARED] [CLUSTERID]]`
+///
+/// `SHARED` is as `CLIENT CAPA shared`. `CLUSTERID` adds the cluster's id to the reply. They are options of HELLO, because
+/// every user may send it.
 fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let version = if args.len() > 1 { Some(protocol_version(args.get(1))?) } else { None };
     let mut credentials = None;
     let mut client_name = None;
+    let mut wants_cluster_id = false;
     let mut index = 2;
     while index < args.len() {
         let more = args.len() - 1 - index;
@@ -96,6 +100,12 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         } else if args.is(index, "setname") && more >= 1 {
             client_name = Some(client::checked_name(args.get(index + 1))?);
             index += 2;
+        } else if args.is(index, "shared") {
+            ctx.session.modes.is_shared = true;
+            index += 1;
+        } else if args.is(index, "clusterid") {
+            wants_cluster_id = true;
+            index += 1;
         } else {
             let option = String::from_utf8_lossy(args.get(index));
             return Err(CommandError::err(format_args!("Syntax error in HELLO option '{option}'")));
@@ -119,7 +129,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.session.set_resp(version);
         ctx.reply.set_version(version);
     }
-    write_server_facts(ctx);
+    write_server_facts(ctx, wants_cluster_id);
     Ok(())
 }
 
@@ -132,7 +142,7 @@ fn protocol_version(arg: &[u8]) -> Result<RespVersion, CommandError> {
     }
 }
 
-fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
+fn write_server_facts(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
     let is_resp3 = ctx.reply.is_resp3();
     let id = i64::try_from(ctx.session.client.id).unwrap_or(i64::MAX);
     let is_replica = ctx.session.caller.is_on_replica_port() && master_of(ctx, &ctx.node.cluster_status()).is_some();
@@ -140,7 +150,7 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
     let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
     let reply = &mut ctx.reply;
     let zone = &ctx.settings.cluster.zone;
-    reply.map(7 + usize::from(!zone.is_empty()));
+    reply.map(7 + usize::from(!zone.is_empty()) + usize::from(wants_cluster_id));
     reply.bulk(b"server");
     reply.bulk(SERVER.as_bytes());
     reply.bulk(b"version");
@@ -158,6 +168,10 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>) {
     if !zone.is_empty() {
         reply.bulk(b"availability_zone");
         reply.bulk(zone.as_bytes());
+    }
+    if wants_cluster_id {
+        reply.bulk(b"cluster_id");
+        reply.bulk(ctx.node.cluster_status().cluster_id.as_bytes());
     }
 }
 

@@ -122,9 +122,17 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 ///
 /// Ends a load that brings no value, so that another client can load the key. With `ABSENT`, FETCH replies for that time
 /// that the origin has no value. Replies with 0 if the token is void.
+///
+/// `RELEASE key ALL` deletes the key, which makes all tokens void, and replies with 1. Unlike DEL, it waits for a replica
+/// also if the key has no rule.
 pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let absent_ms = match args.len() {
+        3 if args.is(2, "ALL") => {
+            ctx.ks.release_all(&key);
+            ctx.reply.integer(1);
+            return Ok(());
+        }
         3 => None,
         5 if args.is(3, "ABSENT") => {
             let seconds = args.integer_from(4, 1, "ERR invalid expire time in 'release' command")?;
