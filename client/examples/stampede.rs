@@ -1,6 +1,6 @@
 //! A web service before a simulated slow table. Measures how many queries the table gets when cached values expire, for
 //! three ways of caching: a simple cache, a cache with random TTLs, and all protections of
-//! [`Cache`](rondache_client::cache::Cache).
+//! a [`Table`].
 //!
 //! ```text
 //! cargo run --release -p rondache-client --example stampede [-- --nodes host:port,…]
@@ -31,7 +31,7 @@ use axum::{
 use parking_lot::Mutex;
 use rondache_client::{
     Client,
-    cache::{Cache, LoadOptions},
+    cache::{Cache, Table},
 };
 use support::{Error, Nodes, quantiles};
 use tokio::{
@@ -62,9 +62,9 @@ struct Origin {
 }
 
 struct Service {
-    origin: Origin,
+    origin: Arc<Origin>,
     client: Client,
-    cache: Cache,
+    names: Table<u32, Option<String>, std::io::Error>,
 }
 
 #[tokio::main]
@@ -75,7 +75,10 @@ async fn main() -> ExitCode {
 async fn compare() -> Result<(), Error> {
     let nodes = Nodes::find()?;
     let client = nodes.client().build().await?;
-    let service = Arc::new(Service { origin: Origin::new(), cache: Cache::new(client.clone()), client });
+    let origin = Arc::new(Origin::new());
+    let database = Arc::clone(&origin);
+    let names = Cache::new(client.clone()).table("shield", TTL).loader(move |id| Arc::clone(&database).query(id));
+    let service = Arc::new(Service { origin, client, names });
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let addr = listener.local_addr()?;
     let app = Router::new()
@@ -100,7 +103,7 @@ async fn compare() -> Result<(), Error> {
             slowest
         );
     }
-    let counts = service.cache.metrics().counts;
+    let counts = service.names.metrics().counts;
     println!("the shield counted: {counts:?}");
     Ok(())
 }
@@ -113,7 +116,7 @@ impl Origin {
     }
 
     /// Queries the table. This is as slow as a join over large tables.
-    async fn query(&self, id: u32) -> Result<Option<String>, std::io::Error> {
+    async fn query(self: Arc<Self>, id: u32) -> Result<Option<String>, std::io::Error> {
         let part = self.began.lock().elapsed().as_millis() / PART.as_millis();
         if let Some(part) = self.parts.get(part as usize) {
             part.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +144,7 @@ impl Service {
         if let Some(name) = self.client.get::<Option<String>>(key.as_str()).await? {
             return Ok(Some(name));
         }
-        let name = self.origin.query(id).await?;
+        let name = Arc::clone(&self.origin).query(id).await?;
         if let Some(name) = &name {
             self.client.set_for(key.as_str(), name.as_str(), ttl).await?;
         }
@@ -159,10 +162,7 @@ async fn jitter(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Res
 }
 
 async fn shield(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
-    let origin = Arc::clone(&service);
-    let load = move || async move { origin.origin.query(id).await };
-    let name = service.cache.get_or_load_optional(format!("shield:{id}"), &LoadOptions::new(TTL), load).await;
-    answer(name.map_err(Into::into))
+    answer(service.names.get(&id).await.map_err(Into::into))
 }
 
 fn answer(name: Result<Option<String>, Error>) -> Result<String, StatusCode> {

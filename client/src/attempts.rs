@@ -1,13 +1,19 @@
 //! Decides what to do after a failed attempt, for single calls and for pipelines.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    io::ErrorKind,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use crate::{
     Cmd,
-    client::Inner,
     config::seed::Seed,
-    error::{ClientError, RequestError, ServerErrorKind},
+    conn::{Failure, FailureKind, Outcome, Payload, Refusal},
+    error::{ClientError, LinkError, RequestError, ServerErrorKind},
+    inner::Inner,
     policy::Backoff,
+    request::Resend,
     topology::{Link, Topology},
 };
 
@@ -67,10 +73,11 @@ impl Attempts {
     }
 
     /// Handles a failed attempt. Returns how long to wait before the next one, or the error for the caller.
+    /// `may_resend` matters only if the attempt may have been executed.
     pub(crate) fn judge(
         &mut self,
         inner: &Inner,
-        cmd: &dyn Repeatable,
+        may_resend: bool,
         slot: Option<u16>,
         link: &Link,
         error: ClientError,
@@ -87,7 +94,8 @@ impl Attempts {
             }
         }
         if error.may_have_executed() {
-            if !cmd.may_repeat() || matches!(error, ClientError::Convert(_)) || !inner.retry_budget.try_spend() {
+            inner.refresher.request();
+            if !may_resend || matches!(error, ClientError::Convert(_)) || !inner.retry_budget.try_spend() {
                 return Err(error);
             }
             self.uncertain.get_or_insert_with(|| error.clone());
@@ -148,18 +156,33 @@ impl Attempts {
     }
 }
 
-/// A request that may be sent again if that does no harm.
-pub(crate) trait Repeatable {
-    fn may_repeat(&self) -> bool;
-}
-
-impl Repeatable for Cmd {
-    fn may_repeat(&self) -> bool {
-        self.is_idempotent()
-    }
-}
-
 impl Inner {
+    /// Whether a request may be sent again, although its attempt may have been executed.
+    ///
+    /// A node is gone if its connection has broken, its port refuses new ones, and the slot table no longer lists it. A
+    /// closed connection alone proves nothing: a proxy may still deliver the request. A main port is never listed, which
+    /// is right, because it may have forwarded the request.
+    pub(crate) async fn may_resend(&self, resend: Resend, link: &Link, error: &ClientError, deadline: Instant) -> bool {
+        if resend != Resend::IfNodeIsGone || !matches!(error, ClientError::MaybeExecuted { .. }) || !link.was_listed() {
+            return resend == Resend::Always;
+        }
+        let ping = Cmd::new("PING");
+        while Instant::now() < deadline && self.check().is_ok() {
+            match link.conn().request(Payload::One(&ping), deadline).await {
+                Ok(Outcome::One(_)) => break,
+                Ok(Outcome::Failed(Failure { kind: FailureKind::Link(why), .. })) | Err(Refusal::Down(why))
+                    if matches!(why, LinkError::Io { kind: ErrorKind::ConnectionRefused, .. })
+                        && self.with_topology(|topology| topology.nodes.iter().all(|node| node.addr != link.addr)) =>
+                {
+                    return true;
+                }
+                _ => self.refresher.request(),
+            }
+            self.pause(BACKOFF.first).await;
+        }
+        false
+    }
+
     /// Returns an error if a command is longer than nodes accept.
     #[inline]
     pub(crate) fn check_len(&self, cmd: &Cmd) -> Result<(), ClientError> {

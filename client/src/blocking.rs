@@ -1,106 +1,24 @@
 //! Executes blocking commands on separate connections, because they would delay all later commands on a shared one.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use rondache_protocol::{command::Timeout, resp::value::Value};
 
 use crate::{
     Cmd,
-    attempts::{Attempts, Repeatable},
-    call::{FOREVER, settled},
-    client::{Inner, closed},
-    config::{Config, LinkConfig, seed::Seed},
-    conn::{Conn, Outcome, Payload, refusal_error, request_error},
-    error::{BusyLimit, ClientError, LinkError},
-    request::Routing,
+    attempts::Attempts,
+    call::settled,
+    conn::{Outcome, Payload, refusal_error, request_error},
+    error::{ClientError, LinkError},
+    inner::{Inner, closed},
+    pool::{FOREVER, Loan},
+    request::{Resend, Routing},
     topology::Link,
     trace,
 };
-
-/// The connections for blocking commands. Idle ones are reused.
-pub(crate) struct BlockingPool {
-    idle: Mutex<Vec<Conn>>,
-    count: AtomicUsize,
-    count_max: usize,
-    link_config: Arc<LinkConfig>,
-}
-
-/// A connection that is reserved for one blocking command. If it is dropped before the command has ended, it is closed.
-/// Otherwise the node could send an element to a caller that does not wait any more.
-pub(crate) struct Loan {
-    pool: Arc<BlockingPool>,
-    conn: Option<Conn>,
-}
-
-impl BlockingPool {
-    pub(crate) fn new(config: &Config) -> Self {
-        // These connections are silent while a command blocks. Observers follow only the shared connections.
-        let link = LinkConfig { silence_max: FOREVER, observers: Vec::new(), ..config.link.clone() };
-        Self {
-            idle: Mutex::default(),
-            count: AtomicUsize::new(0),
-            count_max: config.blocking_connections_max,
-            link_config: Arc::new(link),
-        }
-    }
-
-    fn borrow(self: &Arc<Self>, addr: &Seed, inner: &Inner) -> Result<Loan, ClientError> {
-        let mut idle = self.idle.lock();
-        // Removes connections that were lost while they were idle.
-        let before = idle.len();
-        idle.retain(Conn::is_up);
-        self.count.fetch_sub(before - idle.len(), Ordering::Relaxed);
-        if let Some(place) = idle.iter().position(|conn| conn.addr() == addr) {
-            return Ok(Loan { pool: self.clone(), conn: Some(idle.swap_remove(place)) });
-        }
-        if self.count.load(Ordering::Relaxed) >= self.count_max {
-            // Closes an idle connection to another node to make room.
-            if idle.pop().is_none() {
-                let limit = BusyLimit::Connections(self.count_max);
-                return Err(ClientError::Busy { node: addr.to_string().into(), limit });
-            }
-            self.count.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.count.fetch_add(1, Ordering::Relaxed);
-        let conn = Conn::new(addr.clone(), self.link_config.clone(), inner.runtime.clone());
-        Ok(Loan { pool: self.clone(), conn: Some(conn) })
-    }
-
-    /// Closes all idle connections.
-    pub(crate) fn close(&self) {
-        let idle = std::mem::take(&mut *self.idle.lock());
-        self.count.fetch_sub(idle.len(), Ordering::Relaxed);
-    }
-}
-
-impl Loan {
-    /// Returns the connection. `None` only after the loan has ended.
-    pub(crate) fn conn(&self) -> Option<&Conn> {
-        self.conn.as_ref()
-    }
-
-    /// Returns the connection to the pool, after its command has ended.
-    pub(crate) fn give_back(mut self) {
-        if let Some(conn) = self.conn.take() {
-            self.pool.idle.lock().push(conn);
-        }
-    }
-}
-
-impl Drop for Loan {
-    fn drop(&mut self) {
-        if self.conn.take().is_some() {
-            self.pool.count.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
 
 impl Inner {
     /// Executes a blocking command. Its deadline is the command's own timeout plus the call's deadline.
@@ -116,7 +34,7 @@ impl Inner {
         };
         self.ready(deadline).await?;
         let deadline = deadline + block_timeout(cmd);
-        let (value, loan) = self.call_alone(cmd, cmd, slot, started, deadline).await?;
+        let (value, loan) = self.call_alone(cmd, cmd.resend(), slot, started, deadline).await?;
         loan.give_back();
         Ok(value)
     }
@@ -125,7 +43,7 @@ impl Inner {
     pub(crate) async fn call_alone(
         self: &Arc<Self>,
         cmd: &Cmd,
-        repeatable: &(dyn Repeatable + Sync),
+        resend: Resend,
         slot: Option<u16>,
         started: Instant,
         deadline: Instant,
@@ -135,7 +53,7 @@ impl Inner {
             self.check().map_err(|error| attempts.last(error))?;
             let target = self.with_topology(|topology| attempts.target(topology, slot));
             let link: Arc<Link> = target.ok_or(ClientError::Closed)?;
-            let loan = self.blocking.borrow(&link.addr, self)?;
+            let loan = self.blocking.borrow(&link.addr, &self.runtime)?;
             let conn = loan.conn().ok_or(ClientError::Closed)?;
             trace::attempt(&link);
             let sent_at = Instant::now();
@@ -160,7 +78,7 @@ impl Inner {
                 Ok(Outcome::Failed(failure)) => request_error(conn.name(), &failure, started.elapsed()),
                 Err(refusal) => refusal_error(conn.name(), refusal),
             };
-            let pause = attempts.judge(self, repeatable, slot, &link, error.clone())?;
+            let pause = attempts.judge(self, resend == Resend::Always, slot, &link, error.clone())?;
             if Instant::now() + pause >= deadline {
                 return Err(attempts.last(error));
             }

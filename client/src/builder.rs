@@ -5,9 +5,11 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     Client,
     config::{Config, WhenBusy},
-    error::{ClientError, ConfigError},
+    error::{ClientError, ConfigError, LinkError},
+    inner::Inner,
     local::LocalExecutor,
     policy::{HedgeConfig, ReadPolicy},
+    refresh::learn,
 };
 
 /// The settings of a new client. [`Client::builder`] creates them.
@@ -16,6 +18,13 @@ use crate::{
 pub struct ClientBuilder {
     config: Config,
     error: Option<ConfigError>,
+}
+
+impl Client {
+    /// Returns a builder with the default settings.
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
 }
 
 impl ClientBuilder {
@@ -55,6 +64,27 @@ impl ClientBuilder {
     /// Sets the password to log in with.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.config.link.password = Some(password.into());
+        self
+    }
+
+    /// Gets the user's name and password from a callback, so that they can rotate. The client calls it for each new
+    /// connection, within the [`connect_timeout`](Self::connect_timeout). Open connections stay logged in.
+    ///
+    /// ```
+    /// let builder = rondache_client::Client::builder().credentials(|| async {
+    ///     let password = tokio::fs::read_to_string("/run/secrets/cache").await?;
+    ///     Ok::<_, std::io::Error>(("shop".to_owned(), password.trim().to_owned()))
+    /// });
+    /// ```
+    pub fn credentials<F, E>(mut self, credentials: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, String), E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.config.link.credentials = Some(Arc::new(move || {
+            let credentials = credentials();
+            Box::pin(async { credentials.await.map_err(|error| LinkError::Credentials(error.to_string().into())) })
+        }));
         self
     }
 
@@ -101,7 +131,7 @@ impl ClientBuilder {
     }
 
     /// Sets how long one attempt of a call may take before the client tries another node. Default 1 s. This applies
-    /// only to commands that are safe to repeat. Other calls wait until their deadline.
+    /// only to reads. A write waits until its deadline, because its first attempt could still run.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.config.attempt_timeout = timeout;
         self
@@ -176,7 +206,7 @@ impl ClientBuilder {
     /// Sets which nodes of a slot serve reads. Default: only the owner, which always has the latest value.
     ///
     /// With any other policy a read may miss a recent write, even one of the same caller. In return, reads go on
-    /// without a pause when an owner fails. Writes, and pipelines that contain a write, always go to the owners.
+    /// without a pause when an owner fails. Writes, pipelines that contain a write, and tables always use the owners.
     pub fn read_policy(mut self, policy: ReadPolicy) -> Self {
         self.config.read_policy = policy;
         self.config.link.reads_replicas = policy != ReadPolicy::OwnerOnly;
@@ -204,19 +234,6 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes all reads go to the owner, whatever read policy was set before.
-    #[cfg(feature = "near")]
-    pub(crate) fn owner_only(mut self) -> Self {
-        self.config.hedge = None;
-        self.read_policy(ReadPolicy::OwnerOnly)
-    }
-
-    #[cfg(feature = "near")]
-    pub(crate) fn observer(mut self, observer: Arc<dyn crate::conn::ConnectionObserver>) -> Self {
-        self.config.link.observers.push(observer);
-        self
-    }
-
     /// Creates a client without waiting for a connection. It connects in the background, or at the latest with the
     /// first call, so that a service can start while its cache is down. While no node can be reached, calls fail at
     /// once, and the client keeps trying to connect.
@@ -241,14 +258,18 @@ impl ClientBuilder {
     /// of the last seed, if no seed could be reached or all refused the login.
     pub async fn build(self) -> Result<Client, ClientError> {
         let client = self.unconnected()?;
-        client.connect().await?;
+        client.inner.learnt(learn(&client.inner).await?);
+        client.inner.start_refreshing()?;
         Ok(client)
     }
 
     fn unconnected(self) -> Result<Client, ConfigError> {
         match self.error {
             Some(error) => Err(error),
-            None => self.config.validate().map(|()| Client::new(self.config)),
+            None => self
+                .config
+                .validate()
+                .map(|()| Client { deadline: self.config.deadline, inner: Arc::new(Inner::new(self.config)) }),
         }
     }
 }

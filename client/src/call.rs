@@ -5,62 +5,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_protocol::{
-    command::Merge,
-    resp::value::Value,
-    slot::{Database, WholeDatabases},
-};
+use rondache_protocol::resp::value::Value;
 use tokio::time::timeout_at;
 
 use crate::{
     Cmd,
-    attempts::{Attempts, Repeatable},
-    client::Inner,
+    attempts::Attempts,
     config::WhenBusy,
     conn::{Conn, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, ServerError},
-    request::Routing,
+    inner::Inner,
+    request::{Purpose, Resend},
     topology::Link,
     trace,
 };
 
 impl Inner {
-    /// Executes any command.
-    pub(crate) async fn execute(
-        self: &Arc<Self>,
-        cmd: &Cmd,
-        started: Instant,
-        deadline: Instant,
-    ) -> Result<Value, ClientError> {
-        self.check_len(cmd)?;
-        cmd.check_shareable()?;
-        if cmd.is_blocking() {
-            return self.execute_blocking(cmd, started, deadline).await;
-        }
-        let routing = cmd.routing(self.database())?;
-        if matches!(routing, Routing::Slot(_))
-            && let Some(value) = self.execute_locally(cmd)
-        {
-            return settled(value);
-        }
-        self.ready(deadline).await?;
-        match routing {
-            Routing::Slot(slot) if self.reads_replicas() && cmd.is_read_only() => {
-                Box::pin(self.read(cmd, slot, started, deadline)).await
-            }
-            Routing::Slot(slot) => self.call(cmd, Some(slot), started, deadline).await,
-            Routing::Any => self.call(cmd, None, started, deadline).await,
-            // Boxed to keep the future of a usual call small.
-            Routing::Split => Box::pin(self.execute_split(cmd, started, deadline)).await,
-        }
-    }
-
-    /// The client's database. In a cluster, its connections can select only database 0 and whole databases.
-    #[inline]
-    pub(crate) fn database(&self) -> Database {
-        WholeDatabases::ALL.database(self.config.link.db as usize)
-    }
-
     /// Executes a command whose keys are in one slot, or that has no keys.
     pub(crate) async fn call(
         &self,
@@ -89,7 +49,8 @@ impl Inner {
         deadline: Instant,
     ) -> Result<Value, ClientError> {
         loop {
-            let pause = attempts.judge(self, cmd, slot, &link, error.clone())?;
+            let may_resend = self.may_resend(cmd.resend(), &link, &error, deadline).await;
+            let pause = attempts.judge(self, may_resend, slot, &link, error.clone())?;
             let now = Instant::now();
             if now + pause >= deadline {
                 return Err(attempts.last(error));
@@ -134,7 +95,7 @@ impl Inner {
         deadline: Instant,
     ) -> Result<Value, ClientError> {
         // A large command may need all the time until the deadline to be sent.
-        let is_brief = cmd.may_repeat() && cmd.encoded_len() < LARGE_LEN;
+        let is_brief = cmd.resend() == Resend::Always && cmd.encoded_len() < LARGE_LEN;
         let until = if is_brief { deadline.min(now + self.config.attempt_timeout) } else { deadline };
         let prefix;
         let both;
@@ -176,10 +137,12 @@ impl Inner {
     /// Sends a request to a node. If the queue is full and the settings say so, waits for room.
     pub(crate) async fn send(&self, link: &Link, payload: Payload<'_>, until: Instant) -> Result<Outcome, Refusal> {
         trace::attempt(link);
-        if payload.encoded_len() >= LARGE_LEN {
+        if payload.encoded_len() >= LARGE_LEN
+            || matches!(payload, Payload::One(cmd) if cmd.purpose == Purpose::Invalidation)
+        {
             // On a shared connection a large request would delay other calls and fill their queue. Large requests are
             // sent one after the other.
-            let conn = link.large_conn();
+            let conn = link.side_conn();
             return Box::pin(async move {
                 match conn.request(payload, until).await {
                     Err(refusal @ Refusal::Busy(_)) => wait_and_send(conn, payload, until, refusal).await,
@@ -188,7 +151,7 @@ impl Inner {
             })
             .await;
         }
-        let conn: &Conn = link.conn().ok_or(Refusal::Closed)?;
+        let conn = link.conn();
         let outcome = conn.request(payload, until).await;
         match outcome {
             Err(Refusal::Busy(limit)) if self.config.link.when_busy == WhenBusy::Wait => {
@@ -196,51 +159,6 @@ impl Inner {
             }
             outcome => outcome,
         }
-    }
-
-    /// Executes a command with keys in several slots as one command per slot, and combines the replies.
-    async fn execute_split(
-        self: &Arc<Self>,
-        cmd: &Cmd,
-        started: Instant,
-        deadline: Instant,
-    ) -> Result<Value, ClientError> {
-        let split = cmd.split()?;
-        let (cmds, positions): (Vec<Cmd>, Vec<Vec<usize>>) = split.parts.into_iter().unzip();
-        let replies = self.execute_batch(&cmds, started, deadline).await;
-        let mut merged = Merged { sum: 0, places: vec![Value::Null; split.keys] };
-        for (reply, positions) in replies.into_iter().zip(positions) {
-            merged.add(split.merge, reply?, &positions)?;
-        }
-        Ok(match split.merge {
-            Merge::Positions => Value::Array(merged.places),
-            Merge::Sum => Value::Integer(merged.sum),
-            _ => Value::Simple(bytes::Bytes::from_static(b"OK")),
-        })
-    }
-}
-
-/// The combined replies of a split command.
-struct Merged {
-    sum: i64,
-    places: Vec<Value>,
-}
-
-impl Merged {
-    fn add(&mut self, merge: Merge, reply: Value, positions: &[usize]) -> Result<(), ClientError> {
-        match (merge, reply) {
-            (Merge::AllOk, _) => {}
-            (Merge::Sum, Value::Integer(count)) => self.sum = self.sum.saturating_add(count),
-            (Merge::Positions, Value::Array(values)) if values.len() == positions.len() => {
-                for (value, position) in values.into_iter().zip(positions) {
-                    if let Some(place) = self.places.get_mut(*position) {
-                        *place = value;
-                    }
-                }
-            }
-            (_, other) => return Err(crate::ConvertError::new("part of a split command's reply", &other).into()),
-        }
-        Ok(())
     }
 }
 
@@ -274,6 +192,3 @@ async fn wait_and_send(
 
 /// Commands and pipelines of at least this many bytes are sent on a separate connection.
 pub(crate) const LARGE_LEN: usize = 1024 * 1024;
-
-/// The longest wait of a blocking command without a timeout.
-pub(crate) const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

@@ -21,6 +21,21 @@ pub(crate) fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> JoinA
     JoinAll { parts: futures.into_iter().map(|future| Part::Running(Box::pin(future))).collect() }
 }
 
+/// Like [`join_all`] for any number of items. Only a few hundred futures run at once.
+#[cfg(feature = "cache")]
+pub(crate) async fn join_in_turns<T, F: Future>(
+    mut items: impl ExactSizeIterator<Item = T>,
+    work: impl Fn(T) -> F,
+) -> Vec<F::Output> {
+    const TURN_LEN: usize = 256;
+    let mut outputs = Vec::with_capacity(items.len());
+    while items.len() > 0 {
+        let turn = join_all(items.by_ref().take(TURN_LEN).map(&work));
+        outputs.append(&mut turn.await);
+    }
+    outputs
+}
+
 // The futures are boxed, and outputs are never pinned.
 impl<F: Future> Unpin for JoinAll<F> {}
 

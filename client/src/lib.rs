@@ -25,8 +25,7 @@
 //! | iterating over keys | [`Client::scan`] and the other scans |
 //! | messages | [`Client::subscribe`] and the other subscriptions |
 //! | failures | [`ClientError`], which says whether the command may have been executed |
-//! | one load for all callers that miss a value | [`cache::Cache`] |
-//! | values in the service's own memory | [`near::NearCache`] |
+//! | caching what a database returns | [`cache::Table`] |
 //!
 //! The [guide] shows how to add a cache to a service. There are also guides for users of
 //! [redis-rs](guide::from_redis_rs) and of [moka](guide::from_moka).
@@ -41,7 +40,8 @@
 //! pauses and a limit on the share of retries. It retries only what is safe to retry:
 //! - commands that were never sent,
 //! - commands that a node refused for a temporary reason,
-//! - commands that may have been executed, if executing them twice does no harm ([`Cmd::is_idempotent`]).
+//! - reads,
+//! - idempotent writes such as `SET` and `DEL` whose node has died, so that the first attempt can no longer run.
 //!
 //! If an owner cannot be reached, the client sends the command to the main port of another node, which forwards it. If
 //! no node can be reached, calls fail at once, and the client keeps trying to connect in the background.
@@ -55,7 +55,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod attempts;
-mod batch;
 mod blocking;
 mod builder;
 #[cfg(feature = "cache")]
@@ -67,6 +66,8 @@ mod config;
 mod conn;
 mod convert;
 mod error;
+mod execute;
+mod inner;
 mod join;
 mod local;
 #[cfg(feature = "metrics")]
@@ -74,13 +75,13 @@ pub mod metrics;
 #[cfg(not(feature = "metrics"))]
 #[path = "metrics/off.rs"]
 mod metrics;
-#[cfg(feature = "near")]
-pub mod near;
 mod options;
 mod pipeline;
 mod policy;
+mod pool;
 mod pubsub;
 mod reads;
+mod refresh;
 mod request;
 mod runtime;
 mod scan;

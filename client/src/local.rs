@@ -1,9 +1,5 @@
 //! Executes commands on a node in the same process, without the network.
 
-use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
-
-use crate::{Cmd, client::Inner};
-
 /// A node in this process. `rondache_server`'s `RunningNode::local` returns one that fits. This crate does not depend
 /// on the server.
 ///
@@ -36,29 +32,5 @@ pub trait LocalExecutor: Send + Sync {
 impl<F: Fn(&[u8], &[u8], &mut Vec<u8>) -> bool + Send + Sync> LocalExecutor for F {
     fn execute(&self, name: &[u8], request: &[u8], reply: &mut Vec<u8>) -> bool {
         self(name, request, reply)
-    }
-}
-
-impl Inner {
-    /// Executes a command on the node in this process. Returns `None` if there is none, or it did not execute the
-    /// command.
-    pub(crate) fn execute_locally(&self, cmd: &Cmd) -> Option<Value> {
-        let local = self.config.local.as_ref()?;
-        // An executor has database 0 selected.
-        if self.is_closed() || self.config.link.db != 0 {
-            return None;
-        }
-        let mut request = Vec::new();
-        cmd.encode_to(&mut request);
-        let mut reply = Vec::new();
-        if !local.execute(cmd.name(), &request, &mut reply) {
-            return None;
-        }
-        let decoded = ReplyDecoder::new(self.config.link.limits.clone()).decode(&reply);
-        let value = decoded.ok().and_then(|decoded| decoded.value);
-        // The command was executed, so it must not be sent again.
-        Some(
-            value.unwrap_or_else(|| Value::Error(bytes::Bytes::from_static(b"ERR the local node gave no whole reply"))),
-        )
     }
 }

@@ -7,63 +7,45 @@ use rondache_protocol::resp::value::Value;
 use crate::{
     Cmd,
     attempts::Attempts,
-    client::Inner,
-    config::Config,
     error::ClientError,
-    policy::{BreakerState, Candidate, Hedger, Raced, ReadPolicy, ReadSelector},
+    inner::Inner,
+    policy::{BreakerState, Candidate, Raced, ReadPolicy},
     topology::{Link, Reader, Topology},
 };
-
-/// Chooses the nodes for a client's reads.
-pub(crate) struct Reads {
-    selector: ReadSelector,
-    hedger: Option<Hedger>,
-    zone: Option<Arc<str>>,
-}
 
 /// A failed attempt: the node and the error.
 type Failed = (Arc<Link>, ClientError);
 
-impl Reads {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self {
-            selector: ReadSelector::new(config.read_policy),
-            hedger: config.hedge.map(Hedger::new),
-            zone: config.zone.as_deref().map(Arc::from),
-        }
-    }
-
+impl Inner {
     fn candidate(&self, reader: Reader<'_>, now: Instant) -> Candidate {
         let Reader { link, traits, is_owner } = reader;
         let is_open = !link.breaker.is_surely_closed() && link.breaker.state(now) == BreakerState::Open;
         Candidate {
             is_owner,
             is_available: !is_open && !link.is_down(),
-            is_same_zone: self.zone.is_some() && self.zone == traits.zone,
+            is_same_zone: self.config.zone.is_some() && self.config.zone.as_deref() == traits.zone.as_deref(),
             weight: traits.weight,
             outstanding: link.load.outstanding(),
             latency: link.load.latency_at(now),
         }
     }
-}
 
-impl Inner {
     /// Whether replicas may serve reads.
     #[inline]
     pub(crate) fn reads_replicas(&self) -> bool {
-        self.reads.selector.policy() != ReadPolicy::OwnerOnly
+        self.selector.policy() != ReadPolicy::OwnerOnly
     }
 
     /// Returns the node for a read of this slot.
     pub(crate) fn reader(&self, topology: &Topology, slot: u16) -> Option<Arc<Link>> {
         let now = Instant::now();
         let (links, candidates) = self.candidates(topology, slot, now);
-        let chosen = self.reads.selector.choose(&candidates, &mut fastrand::Rng::new())?;
+        let chosen = self.selector.choose(&candidates, &mut fastrand::Rng::new())?;
         links.get(chosen).cloned()
     }
 
     fn candidates(&self, topology: &Topology, slot: u16, now: Instant) -> (Vec<Arc<Link>>, Vec<Candidate>) {
-        topology.readers(slot).map(|reader| (Arc::clone(reader.link), self.reads.candidate(reader, now))).unzip()
+        topology.readers(slot).map(|reader| (Arc::clone(reader.link), self.candidate(reader, now))).unzip()
     }
 
     /// Executes a read whose keys are in one slot. The first attempt goes to the node that the read policy chooses.
@@ -77,7 +59,7 @@ impl Inner {
     ) -> Result<Value, ClientError> {
         let (links, candidates) = self.with_topology(|topology| self.candidates(topology, slot, started));
         let mut rng = fastrand::Rng::new();
-        let Some(chosen) = self.reads.selector.choose(&candidates, &mut rng) else {
+        let Some(chosen) = self.selector.choose(&candidates, &mut rng) else {
             return self.call(cmd, Some(slot), started, deadline).await;
         };
         let Some(first) = links.get(chosen) else {
@@ -85,11 +67,11 @@ impl Inner {
         };
         self.retry_budget.deposit();
         let read = self.read_at(first, cmd, started, deadline);
-        let outcome = match &self.reads.hedger {
+        let outcome = match &self.hedger {
             None => read.await,
             Some(hedger) => {
                 let hedge = || {
-                    let second = self.reads.selector.choose_other(&candidates, chosen, &mut rng)?;
+                    let second = self.selector.choose_other(&candidates, chosen, &mut rng)?;
                     let link = links.get(second)?;
                     link.metrics.hedged();
                     Some(self.read_at(link, cmd, Instant::now(), deadline))
@@ -125,7 +107,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::HedgeConfig;
+    use crate::{config::Config, policy::HedgeConfig};
 
     #[test]
     fn a_policy_that_reads_from_the_owner_alone_refuses_to_hedge() {

@@ -9,14 +9,14 @@ use rondache_protocol::resp::value::Value;
 
 use crate::{
     Client, Cmd,
-    attempts::{Attempts, Repeatable},
+    attempts::Attempts,
     call::settled,
-    client::Inner,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::ConvertError,
     error::{ClientError, RequestError, ServerErrorKind},
+    inner::Inner,
     pipeline::{Commands, RawReplies},
-    request::Routing,
+    request::{Resend, Routing},
     topology::Link,
     trace,
 };
@@ -83,15 +83,6 @@ pub(crate) fn results(replies: Vec<Value>) -> RawReplies {
     replies.into_iter().map(settled).collect::<Vec<_>>().into_iter()
 }
 
-/// All commands of a transaction. They can be repeated only together.
-struct Whole<'a>(&'a [Cmd]);
-
-impl Repeatable for Whole<'_> {
-    fn may_repeat(&self) -> bool {
-        self.0.iter().all(Cmd::is_idempotent)
-    }
-}
-
 impl Inner {
     async fn execute_transaction(self: &Arc<Self>, cmds: &[Cmd], deadline: Instant) -> Result<Vec<Value>, ClientError> {
         self.ready(deadline).await?;
@@ -116,7 +107,9 @@ impl Inner {
                 Ok(Outcome::Failed(failure)) => request_error(&link.name(), &failure, now.elapsed()),
                 Err(refusal) => refusal_error(&link.name(), refusal),
             };
-            let pause = attempts.judge(self, &Whole(cmds), slot, &link, error.clone())?;
+            let resend = cmds.iter().map(Cmd::resend).min().unwrap_or(Resend::Always);
+            let may_resend = self.may_resend(resend, &link, &error, deadline).await;
+            let pause = attempts.judge(self, may_resend, slot, &link, error.clone())?;
             if Instant::now() + pause >= deadline {
                 return Err(attempts.last(error));
             }

@@ -4,12 +4,11 @@ use std::time::Instant;
 
 use crate::{
     Bytes, Client, Cmd, Commands, Expiry, ToArg, ToArgs, Value,
-    attempts::Repeatable,
-    blocking::Loan,
     conn::{Conn, Outcome, Payload, refusal_error, request_error},
     convert::FromValue,
     error::{ClientError, RequestError},
-    request::{Routing, bytes_of},
+    pool::Loan,
+    request::{Resend, Routing, bytes_of},
     transaction::{Framed, KeySlots, executed, results},
 };
 
@@ -19,15 +18,6 @@ pub struct Watch {
     client: Client,
     loan: Loan,
     slot: u16,
-}
-
-/// A command that can be sent again without harm, although the command table does not say so.
-struct Harmless;
-
-impl Repeatable for Harmless {
-    fn may_repeat(&self) -> bool {
-        true
-    }
 }
 
 impl Client {
@@ -67,7 +57,7 @@ impl Client {
             return Err(RequestError::Arguments("WATCH".into()).into());
         };
         loop {
-            let (_, loan) = self.inner.call_alone(&cmd, &Harmless, Some(slot), started, deadline).await?;
+            let (_, loan) = self.inner.call_alone(&cmd, Resend::Always, Some(slot), started, deadline).await?;
             // A new connection does not watch the keys.
             if loan.conn().is_some_and(Conn::pin) {
                 return Ok(Watch { client: self.clone(), loan, slot });

@@ -3,6 +3,6 @@
 
 mod client;
 mod mock;
-mod shield;
+mod tables;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,8 +1,17 @@
 //! The Rust client against a cluster of real processes.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
 
-use rondache_client::{Client, HedgeConfig, ReadPolicy};
+use rondache_client::{
+    Client, HedgeConfig, ReadPolicy,
+    cache::{Cache, Table},
+};
 use rondache_test_kit::process::ClusterProcess;
 
 use crate::support::{Load, until};
@@ -158,4 +167,33 @@ async fn reads_from_replicas_do_not_wait_for_a_frozen_owner() {
     }
     cluster.nodes[1].thaw();
     assert!(slowest < Duration::from_millis(500), "{slowest:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_return_no_error_and_no_old_value_when_a_node_is_killed() {
+    let mut cluster = ClusterProcess::start(3, &[]);
+    let client = client_of(&cluster, &[0]).await;
+    let (cache, rounds, last_round) =
+        (Cache::new(client.clone()), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
+    let mut tasks = tokio::task::JoinSet::new();
+    for task in 0..16 {
+        let (version, rounds, last_round) = (Arc::new(AtomicU64::new(0)), rounds.clone(), last_round.clone());
+        let (origin, table) =
+            (version.clone(), cache.table(&format!("table{task}"), Duration::from_secs(600)).local(task % 2 * 100));
+        let table: Table<u8, u64> = table.loader(move |_| std::future::ready(Ok(origin.load(SeqCst))));
+        tasks.spawn(async move {
+            while rounds.fetch_add(1, SeqCst) < last_round.load(SeqCst) {
+                let version = version.fetch_add(1, SeqCst) + 1;
+                table.invalidate_many(&[1, 2, 3]).await.expect("an invalidation");
+                for _ in 0..3 {
+                    assert_eq!(table.get_many(&[1, 2, 3]).await.expect("a read"), [version; 3]);
+                }
+            }
+        });
+    }
+    until("some rounds", || rounds.load(SeqCst) > 200).await;
+    cluster.nodes[0].kill();
+    until("the client to know", || client.nodes().len() == 2).await;
+    last_round.store(rounds.load(SeqCst) + 200, SeqCst);
+    tasks.join_all().await;
 }

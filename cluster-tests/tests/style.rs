@@ -341,8 +341,10 @@ fn assert_layers(folder: &str) {
 #[test]
 fn circles_of_imports_have_few_files() {
     const FILES_MAX: usize = 5;
-    for imports in
-        crates().iter().filter(|folder| folder.starts_with("server/")).map(|folder| imports(&format!("{folder}src/")))
+    for imports in crates()
+        .iter()
+        .filter(|folder| folder.starts_with("server/") || *folder == "client/")
+        .map(|folder| imports(&format!("{folder}src/")))
     {
         let reached_from = |start| {
             let (mut reached, mut next) = (BTreeSet::new(), vec![start]);

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The length of the longest value in bytes. Because of this limit a decoder does not allocate more for a forged
-/// length.
+/// The length of the longest value in bytes.
 const VALUE_LEN_MAX: usize = 64 << 20;
 
 /// Why a value could not be encoded or decoded.
@@ -52,16 +51,7 @@ pub trait Codec<T>: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct MessagePack;
 
-/// bincode, which is shorter and faster to decode, for types whose fields are always present and in the same order.
-///
-/// It stores neither names nor types. **A type with `skip_serializing_if` is decoded to wrong values, without an
-/// error.** The same happens to values of another version of the type: increase
-/// [`LoadOptions::schema`](super::LoadOptions::schema) with every change. Types with `flatten` or `untagged`, and
-/// `serde_json::Value`, cannot be decoded at all.
-#[derive(Debug)]
-pub struct Bincode;
-
-/// JSON, for values that other programs read too.
+/// JSON, which people can read in `redis-cli`.
 #[derive(Debug)]
 pub struct Json;
 
@@ -89,22 +79,6 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
         deserializer.set_max_depth(DEPTH_MAX);
         T::deserialize(&mut deserializer).map_err(|reason| CodecError::new("MessagePack", reason))
-    }
-}
-
-impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
-    const ID: u8 = 1;
-
-    fn encode(value: &T) -> Result<Vec<u8>, CodecError> {
-        let bytes = bincode::serde::encode_to_vec(value, bincode_config()).map_err(|error| bincode_error(&error))?;
-        checked("bincode", bytes)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
-        let (value, read) =
-            bincode::serde::decode_from_slice(bytes, bincode_config()).map_err(|error| bincode_error(&error))?;
-        // bincode decodes a shorter type from the bytes of a longer one without an error.
-        if read == bytes.len() { Ok(value) } else { Err(CodecError::new("bincode", "bytes are left over")) }
     }
 }
 
@@ -155,14 +129,6 @@ impl Codec<String> for Raw {
     fn decode(bytes: &[u8]) -> Result<String, CodecError> {
         String::from_utf8(bytes.to_vec()).map_err(|reason| CodecError::new("raw", reason))
     }
-}
-
-fn bincode_config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<VALUE_LEN_MAX>()
-}
-
-fn bincode_error(reason: &dyn std::fmt::Display) -> CodecError {
-    CodecError::new("bincode", reason)
 }
 
 fn checked(codec: &'static str, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
@@ -254,7 +220,6 @@ mod tests {
     fn each_codec_gives_back_what_it_was_given() {
         let value = (7u32, String::from("seven"), vec![1u8, 2]);
         assert_eq!(MessagePack::decode(&MessagePack::encode(&value).unwrap_or_default()), Ok(value.clone()));
-        assert_eq!(Bincode::decode(&Bincode::encode(&value).unwrap_or_default()), Ok(value.clone()));
         assert_eq!(Json::decode(&Json::encode(&value).unwrap_or_default()), Ok(value));
         let text = String::from("as it is");
         assert_eq!(Raw::encode(&text), Ok(text.as_bytes().to_vec()));
@@ -262,15 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_left_over_are_an_error() {
-        let long = Bincode::encode(&(1u8, 2u8)).unwrap_or_default();
-        assert!(<Bincode as Codec<u8>>::decode(&long).is_err());
-    }
-
-    #[test]
     fn a_forged_length_is_refused_before_memory_is_taken() {
-        let forged = [253, 255, 255, 255, 255, 255, 255, 255, 127];
-        assert!(<Bincode as Codec<Vec<u64>>>::decode(&forged).is_err());
         let forged = [0xdd, 255, 255, 255, 255, 1];
         assert!(<MessagePack as Codec<Vec<u64>>>::decode(&forged).is_err());
     }
@@ -285,7 +242,6 @@ mod tests {
         fn no_garbage_makes_a_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = <MessagePack as Codec<Vec<(String, Option<u64>)>>>::decode(&bytes);
             let _ = <MessagePack as Codec<serde_json::Value>>::decode(&bytes);
-            let _ = <Bincode as Codec<Vec<(String, Option<u64>)>>>::decode(&bytes);
             let _ = <Json as Codec<Vec<(String, Option<u64>)>>>::decode(&bytes);
         }
     }

@@ -1,89 +1,109 @@
-//! The header that is stored with each value: its age, its TTL and how long it took to load.
+//! The stored form of a key: one envelope for each version of the service that has loaded it, the newest first.
 //!
 //! ```text
-//! offset  0      2        3      4      5       7            15              23             27            31
-//!         magic  version  codec  flags  schema  created_ms   fresh_until_ms  load_time_us   checksum      payload …
-//! bytes   2      1        1      1      2       8            8               4              4
+//! key       0xc7 'T'   envelope …   checksum (4 bytes, of all before it)
+//! envelope  codec (1)  version (2)  load_ms (4)  life (3 × 8)  length (4)  payload …
 //! ```
-//! Numbers are little-endian. Times are Unix times, measured by the clock of the process that wrote them. The checksum
-//! covers all other bytes.
+//! Numbers are little-endian. All versions share the key, so one deletion reaches all of them.
 
-use bytes::Bytes;
-use xxhash_rust::xxh3::Xxh3Default;
+use std::time::Duration;
 
-const MAGIC: [u8; 2] = [0xc7, b'R'];
-const VERSION: u8 = 1;
-const CHECKSUM_AT: usize = 27;
-const HEADER_LEN: usize = 31;
-/// The flag for "the loader returned that there is no value".
-const ABSENT: u8 = 1;
+use bytes::{Buf, BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64;
 
-/// A value with its header, as stored in the cache.
+const MAGIC: &[u8] = b"\xc7T";
+/// The largest number of envelopes in a key.
+pub(super) const VERSIONS_MAX: usize = 4;
+
+/// Until when a value may be used. The times are Unix times, by the clock of the process that has loaded it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Life {
+    /// The end of the TTL.
+    pub(super) fresh_until_ms: u64,
+    /// Until then the value is returned while a new one is loaded.
+    pub(super) stale_until_ms: u64,
+    /// Until then the value is returned if a load fails.
+    pub(super) kept_until_ms: u64,
+}
+
+impl Life {
+    pub(super) fn until(end_ms: u64) -> Self {
+        Self { fresh_until_ms: end_ms, stale_until_ms: end_ms, kept_until_ms: end_ms }
+    }
+
+    pub(super) fn capped(self, cap: Self) -> Self {
+        Self {
+            fresh_until_ms: self.fresh_until_ms.min(cap.fresh_until_ms),
+            stale_until_ms: self.stale_until_ms.min(cap.stale_until_ms),
+            kept_until_ms: self.kept_until_ms.min(cap.kept_until_ms),
+        }
+    }
+}
+
+/// Limits a duration to some decades, so that sums of times cannot overflow.
+pub(super) fn finite(duration: Duration) -> Duration {
+    duration.min(Duration::from_secs(1 << 30))
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    finite(duration).as_millis() as u64
+}
+
+/// An encoded value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Envelope {
-    /// The [`Codec::ID`](super::Codec::ID) of the payload.
-    pub(crate) codec: u8,
-    /// The [`LoadOptions::schema`](super::LoadOptions::schema) of the payload.
-    pub(crate) schema: u16,
-    /// When the value was loaded.
-    pub(crate) created_ms: u64,
-    /// When the TTL ends. After that the value is stale.
-    pub(crate) fresh_until_ms: u64,
-    /// How long the load took.
-    pub(crate) load_time_us: u32,
-    /// The encoded value, or `None` if the loader returned that there is no value.
-    pub(crate) payload: Option<Bytes>,
+pub(super) struct Envelope {
+    pub(super) codec: u8,
+    pub(super) version: u16,
+    pub(super) load_ms: u32,
+    pub(super) life: Life,
+    pub(super) payload: Bytes,
 }
 
 impl Envelope {
-    /// Returns the bytes to store.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let payload = self.payload.as_deref().unwrap_or_default();
-        let mut bytes = Vec::with_capacity(HEADER_LEN + payload.len());
-        bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&[VERSION, self.codec, if self.payload.is_none() { ABSENT } else { 0 }]);
-        bytes.extend_from_slice(&self.schema.to_le_bytes());
-        bytes.extend_from_slice(&self.created_ms.to_le_bytes());
-        bytes.extend_from_slice(&self.fresh_until_ms.to_le_bytes());
-        bytes.extend_from_slice(&self.load_time_us.to_le_bytes());
-        let checksum = checksum(&bytes, payload);
-        bytes.extend_from_slice(&checksum.to_le_bytes());
-        bytes.extend_from_slice(payload);
-        bytes
+    /// Whether this reader should refresh the value: `now + load time × −ln(random) ≥ end of the TTL`.
+    ///
+    /// This is XFetch, from A. Vattani, F. Chierichetti, K. Lowenstein: *Optimal Probabilistic Cache Stampede Prevention*,
+    /// PVLDB 8(8), 2015. Each reader chooses at random how early it treats the value as expired. The times have an
+    /// exponential distribution whose scale is the duration of a load. So about one reader refreshes a hot value shortly
+    /// before it expires, without any communication between the readers.
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        f64::from(self.load_ms) * -(1.0 - fastrand::f64()).ln()
+            >= self.life.fresh_until_ms.saturating_sub(now_ms) as f64
     }
 
-    /// Decodes stored bytes. Returns `None` if they are damaged or have another version. The value then counts as
-    /// missing.
-    pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
-        let payload = bytes.get(HEADER_LEN..)?;
-        if bytes[..2] != MAGIC || bytes[2] != VERSION || bytes[4] & !ABSENT != 0 {
-            return None;
+    pub(super) fn encode_all(envelopes: &[Self]) -> Bytes {
+        let mut bytes = MAGIC.to_vec();
+        for Self { codec, version, load_ms, life, payload } in envelopes {
+            bytes.put_u8(*codec);
+            bytes.put_u16_le(*version);
+            bytes.put_u32_le(*load_ms);
+            [life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
+                .into_iter()
+                .for_each(|ms| bytes.put_u64_le(ms));
+            bytes.put_u32_le(payload.len() as u32);
+            bytes.put_slice(payload);
         }
-        let stored = u32::from_le_bytes(*bytes[CHECKSUM_AT..].first_chunk()?);
-        if stored != checksum(&bytes[..CHECKSUM_AT], payload) {
-            return None;
-        }
-        Some(Self {
-            codec: bytes[3],
-            schema: u16::from_le_bytes(*bytes[5..].first_chunk()?),
-            created_ms: u64::from_le_bytes(*bytes[7..].first_chunk()?),
-            fresh_until_ms: u64::from_le_bytes(*bytes[15..].first_chunk()?),
-            load_time_us: u32::from_le_bytes(*bytes[23..].first_chunk()?),
-            payload: (bytes[4] & ABSENT == 0).then(|| bytes.slice(HEADER_LEN..)),
+        bytes.put_u32_le(xxh3_64(&bytes) as u32);
+        bytes.into()
+    }
+
+    /// Returns no envelope if another program has written the key.
+    pub(super) fn decode_all(stored: &Bytes) -> impl Iterator<Item = Self> + use<> {
+        let mut rest = match stored.split_last_chunk() {
+            Some((body, sum)) if body.starts_with(MAGIC) && u32::from_le_bytes(*sum) == xxh3_64(body) as u32 => {
+                stored.slice(MAGIC.len()..body.len())
+            }
+            _ => Bytes::new(),
+        };
+        std::iter::from_fn(move || {
+            let (codec, version, load_ms) =
+                (rest.try_get_u8().ok()?, rest.try_get_u16_le().ok()?, rest.try_get_u32_le().ok()?);
+            let mut time = || rest.try_get_u64_le().ok();
+            let life = Life { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
+            let len = rest.try_get_u32_le().ok()? as usize;
+            (len <= rest.len()).then(|| Self { codec, version, load_ms, life, payload: rest.split_to(len) })
         })
     }
-
-    /// Whether the TTL has not passed yet.
-    pub(crate) fn is_fresh(&self, now_ms: u64) -> bool {
-        now_ms < self.fresh_until_ms
-    }
-}
-
-fn checksum(header: &[u8], payload: &[u8]) -> u32 {
-    let mut hasher = Xxh3Default::new();
-    hasher.update(header);
-    hasher.update(payload);
-    hasher.digest() as u32
 }
 
 #[cfg(test)]
@@ -91,49 +111,21 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn envelope(payload: Option<Bytes>) -> Envelope {
-        Envelope { codec: 1, schema: 3, created_ms: 1_000, fresh_until_ms: 2_000, load_time_us: 40_000, payload }
-    }
-
-    #[test]
-    fn a_value_from_another_version_is_not_understood() {
-        let mut bytes = envelope(Some(Bytes::from_static(b"value"))).encode();
-        bytes[2] = VERSION + 1;
-        assert_eq!(Envelope::decode(&Bytes::from(bytes)), None);
-    }
-
-    #[test]
-    fn a_value_that_something_else_wrote_is_not_understood() {
-        for bytes in [&b""[..], b"hello", &[0xc7; 100]] {
-            assert_eq!(Envelope::decode(&Bytes::copy_from_slice(bytes)), None);
-        }
-    }
-
-    #[test]
-    fn an_empty_value_is_not_an_absent_one() {
-        let empty = envelope(Some(Bytes::new()));
-        assert_eq!(Envelope::decode(&Bytes::from(empty.encode())), Some(empty));
-        let absent = envelope(None);
-        assert_eq!(Envelope::decode(&Bytes::from(absent.encode())), Some(absent));
-    }
-
     proptest! {
         #[test]
-        fn what_was_encoded_is_decoded(
-            codec: u8, schema: u16, created_ms: u64, fresh_until_ms: u64, load_time_us: u32,
-            payload in prop::option::of(prop::collection::vec(any::<u8>(), 0..100))
+        fn envelopes_are_decoded_unless_a_byte_has_changed(
+            fields: Vec<(u8, u16, u32, [u64; 3], Vec<u8>)>, at: prop::sample::Index, xor in 1u8..
         ) {
-            let payload = payload.map(Bytes::from);
-            let envelope = Envelope { codec, schema, created_ms, fresh_until_ms, load_time_us, payload };
-            prop_assert_eq!(Envelope::decode(&Bytes::from(envelope.encode())), Some(envelope));
-        }
-
-        #[test]
-        fn one_changed_byte_is_noticed(at: prop::sample::Index, xor in 1u8..) {
-            let mut bytes = envelope(Some(Bytes::from_static(b"the value"))).encode();
-            let at = at.index(bytes.len());
-            bytes[at] ^= xor;
-            prop_assert_eq!(Envelope::decode(&Bytes::from(bytes)), None);
+            let envelope = |(codec, version, load_ms, times, payload): (_, _, _, [u64; 3], Vec<u8>)| {
+                let life = Life { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
+                Envelope { codec, version, load_ms, life, payload: payload.into() }
+            };
+            let envelopes: Vec<_> = fields.into_iter().map(envelope).collect();
+            let stored = Envelope::encode_all(&envelopes);
+            prop_assert_eq!(Envelope::decode_all(&stored).collect::<Vec<_>>(), envelopes);
+            let mut damaged = stored.to_vec();
+            damaged[at.index(stored.len())] ^= xor;
+            prop_assert_eq!(Envelope::decode_all(&damaged.into()).count(), 0);
         }
     }
 }

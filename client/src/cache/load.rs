@@ -1,381 +1,360 @@
-//! Loads one value, in a task of its own.
+//! The state of a table, and the tasks that load its values. No caller's deadline or cancellation reaches them.
 //!
 //! ```text
-//! permit ─► read again, if a load has just ended ─► claim ─► loader ─► publish ─► store, if the claim is still valid
+//!   ┌─► permit ─► FETCH ─┬─ a value ─────────────────────────────────────────► the callers
+//!   │                    ├─ a token ───► loader ─► FILL ─────────────────────► the callers
+//!   │                    ├─ a failure ─► loader ─► keep it here for a second ► the callers
+//!   └────── pause ◄──────┴─ another process is loading
 //! ```
-//!
-//! Only one of the processes that miss a key loads it. To claim a key, a process asks the server for a *token*. The server
-//! gives it to one process at a time, and it becomes void when the key is changed or deleted. So a value that was loaded
-//! before a change is never stored after it.
-//!
-//! A token is not a lock. If its holder has died or takes too long, another process gets the next one. The first value
-//! that arrives is stored.
+//! The permit comes first, so that no process holds a token while it waits in a queue.
 
-use std::{error::Error, future::Future, sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock, atomic::Ordering::SeqCst},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use moka::policy::EvictionPolicy;
 use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, timeout_at},
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::{
-    Backend, BackendError, CacheError, Codec, CodecError, Fetched, LoadOptions, Shared, Token, decode_outcome,
-    envelope::Envelope,
-    flight::{Leader, Outcome, Outer, Permit},
+    codec::{Codec, CodecError},
+    envelope::{Envelope, Life, VERSIONS_MAX, finite, millis},
+    error::TableError,
+    flight::{Dated, Flight, Flights, Moment},
+    limit::Permit,
+    local::LocalMemory,
+    shared::Shared,
+    store::{Failure, Fetched, Listener, Token, Tracked},
 };
+use crate::{join::join_in_turns, metrics::cache::TableMetrics};
 
-/// How often a process that loads a value checks whether another one was faster.
-const RIVAL_POLL: Duration = Duration::from_millis(200);
+/// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
+const JITTER: f64 = 0.1;
+/// A process never takes a load over that another one began less than this time ago. The nodes' `LEASE` may be shorter.
+const LEASE_MIN: Duration = Duration::from_secs(5);
+/// The longest pause before a process asks again for a value that another one is loading.
+const POLL_MAX: Duration = Duration::from_millis(50);
+/// How long a value that could not be stored is kept. No other process can invalidate it.
+const UNSTORED_FOR: Duration = Duration::from_secs(1);
+/// The bound of a table's values that could not be stored, by their encoded lengths and [`ENTRY_BYTES`] for each.
+const UNSTORED_BYTES_MAX: u64 = 16 << 20;
+const ENTRY_BYTES: usize = 512;
+/// The assumed length of a value that cannot be encoded.
+const UNENCODABLE_BYTES: usize = 256 << 10;
 
-/// A load that has to be done.
-pub(super) struct Load {
-    /// The mark of the key's flights, taken before the cache was read.
-    pub(super) mark: u64,
-    /// Whether the cache could be read.
-    pub(super) could_read: bool,
-    /// For a background refresh: when the old value was loaded.
-    pub(super) refreshes_ms: Option<u64>,
-    pub(super) options: LoadOptions,
-    /// The load around this one, if the caller is a loader itself.
-    pub(super) outer: Option<Arc<Outer>>,
+/// Returns one value for each key. It gets exactly one key unless [`Settings::loads_batches`] is set.
+pub(super) type Loader<K, V, E> =
+    Box<dyn Fn(Vec<K>) -> Pin<Box<dyn Future<Output = Result<Vec<V>, E>> + Send>> + Send + Sync>;
+type TtlOf<V> = Box<dyn Fn(&V) -> Duration + Send + Sync>;
+
+/// The builder's methods describe these.
+pub(super) struct Settings<V> {
+    pub(super) name: String,
+    pub(super) ttl: Duration,
+    pub(super) ttl_of: Option<TtlOf<V>>,
+    pub(super) stale_while_revalidate: Option<Duration>,
+    pub(super) stale_if_error: Option<Duration>,
+    pub(super) load_timeout: Duration,
+    pub(super) version: u16,
+    pub(super) local_entries: u64,
+    pub(super) loads_batches: bool,
 }
 
-/// Whether and how the loaded value may be stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
-    /// Store the value unconditionally, because leases are turned off, or the server has none.
-    Always,
-    /// Store the value with this token, unless the key has changed.
-    Token(Token),
-    /// Do not store the value: the cache could not be read, or another process will store it.
-    Nothing,
-}
-
-impl From<Token> for Claim {
-    fn from(token: Token) -> Self {
-        if token == Token::UNCHECKED { Self::Always } else { Self::Token(token) }
+impl<V> Settings<V> {
+    /// Returns the life of a value whose TTL is shortened by the share `jitter`.
+    pub(super) fn life(&self, ttl: Duration, jitter: f64, now_ms: u64) -> Life {
+        let fresh_until_ms = now_ms + millis(finite(ttl).mul_f64(1.0 - jitter));
+        let stale_until_ms = fresh_until_ms + millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
+        let kept_until_ms = stale_until_ms.max(fresh_until_ms + millis(self.stale_if_error.unwrap_or(ttl)));
+        if ttl.is_zero() { Life::until(now_ms) } else { Life { fresh_until_ms, stale_until_ms, kept_until_ms } }
     }
 }
 
-/// The outcome of a claim.
-enum Claimed {
-    /// This process loads the value.
-    Load(Claim),
-    /// This process loads the value, although another one has begun before. That one may only be slow.
-    Rival(Claim),
-    /// Another process has loaded this value.
-    Filled(Envelope),
-    /// Another process is refreshing the value, and no caller waits for the result.
-    Refreshing,
+/// A copy of a stored value.
+pub(super) struct LocalValue<V> {
+    pub(super) value: V,
+    pub(super) until: Instant,
+    pub(super) tracked: Tracked,
 }
 
-/// The callers that wait for a load: the one that started it, and the followers of its flight.
-struct Waiters<'a, T> {
-    caller: oneshot::Sender<Result<Option<T>, CacheError>>,
-    leader: &'a Leader,
+/// A value that could not be stored.
+pub(super) struct Unstored<V> {
+    pub(super) dated: Dated<V>,
+    pub(super) until: Instant,
+    pub(super) failure: Failure,
 }
 
-impl<T> Waiters<'_, T> {
-    /// Sends the loaded value to the caller, and its encoded form to the followers.
-    fn hand_out(self, value: Option<T>, shared: Outcome) {
-        let _ = self.caller.send(Ok(value));
-        self.leader.publish(shared);
-    }
-
-    /// Sends a value that was found in the cache to the caller and the followers.
-    fn share<C: Codec<T>>(self, envelope: Envelope, options: &LoadOptions) {
-        let _ = self.caller.send(decode_outcome::<C, T>(&envelope, options));
-        self.leader.publish(Ok(envelope));
-    }
-
-    fn fail(self, error: CacheError) {
-        let _ = self.caller.send(Err(error.clone()));
-        self.leader.publish(Err(error));
-    }
+/// The state that the clones of a table share.
+pub(super) struct Core<K, V, E> {
+    pub(super) cache: Arc<Shared>,
+    pub(super) settings: Settings<V>,
+    /// The beginning of each stored key.
+    pub(super) prefix: String,
+    pub(super) metrics: Arc<TableMetrics>,
+    pub(super) flights: Flights<V, E>,
+    pub(super) local: Option<LocalMemory<LocalValue<V>>>,
+    pub(super) unstored: LocalMemory<Unstored<V>>,
+    loader: Loader<K, V, E>,
+    codec: u8,
+    encode: fn(&V) -> Result<Vec<u8>, CodecError>,
+    decode: fn(&[u8]) -> Result<V, CodecError>,
+    has_warned: OnceLock<()>,
 }
 
-impl Load {
-    /// Runs the load in a task, so that it continues if the caller gives up. The caller gets the value itself and not a
-    /// decoded copy, because not every value can be encoded.
-    pub(super) fn spawn<B, C, T, E, F, Fut>(
-        self,
-        shared: Arc<Shared<B>>,
-        leader: Leader,
-        loader: F,
-    ) -> oneshot::Receiver<Result<Option<T>, CacheError>>
-    where
-        B: Backend,
-        C: Codec<T>,
-        T: Send + 'static,
-        E: Into<Box<dyn Error + Send + Sync>>,
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = Result<Option<T>, E>> + Send + 'static,
-    {
-        let span = tracing::debug_span!("cache_load");
-        let (caller, outcome) = oneshot::channel();
-        let load = async move { self.run::<B, C, T, E, F, Fut>(&shared, &leader, loader, caller).await };
-        tokio::spawn(load.instrument(span));
-        outcome
+/// A key that a task has to get.
+pub(super) struct Job<K, V, E> {
+    pub(super) key: K,
+    pub(super) flight: Arc<Flight<V, E>>,
+    /// The bytes that the last read has found. They are due, or of no use to this table.
+    pub(super) stored: Option<Bytes>,
+}
+
+/// The right to store a key, with the envelopes of other versions that stay in it.
+type Lease = Result<(Token, Vec<Envelope>), Failure>;
+
+enum Next {
+    Done,
+    Wait,
+    Load(Lease),
+}
+
+/// A loader's value. It has no envelope if it cannot be encoded.
+type Loaded<V> = (Dated<V>, Option<Envelope>);
+
+impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Core<K, V, E> {
+    pub(super) fn new<C: Codec<V>>(cache: Arc<Shared>, settings: Settings<V>, loader: Loader<K, V, E>) -> Arc<Self> {
+        let metrics = Arc::clone(cache.metrics.lock().entry(settings.name.clone()).or_default());
+        let core = Arc::new(Self {
+            prefix: format!("{}{}:", cache.prefix, settings.name),
+            flights: Flights::new(),
+            local: (settings.local_entries > 0)
+                .then(|| LocalMemory::new(settings.local_entries, EvictionPolicy::tiny_lfu())),
+            unstored: LocalMemory::new(UNSTORED_BYTES_MAX, EvictionPolicy::lru()),
+            codec: C::ID,
+            encode: C::encode,
+            decode: C::decode,
+            has_warned: OnceLock::new(),
+            cache,
+            settings,
+            metrics,
+            loader,
+        });
+        core.cache.tables.add(Arc::<Self>::downgrade(&core));
+        core
     }
 
-    async fn run<B, C, T, E, F, Fut>(
-        self,
-        shared: &Arc<Shared<B>>,
-        leader: &Leader,
-        loader: F,
-        caller: oneshot::Sender<Result<Option<T>, CacheError>>,
-    ) where
-        B: Backend,
-        C: Codec<T>,
-        T: Send + 'static,
-        E: Into<Box<dyn Error + Send + Sync>>,
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = Result<Option<T>, E>> + Send + 'static,
-    {
-        let (waiters, until) = (Waiters { caller, leader }, Instant::now() + self.options.load_timeout);
-        let permit = match shared.permit(leader.permit(&shared.limit, self.outer.as_ref()), &self.options, until).await
-        {
-            Ok(permit) => permit,
-            Err(error) => return waiters.fail(error),
-        };
-        if leader.may_be_cached_since(self.mark)
-            && let Some(envelope) = self.read_again::<B, C, T>(shared, leader.key()).await
-        {
-            return waiters.share::<C>(envelope, &self.options);
-        }
-        let claim_began = Instant::now();
-        let (claim, has_rival) = match self.claim::<B, C, T>(shared, leader.key(), until).await {
-            Claimed::Load(claim) => (claim, false),
-            Claimed::Rival(claim) => (claim, true),
-            Claimed::Filled(envelope) => return waiters.share::<C>(envelope, &self.options),
-            // Followers that joined meanwhile see that the flight has ended. One of them starts the next one.
-            Claimed::Refreshing => return,
-        };
-        // The wait for another process takes nothing from the time of this load, or a slow load could never end.
-        let (loaded, load_time) = tokio::select! {
-            biased;
-            loaded = shared.load(loader, &permit, &self.options, until + claim_began.elapsed()) => loaded,
-            envelope = self.value_of_rival::<B, C, T>(shared, leader.key()), if has_rival => {
-                waiters.share::<C>(envelope, &self.options);
-                return shared.store(leader, claim, None).await;
+    /// Returns the newest value in a key that this table can use.
+    pub(super) fn open(&self, stored: &Bytes) -> Option<(Dated<V>, Envelope)> {
+        Envelope::decode_all(stored).find_map(|envelope| {
+            let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
+            let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
+            Some((Dated { value, life: envelope.life }, envelope))
+        })
+    }
+
+    /// Starts the tasks for these jobs. `outer` is the permit of the caller, if that is a loader.
+    pub(super) fn start(self: &Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<&Arc<Permit>>) {
+        while !jobs.is_empty() {
+            let jobs = jobs.split_off(if self.settings.loads_batches { 0 } else { jobs.len() - 1 });
+            let place = self.cache.limit.place();
+            // Inner loads are never shed. The running loaders bound their number.
+            if place.is_none() && self.cache.limit.lender(outer).is_none() {
+                self.metrics.counters.shed.add(jobs.len() as u64);
+                jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), Moment::now()));
+                continue;
             }
-        };
-        drop(permit);
-        let mut to_store = None;
-        match loaded {
-            Ok(value) => match value.as_ref().map(C::encode).transpose() {
-                Ok(payload) => {
-                    let (envelope, ttl) = shared.seal(C::ID, payload.map(Bytes::from), load_time, &self.options);
-                    waiters.hand_out(value, Ok(envelope.clone()));
-                    to_store = Some((envelope, ttl));
-                }
-                Err(error) => {
-                    shared.count_unencodable(&error);
-                    waiters.hand_out(value, Err(CacheError::Encode(error)));
-                }
-            },
-            Err(error) => waiters.fail(error),
+            let run = Arc::clone(self).run(jobs, outer.cloned());
+            let span = tracing::debug_span!("cache_load", table = self.settings.name);
+            tokio::spawn(async { (run.await, drop(place)) }.instrument(span));
         }
-        shared.store(leader, claim, to_store).await;
     }
 
-    /// Claims the key. If another process has claimed it, waits for the value.
-    async fn claim<B: Backend, C: Codec<T>, T>(&self, shared: &Arc<Shared<B>>, key: &Bytes, until: Instant) -> Claimed {
-        let Some(options) = self.options.lease else {
-            return Claimed::Load(Claim::Always);
-        };
-        if !self.could_read {
-            return Claimed::Load(Claim::Nothing);
-        }
-        // The first holder of the token may die, and then the next one.
-        let patience = until.min(Instant::now() + 2 * options.wait);
-        let mut has_waited = false;
-        loop {
-            let Ok(Fetched { value, token }) = shared.fetch(key, options.wait).await else {
-                return Claimed::Load(Claim::Nothing);
-            };
-            if let Some(envelope) = value.and_then(|bytes| self.newer::<B, C, T>(shared, &bytes))
-                && !(token.is_some() && self.was_hidden(shared, &envelope, until))
-            {
-                shared.release(key, token).await;
-                return Claimed::Filled(envelope);
+    async fn run(self: Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<Arc<Permit>>) {
+        let (mut loads, mut pause) = (JoinSet::new(), POLL_MAX / 16);
+        for round in 0u64.. {
+            let permit = self.cache.limit.permit(outer.as_ref()).await;
+            let steps = join_in_turns(jobs.iter_mut(), |job| self.claim(job)).await;
+            let mut leased = Vec::new();
+            for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
+                match next {
+                    Next::Load(lease) => leased.push((job, lease)),
+                    Next::Wait if job.flight.progress.receiver_count() > 0 => jobs.push(job),
+                    Next::Wait | Next::Done => {}
+                }
             }
-            match token {
-                Some(token) if has_waited => return Claimed::Rival(token.into()),
-                Some(token) => return Claimed::Load(token.into()),
-                None if self.refreshes_ms.is_some() => return Claimed::Refreshing,
-                None if Instant::now() >= patience => return Claimed::Rival(Claim::Nothing),
+            if leased.is_empty() {
+                drop(permit);
+            } else {
+                loads.spawn(Arc::clone(&self).load(leased, permit).in_current_span());
+            }
+            if jobs.is_empty() {
+                break;
+            } else if round == 0 {
+                self.metrics.counters.lease_waits.add(jobs.len() as u64);
+            }
+            // Half of the pause is random, so that no process always comes first.
+            sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
+            pause = POLL_MAX.min(2 * pause);
+        }
+        while loads.join_next().await.is_some() {}
+    }
+
+    /// Asks for a key's value or token. A flight can have several tasks, and the first one with a permit does that.
+    async fn claim(&self, job: &mut Job<K, V, E>) -> Next {
+        if job.flight.is_claimed.swap(true, SeqCst) {
+            return if job.flight.progress.borrow().is_over { Next::Done } else { Next::Wait };
+        }
+        let (store, name, asked_at) = (&self.cache.store, job.flight.name.clone(), Moment::now());
+        let (renews, lease) = (job.stored.is_some(), LEASE_MIN.max(self.settings.load_timeout / 2));
+        let Fetched { value, ttl_ms, token } = match store.fetch(&name, renews, lease).await {
+            Ok(fetched) => fetched,
+            Err(failure) => return Next::Load(Err(failure)),
+        };
+        let (now_ms, (dated, own)) = (store.now_ms(), value.as_ref().and_then(|stored| self.open(stored)).unzip());
+        let is_new = job.stored != value;
+        if let Some(dated) = dated.filter(|dated| is_new && now_ms < dated.life.fresh_until_ms) {
+            job.flight.publish(Ok(dated), asked_at);
+            job.flight.end();
+            match &token {
+                // A rule of the shield finds the value due or in doubt. That holds for the other versions, too.
+                Some(token) if !renews => {
+                    job.flight = self.flights.private(&name);
+                    return Next::Load(Ok((token.clone(), Vec::new())));
+                }
+                Some(token) => store.release(&name, token).await,
                 None => {}
             }
-            if !std::mem::replace(&mut has_waited, true) {
-                shared.metrics.counters.lease_waits.increment();
-            }
-            // Half of the interval is random, so that processes do not ask at the same time.
-            let poll = options.poll.max(Duration::from_millis(1));
-            sleep(poll.mul_f64(0.5 + 0.5 * fastrand::f64())).await;
+            return Next::Done;
         }
+        let Some(token) = token else {
+            job.stored = value;
+            job.flight.is_claimed.store(false, SeqCst);
+            return Next::Wait;
+        };
+        // The token proves that the other versions are not invalidated either. They must not live longer by this write.
+        let cap = Life::until(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
+        let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
+        let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
+        Next::Load(Ok((
+            token,
+            others.filter(|other| now_ms < other.life.kept_until_ms).take(VERSIONS_MAX - 1).collect(),
+        )))
     }
 
-    /// Waits until another process has stored the value.
-    async fn value_of_rival<B: Backend, C: Codec<T>, T>(&self, shared: &Arc<Shared<B>>, key: &Bytes) -> Envelope {
-        loop {
-            sleep(RIVAL_POLL).await;
-            if let Some(envelope) = self.read_again::<B, C, T>(shared, key).await {
-                return envelope;
+    async fn load(self: Arc<Self>, leased: Vec<(Job<K, V, E>, Lease)>, permit: Arc<Permit>) {
+        let keys: Vec<K> = leased.iter().map(|(job, _)| job.key.clone()).collect();
+        let (count, began, began_at) = (keys.len(), Instant::now(), Moment::now());
+        self.metrics.counters.loads.add(count as u64);
+        // A task of its own catches the panics of the loader and the codec.
+        let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
+        let loaded = match timeout(self.settings.load_timeout, AbortOnDropHandle::new(task)).await {
+            Ok(Ok(loaded)) => loaded.map_err(|error| TableError::Load(Arc::new(error))),
+            Ok(Err(ended)) if ended.is_panic() => Err(TableError::Panicked),
+            Ok(Err(_)) => return,
+            Err(_) => Err(TableError::TimedOut(self.settings.load_timeout)),
+        };
+        self.metrics.load_time.record(began.elapsed());
+        let results: Vec<_> = match loaded {
+            Ok(values) => values.into_iter().map(Ok).collect(),
+            Err(error) => {
+                self.metrics.counters.load_failures.add(count as u64);
+                vec![Err(error); count]
+            }
+        };
+        join_in_turns(leased.into_iter().zip(results), |((job, lease), result)| {
+            self.finish(job.flight, lease, result, began_at)
+        })
+        .await;
+    }
+
+    async fn call_loader(self: Arc<Self>, keys: Vec<K>, permit: Arc<Permit>) -> Result<Vec<Loaded<V>>, E> {
+        let began = Instant::now();
+        let values = Arc::clone(&permit).around((self.loader)(keys)).await?;
+        let (settings, load_ms) = (&self.settings, millis(began.elapsed()).try_into().unwrap_or(u32::MAX));
+        let seal = |value: V| {
+            let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
+            let life =
+                settings.life(ttl, JITTER * fastrand::f64(), self.cache.store.now_ms()).capped(*permit.life_max.lock());
+            // A value that cannot be decoded again would be loaded for every call.
+            let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
+            if let Err(error) = &payload
+                && self.has_warned.set(()).is_ok()
+            {
+                tracing::warn!(table = settings.name, %error, "a value cannot be encoded, so it is kept for only a second");
+            }
+            let envelope = |payload| Envelope { codec: self.codec, version: settings.version, load_ms, life, payload };
+            (Dated { value, life }, payload.ok().map(envelope))
+        };
+        Ok(values.into_iter().map(seal).collect())
+    }
+
+    /// Stores the result of a load or gives the token back, and ends the flight.
+    async fn finish(
+        &self,
+        flight: Arc<Flight<V, E>>,
+        lease: Lease,
+        result: Result<Loaded<V>, TableError<E>>,
+        began_at: Moment,
+    ) {
+        let (store, name) = (&self.cache.store, &flight.name);
+        flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
+        let mut is_spent = false;
+        if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
+            let bytes = ENTRY_BYTES + name.len() + envelope.as_ref().map_or(UNENCODABLE_BYTES, |own| own.payload.len());
+            match self.fill(&flight, &lease, envelope).await {
+                Ok(()) => is_spent = true,
+                Err(failure) => {
+                    self.metrics.counters.unstored.increment();
+                    let unstored = Unstored { dated, until: Instant::now() + UNSTORED_FOR, failure };
+                    self.unstored.keep_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| flight.is_open());
+                }
             }
         }
+        if !is_spent && let Ok((token, _)) = &lease {
+            store.release(name, token).await;
+        }
+        flight.end();
     }
 
-    /// Whether the value was there when the caller read nil. A rule of the shield asks for a new value in this way. A wrong
-    /// clock costs one load.
-    fn was_hidden<B>(&self, shared: &Shared<B>, envelope: &Envelope, until: Instant) -> bool {
-        let since_read = (until - self.options.load_timeout).elapsed() + shared.read_timeout;
-        let age = Duration::from_millis((shared.now_ms)().saturating_sub(envelope.created_ms));
-        self.refreshes_ms.is_none() && age > since_read
-    }
-
-    /// Reads the key again. Returns the value if it was stored after the caller's first read.
-    async fn read_again<B: Backend, C: Codec<T>, T>(&self, shared: &Arc<Shared<B>>, key: &Bytes) -> Option<Envelope> {
-        let bytes = shared.read(key).await.ok()??;
-        self.newer::<B, C, T>(shared, &bytes)
-    }
-
-    /// Returns the envelope of stored bytes if the value is valid, can be decoded, and is not the one that the caller
-    /// has read before.
-    pub(super) fn newer<B: Backend, C: Codec<T>, T>(&self, shared: &Shared<B>, bytes: &Bytes) -> Option<Envelope> {
-        let envelope = shared.open(bytes, C::ID, &self.options)?;
-        let is_fresh = envelope.is_fresh((shared.now_ms)());
-        let is_decodable = envelope.payload.as_deref().is_none_or(|payload| C::decode(payload).is_ok());
-        (is_fresh && is_decodable && self.refreshes_ms != Some(envelope.created_ms)).then_some(envelope)
+    /// Returns `Ok` also if the token is void.
+    async fn fill(&self, flight: &Flight<V, E>, lease: &Lease, own: Option<Envelope>) -> Result<(), Failure> {
+        let (store, (token, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
+        let envelopes = [&[own.ok_or(Failure::Refused)?], &others[..]].concat();
+        let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
+        // Without a lease, at least the invalidations of this process must win.
+        let is_outdated = || *token == Token::Unchecked && !flight.is_open();
+        let (sent_at, ttl_ms) = (Moment::now(), end_ms.saturating_sub(store.now_ms()).max(1));
+        if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
+            self.unstored.forget(&flight.name);
+            flight.progress.send_modify(|progress| progress.valid_at = sent_at);
+            if is_outdated() {
+                let _ = store.delete(&flight.name).await;
+            }
+        }
+        Ok(())
     }
 }
 
-impl<B: Backend> Shared<B> {
-    /// Waits for a permit, at the latest until `until`. Counts the load as shed if it gets none.
-    pub(super) async fn permit(
-        &self,
-        permit: impl Future<Output = Result<Permit, CacheError>>,
-        options: &LoadOptions,
-        until: Instant,
-    ) -> Result<Permit, CacheError> {
-        let permit = timeout_at(until, permit).await.unwrap_or(Err(CacheError::TimedOut(options.load_timeout)));
-        permit.inspect_err(|_| self.metrics.counters.shed.increment())
-    }
-
-    /// Runs a loader that has a permit. Returns its result and how long it took.
-    async fn load<T, E, F, Fut>(
-        &self,
-        loader: F,
-        permit: &Permit,
-        options: &LoadOptions,
-        until: Instant,
-    ) -> (Result<Option<T>, CacheError>, Duration)
-    where
-        T: Send + 'static,
-        E: Into<Box<dyn Error + Send + Sync>>,
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = Result<Option<T>, E>> + Send + 'static,
-    {
-        self.metrics.counters.loads.increment();
-        let loader = async move { loader().await.map_err(Into::into) };
-        self.call(loader, permit, options, until).await
-    }
-
-    /// Loads a value for one caller only, and does not store it. Used if the result of another caller's load cannot be
-    /// shared. The limit on concurrent loads applies.
-    pub(super) async fn load_alone<T, E, F, Fut>(
-        &self,
-        loader: F,
-        options: &LoadOptions,
-        outer: Option<&Arc<Outer>>,
-    ) -> Result<Option<T>, CacheError>
-    where
-        T: Send + 'static,
-        E: Into<Box<dyn Error + Send + Sync>>,
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = Result<Option<T>, E>> + Send + 'static,
-    {
-        let until = Instant::now() + options.load_timeout;
-        let permit = self.permit(self.limit.acquire(outer), options, until).await?;
-        self.load(loader, &permit, options, until).await.0
-    }
-
-    /// Runs a loader in a task of its own, which catches panics, and measures its duration.
-    pub(super) async fn call<V: Send + 'static>(
-        &self,
-        loader: impl Future<Output = Result<V, Box<dyn Error + Send + Sync>>> + Send + 'static,
-        permit: &Permit,
-        options: &LoadOptions,
-        until: Instant,
-    ) -> (Result<V, CacheError>, Duration) {
-        let started = Instant::now();
-        let task = AbortOnDropHandle::new(tokio::spawn(permit.around(loader).in_current_span()));
-        let loaded = match timeout_at(until, task).await {
-            Ok(Ok(loaded)) => loaded.map_err(|error| CacheError::Load(Arc::from(error))),
-            Ok(Err(failed)) if failed.is_panic() => Err(CacheError::Panicked),
-            Ok(Err(_)) => Err(CacheError::Abandoned),
-            Err(_) => Err(CacheError::TimedOut(options.load_timeout)),
-        };
-        let load_time = started.elapsed();
-        self.metrics.load_time.record(load_time);
-        if loaded.is_err() {
-            self.metrics.counters.load_failures.increment();
-        }
-        (loaded, load_time)
-    }
-
-    /// Counts a value that cannot be encoded. Each request for such a key reaches the origin, so the first one is
-    /// logged.
-    pub(super) fn count_unencodable(&self, error: &CodecError) {
-        self.metrics.counters.unencodable.increment();
-        self.unencodable_logged.call_once(|| {
-            tracing::warn!(%error, "a loaded value cannot be encoded: it is returned, but not cached");
-        });
-    }
-
-    /// Reads a key and claims it. Fails after `read_timeout`.
-    pub(super) async fn fetch(&self, key: &Bytes, lease: Duration) -> Result<Fetched, BackendError> {
-        let fetched = tokio::time::timeout(self.read_timeout, self.backend.fetch(key, lease)).await;
-        let fetched = fetched.unwrap_or_else(|_| Err(self.no_reply()));
-        fetched.inspect_err(|error| self.count_error(error))
-    }
-
-    /// Gives a claim up, so that another process can load the key.
-    async fn release(&self, key: &Bytes, token: Option<Token>) {
-        if let Some(token) = token
-            && let Err(error) = self.backend.release(key, &token).await
-        {
-            self.count_error(&error);
+impl<K, V: Send + Sync + 'static, E: Send + Sync> Listener for Core<K, V, E> {
+    fn changed(&self, name: &[u8]) {
+        if let Some(local) = self.local.as_ref().filter(|_| name.starts_with(self.prefix.as_bytes())) {
+            local.forget(name);
         }
     }
 
-    /// Stores the loaded value if the claim is still valid. Without a value, gives the claim up.
-    pub(super) async fn store(&self, leader: &Leader, claim: Claim, loaded: Option<(Envelope, Duration)>) {
-        let key = leader.key();
-        // A TTL below a millisecond cannot be stored.
-        let loaded = loaded.filter(|(_, ttl)| *ttl >= Duration::from_millis(1) && !leader.is_invalidated());
-        let stored = match (claim, loaded) {
-            (Claim::Always, Some((envelope, ttl))) => self.store_always(leader, &envelope, ttl).await,
-            (Claim::Token(token), Some((envelope, ttl))) => {
-                self.backend.fill(key, &token, envelope.encode(), ttl).await.map(drop)
-            }
-            (Claim::Token(token), None) => return self.release(key, Some(token)).await,
-            (Claim::Always | Claim::Nothing, _) => Ok(()),
-        };
-        if let Err(error) = &stored {
-            self.count_error(error);
+    fn invalidated(&self, name: &[u8]) {
+        if name.starts_with(self.prefix.as_bytes()) {
+            // In this order, because an open flight may keep its value at any time.
+            self.flights.detach(name);
+            self.unstored.forget(name);
+            self.changed(name);
         }
-    }
-
-    async fn store_always(&self, leader: &Leader, envelope: &Envelope, ttl: Duration) -> Result<(), BackendError> {
-        self.backend.set(leader.key(), envelope.encode(), ttl).await?;
-        if leader.is_invalidated() {
-            // The value may have arrived after the delete of the invalidation.
-            self.backend.delete(std::slice::from_ref(leader.key())).await?;
-        }
-        Ok(())
     }
 }

@@ -1,18 +1,23 @@
 //! The settings of a client.
 
+pub(crate) mod observer;
 pub(crate) mod seed;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rondache_protocol::resp::decoder::ReplyLimits;
 
 use crate::{
-    conn::ConnectionObserver,
-    error::ConfigError,
+    error::{ConfigError, LinkError},
     local::LocalExecutor,
     policy::{HedgeConfig, ReadPolicy},
 };
+use observer::ConnectionObserver;
 use seed::Seed;
+
+/// Returns a user's name and password.
+type Credentials = dyn Fn() -> Pin<Box<dyn Future<Output = Result<(String, String), LinkError>> + Send>> + Send + Sync;
 
 /// The behaviour of a call when a limit of its connection is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +55,10 @@ pub(crate) struct Config {
 pub(crate) struct LinkConfig {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<String>,
+    /// Takes the place of `username` and `password`.
+    pub(crate) credentials: Option<Arc<Credentials>>,
+    /// The cluster that a node must belong to. Empty until a node has sent an id.
+    pub(crate) cluster_id: Arc<Mutex<String>>,
     pub(crate) db: u32,
     pub(crate) name: Option<String>,
     pub(crate) tls: bool,
@@ -97,6 +106,8 @@ impl Default for LinkConfig {
         Self {
             username: None,
             password: None,
+            credentials: None,
+            cluster_id: Arc::default(),
             db: 0,
             name: None,
             tls: false,

@@ -38,39 +38,67 @@ pub(crate) async fn connect(addr: &Seed, link: &LinkConfig) -> Result<Connected,
 }
 
 async fn connect_untimed(addr: &Seed, link: &LinkConfig) -> Result<Connected, LinkError> {
+    let greeting = greeting(link).await?;
     let stream = TcpStream::connect((&*addr.host, addr.port)).await?;
     // The client collects requests itself, so the operating system must not delay them.
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if link.tls {
         let stream = super::tls::wrap(addr, link, stream).await?;
-        return greet(stream, link).await.map(|greeted| Connected::Tls(Box::new(greeted)));
+        return greet(stream, link, &greeting).await.map(|greeted| Connected::Tls(Box::new(greeted)));
     }
-    greet(stream, link).await.map(Connected::Plain)
+    greet(stream, link, &greeting).await.map(Connected::Plain)
 }
 
 /// Sends all commands of the handshake in one write, and checks the replies.
-async fn greet<S: Stream>(mut stream: S, link: &LinkConfig) -> Result<Greeted<S>, LinkError> {
-    let greeting = greeting(link);
+async fn greet<S: Stream>(mut stream: S, link: &LinkConfig, greeting: &[(Cmd, bool)]) -> Result<Greeted<S>, LinkError> {
     let mut out = Vec::new();
     greeting.iter().for_each(|(cmd, _)| cmd.encode_to(&mut out));
     stream.write_all(&out).await?;
     let mut decoder = ReplyDecoder::new(link.limits.clone());
     let mut rest = Vec::new();
-    for (_, must_succeed) in &greeting {
+    let mut id = None;
+    for (_, must_succeed) in greeting {
         let reply = read_reply(&mut stream, &mut decoder, &mut rest).await?;
         match reply.as_error() {
             Some(text) if *must_succeed => return Err(LinkError::Refused(ServerError::parse(text))),
-            _ => {}
+            _ => id = id.or_else(|| cluster_id_in(&reply)),
         }
     }
+    if id.is_none() && !link.cluster_id.lock().is_empty() {
+        // During an upgrade, a member of version 0.1 has the id only in its status.
+        stream.write_all(b"RONDACHE STATUS\r\n").await?;
+        let status = read_reply(&mut stream, &mut decoder, &mut rest).await?;
+        let status = String::from_utf8_lossy(status.as_bytes().unwrap_or_default());
+        id = status.split('"').skip_while(|word| *word != "cluster_id").nth(2).map(str::to_owned);
+    }
+    let (id, mut pinned) = (id.unwrap_or_default(), link.cluster_id.lock());
+    if !pinned.is_empty() && *pinned != id {
+        return Err(LinkError::OtherCluster);
+    }
+    *pinned = id;
     Ok(Greeted { stream, decoder, rest })
 }
 
+/// Returns the request for a node's cluster id. Every user may send it, and other servers refuse it.
+pub(crate) fn introduction() -> Cmd {
+    Cmd::new("HELLO").arg(3).arg("SHARED").arg("CLUSTERID")
+}
+
+/// Returns the id in the reply to [`introduction`]. It is empty if the node has not joined a cluster yet.
+pub(crate) fn cluster_id_in(reply: &Value) -> Option<String> {
+    let Value::Map(fields) = reply else { return None };
+    let (_, id) = fields.iter().find(|(name, _)| name.as_bytes() == Some(b"cluster_id"))?;
+    Some(String::from_utf8_lossy(id.as_bytes()?).into_owned())
+}
+
 /// Returns the commands of the handshake. Each has a flag that says whether it must succeed.
-fn greeting(link: &LinkConfig) -> Vec<(Cmd, bool)> {
+async fn greeting(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
     let mut hello = Cmd::new("HELLO").arg(3);
-    if let Some(password) = &link.password {
+    if let Some(credentials) = &link.credentials {
+        let (username, password) = credentials().await?;
+        hello = hello.arg("AUTH").arg(username).arg(password);
+    } else if let Some(password) = &link.password {
         hello = hello.arg("AUTH").arg(link.username.as_deref().unwrap_or("default")).arg(password);
     }
     if let Some(name) = &link.name {
@@ -79,6 +107,7 @@ fn greeting(link: &LinkConfig) -> Vec<(Cmd, bool)> {
     let info = |what: &str, value: &str| Cmd::new("CLIENT").arg("SETINFO").arg(what).arg(value);
     let mut commands = vec![
         (hello, true),
+        (introduction(), false),
         // Only for CLIENT LIST. Servers that do not know these commands return an error.
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
@@ -96,7 +125,7 @@ fn greeting(link: &LinkConfig) -> Vec<(Cmd, bool)> {
     for observer in &link.observers {
         commands.extend(observer.greeting().into_iter().map(|cmd| (cmd, true)));
     }
-    commands
+    Ok(commands)
 }
 
 /// Reads one reply. Push messages before it are dropped.

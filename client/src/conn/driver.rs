@@ -41,7 +41,6 @@ struct Task {
 
 enum Stage {
     Connecting,
-    /// The observers were told about the connection.
     Connected,
     Ended,
 }
@@ -65,7 +64,6 @@ impl Task {
             queue.status = Status::Up;
         }
         self.stage = Stage::Connected;
-        shared.link.observers.iter().for_each(|observer| observer.connected(&shared.name));
         let end = match connected {
             Connected::Plain(greeted) => Pump::new(shared, greeted).await,
             #[cfg(feature = "tls")]
@@ -77,10 +75,10 @@ impl Task {
 
     fn end(&mut self, end: &End) {
         let shared = &self.shared;
-        // The observers come first. A near cache must drop its entries before a caller learns that its request has
+        // The observers come first. Local memory must drop its entries before a caller learns that its request has
         // failed.
         if matches!(self.stage, Stage::Connected) {
-            shared.link.observers.iter().for_each(|observer| observer.disconnected(&shared.name, &end.why));
+            shared.link.observers.iter().for_each(|observer| observer.disconnected());
         }
         self.stage = Stage::Ended;
         shared.ended(end);
@@ -113,7 +111,7 @@ async fn connect_watching(shared: &Shared) -> Result<Connected, LinkError> {
             if matches!(queue.status, Status::Closed) {
                 return Err(LinkError::ShutDown);
             }
-            queue.expire(Instant::now(), 0, &mut wakers);
+            queue.expire(Instant::now(), &mut wakers);
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -263,7 +261,7 @@ impl<'a, S: Stream> Pump<'a, S> {
     fn push(&self, message: &[Value]) {
         let (kind, rest) = message.split_first().unwrap_or((&Value::Null, &[]));
         let kind = kind.as_bytes().unwrap_or_default();
-        self.shared.link.observers.iter().for_each(|observer| observer.pushed(&self.shared.name, kind, rest));
+        self.shared.link.observers.iter().for_each(|observer| observer.pushed(kind, rest));
     }
 
     /// Writes all output. Before it returns, it registers the waker, so that new requests wake the driver.
@@ -325,7 +323,7 @@ impl<'a, S: Stream> Pump<'a, S> {
             let now = Instant::now();
             {
                 let mut queue = self.shared.queue.lock();
-                queue.expire(now, self.written, &mut self.wakers);
+                queue.expire(now, &mut self.wakers);
                 self.earliest = queue.earliest_deadline();
             }
             self.wakers.drain(..).for_each(Waker::wake);

@@ -25,7 +25,6 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use rondache_protocol::resp::value::Value;
 
 use self::queue::{Queue, QueueLimits, Status};
 pub(crate) use self::{
@@ -33,7 +32,6 @@ pub(crate) use self::{
     request::{Payload, Request},
 };
 use crate::{
-    Cmd,
     config::{LinkConfig, seed::Seed},
     error::{ClientError, LinkError},
     runtime::Runtime,
@@ -213,36 +211,10 @@ pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
         Refusal::Busy(limit) => ClientError::Busy { node, limit },
         Refusal::Closed => ClientError::Closed,
         Refusal::Idle => ClientError::NotSent { node, reason: LinkError::NoRuntime },
-        // Only a change of the settings helps here, so each call returns the original reason.
-        Refusal::Down(why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_))) => {
-            ClientError::NotSent { node, reason: why }
-        }
+        // Waiting does not help here, so each call returns the original reason.
+        Refusal::Down(
+            why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_) | LinkError::OtherCluster),
+        ) => ClientError::NotSent { node, reason: why },
         Refusal::Down(why) => ClientError::NotSent { node, reason: LinkError::BackingOff(why.to_string().into()) },
-    }
-}
-
-/// An observer of a client's shared connections. For example, a near cache uses it to receive invalidations, and to
-/// learn when some may have been missed. The methods run in the task of the connection, so they must return quickly.
-pub(crate) trait ConnectionObserver: Send + Sync {
-    /// Returns commands for each new connection, such as CLIENT TRACKING. They are sent after the handshake and before
-    /// any request. If one returns an error, the connection fails.
-    fn greeting(&self) -> Vec<Cmd> {
-        Vec::new()
-    }
-
-    /// Called when a connection to a node can be used. `node` is the node's address.
-    fn connected(&self, node: &str) {
-        let _ = node;
-    }
-
-    /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Replies that arrived
-    /// before it have been passed to their callers, but these may not have run yet.
-    fn pushed(&self, node: &str, kind: &[u8], message: &[Value]) {
-        let _ = (node, kind, message);
-    }
-
-    /// Called when a connection that could be used has ended.
-    fn disconnected(&self, node: &str, why: &LinkError) {
-        let _ = (node, why);
     }
 }

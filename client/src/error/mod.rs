@@ -89,9 +89,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether repeating the call may succeed, without the risk that the command is executed twice.
-    ///
-    /// After other errors, a command that may have been executed can still be repeated if it is idempotent: see
-    /// [`Cmd::is_idempotent`](crate::Cmd::is_idempotent).
     #[must_use]
     pub fn is_retry_safe(&self) -> bool {
         match self {
@@ -187,6 +184,12 @@ pub enum LinkError {
     /// exist, too many clients.
     #[error("the node refused the connection: {0}")]
     Refused(ServerError),
+    /// The node at this address does not belong to the client's cluster.
+    #[error("the node does not belong to the client's cluster")]
+    OtherCluster,
+    /// The callback of [`ClientBuilder::credentials`](crate::ClientBuilder::credentials) has failed.
+    #[error("the credentials are not available: {0}")]
+    Credentials(Arc<str>),
     /// The node's certificate is not trusted: it is from an unknown authority, for another name, or expired.
     #[error("{0}; check the authorities that the client was given, and that the seed is a name in the certificate")]
     Certificate(Arc<str>),

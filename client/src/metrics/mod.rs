@@ -1,10 +1,10 @@
 //! The client's counters and latencies.
 //!
-//! [`Client::metrics`](crate::Client::metrics), [`Cache::metrics`](crate::cache::Cache::metrics) and
-//! [`NearCache::metrics`](crate::near::NearCache::metrics) return them. With the feature `prometheus`,
+//! [`Client::metrics`](crate::Client::metrics) and [`Cache::metrics`](crate::cache::Cache::metrics)
+//! return them. With the feature `prometheus`,
 //! `PrometheusCollector` exports them.
 
-#[cfg(any(feature = "cache", feature = "near"))]
+#[cfg(feature = "cache")]
 pub(crate) mod cache;
 pub(crate) mod commands;
 pub(crate) mod counters;
@@ -12,10 +12,8 @@ mod histogram;
 #[cfg(feature = "prometheus")]
 mod prometheus;
 
-#[cfg(feature = "near")]
-pub use cache::NearCounts;
 #[cfg(feature = "cache")]
-pub use cache::{CacheCounts, CacheSnapshot};
+pub use cache::{TableCounts, TableSnapshot};
 pub use commands::{ClientSnapshot, CommandSnapshot, FamilySnapshot, NodeSnapshot};
 pub use histogram::HistogramSnapshot;
 #[cfg(feature = "prometheus")]

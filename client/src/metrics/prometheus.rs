@@ -5,15 +5,14 @@ use std::fmt;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
-    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+    metrics::{MetricType, counter::ConstCounter},
 };
 
-use super::{CacheSnapshot, ClientSnapshot, HistogramSnapshot};
-use crate::near::NearSnapshot;
+use super::{ClientSnapshot, HistogramSnapshot, TableCounts, TableSnapshot};
 
 type Read<T> = Box<dyn Fn() -> T + Send + Sync>;
 
-/// Exports the counters of clients, caches and near caches. Register it with
+/// Exports the counters of clients and tables. Register it with
 /// [`Registry::register_collector`](prometheus_client::registry::Registry::register_collector).
 ///
 /// Commands are exported twice: by family as `rondache_client_…`, and by command as
@@ -25,15 +24,14 @@ type Read<T> = Box<dyn Fn() -> T + Send + Sync>;
 /// # fn example(client: Client, cache: Cache, mut registry: prometheus_client::registry::Registry) {
 /// let collector = PrometheusCollector::default()
 ///     .client("main", move || client.metrics())
-///     .cache("users", move || cache.metrics());
+///     .cache("shop", move || cache.metrics());
 /// registry.register_collector(Box::new(collector));
 /// # }
 /// ```
 #[derive(Default)]
 pub struct PrometheusCollector {
     clients: Vec<(String, Read<ClientSnapshot>)>,
-    caches: Vec<(String, Read<CacheSnapshot>)>,
-    nears: Vec<(String, Read<NearSnapshot>)>,
+    caches: Vec<(String, Read<Vec<TableSnapshot>>)>,
 }
 
 impl PrometheusCollector {
@@ -48,17 +46,14 @@ impl PrometheusCollector {
         self
     }
 
-    /// Adds a cache. `name` becomes the label `cache`.
+    /// Adds the tables of a cache. `name` becomes the label `cache`, beside the label `table`.
     #[must_use]
-    pub fn cache(mut self, name: impl Into<String>, read: impl Fn() -> CacheSnapshot + Send + Sync + 'static) -> Self {
+    pub fn cache(
+        mut self,
+        name: impl Into<String>,
+        read: impl Fn() -> Vec<TableSnapshot> + Send + Sync + 'static,
+    ) -> Self {
         self.caches.push((name.into(), Box::new(read)));
-        self
-    }
-
-    /// Adds a near cache. `name` becomes the label `cache`.
-    #[must_use]
-    pub fn near(mut self, name: impl Into<String>, read: impl Fn() -> NearSnapshot + Send + Sync + 'static) -> Self {
-        self.nears.push((name.into(), Box::new(read)));
         self
     }
 
@@ -133,56 +128,26 @@ impl PrometheusCollector {
     }
 
     fn encode_caches(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let caches: Vec<_> = self.caches.iter().map(|(name, read)| (name, read())).collect();
-        let of_caches = caches.iter().map(|(name, cache)| (name.as_str(), cache.counts.iter().collect()));
-        encode_counters(encoder, "rondache_cache", of_caches.collect())?;
-        if caches.is_empty() {
-            return Ok(());
+        let tables = self.caches.iter().flat_map(|(cache, read)| read().into_iter().map(move |table| (cache, table)));
+        let tables: Vec<_> = tables.collect();
+        let rows = || {
+            tables.iter().map(|(cache, table)| ([("cache", cache.as_str()), ("table", table.table.as_str())], table))
+        };
+        for (index, (counter, about, _)) in TableCounts::default().iter().enumerate() {
+            let name = format!("rondache_cache_{counter}");
+            let mut metric =
+                encoder.encode_descriptor(&name, about.trim_end_matches('.'), None, MetricType::Counter)?;
+            for (labels, table) in rows() {
+                let value = table.counts.iter().nth(index).map_or(0, |(_, _, value)| value);
+                ConstCounter::new(value).encode(metric.encode_family(&labels)?)?;
+            }
         }
         let about = "How long loaders took, in seconds";
         let mut load_time =
             encoder.encode_descriptor("rondache_cache_load_seconds", about, None, MetricType::Histogram)?;
-        for (name, cache) in &caches {
-            encode_histogram(&cache.load_time, &mut load_time.encode_family(&[("cache", name.as_str())])?)?;
-        }
-        Ok(())
+        rows()
+            .try_for_each(|(labels, table)| encode_histogram(&table.load_time, &mut load_time.encode_family(&labels)?))
     }
-
-    fn encode_nears(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let nears: Vec<_> = self.nears.iter().map(|(name, read)| (name, read())).collect();
-        let of_nears = nears.iter().map(|(name, near)| (name.as_str(), near.counts.iter().collect()));
-        encode_counters(encoder, "rondache_near", of_nears.collect())?;
-        if nears.is_empty() {
-            return Ok(());
-        }
-        let mut bytes =
-            encoder.encode_descriptor("rondache_near_bytes", "Bytes of entries, about", None, MetricType::Gauge)?;
-        for (name, near) in &nears {
-            let held = i64::try_from(near.bytes).unwrap_or(i64::MAX);
-            ConstGauge::new(held).encode(bytes.encode_family(&[("cache", name.as_str())])?)?;
-        }
-        Ok(())
-    }
-}
-
-/// The counters of several caches, each with its name, description and value.
-type NamedCounts<'a> = Vec<(&'a str, Vec<(&'static str, &'static str, u64)>)>;
-
-/// Exports each counter as one metric, with one row for each cache.
-fn encode_counters(encoder: &mut DescriptorEncoder<'_>, prefix: &str, caches: NamedCounts<'_>) -> fmt::Result {
-    let Some((_, first)) = caches.first() else {
-        return Ok(());
-    };
-    for (index, (counter, about, _)) in first.iter().enumerate() {
-        let name = format!("{prefix}_{counter}");
-        let about = about.trim_end_matches('.');
-        let mut metric = encoder.encode_descriptor(&name, about, None, MetricType::Counter)?;
-        for (cache, counts) in &caches {
-            let value = counts.get(index).map_or(0, |(_, _, value)| *value);
-            ConstCounter::new(value).encode(metric.encode_family(&[("cache", *cache)])?)?;
-        }
-    }
-    Ok(())
 }
 
 fn encode_histogram(
@@ -197,8 +162,7 @@ fn encode_histogram(
 impl Collector for PrometheusCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_clients(&mut encoder)?;
-        self.encode_caches(&mut encoder)?;
-        self.encode_nears(&mut encoder)
+        self.encode_caches(&mut encoder)
     }
 }
 
@@ -208,7 +172,6 @@ impl fmt::Debug for PrometheusCollector {
         f.debug_struct("PrometheusCollector")
             .field("clients", &names(&mut self.clients.iter().map(|(name, _)| name)))
             .field("caches", &names(&mut self.caches.iter().map(|(name, _)| name)))
-            .field("nears", &names(&mut self.nears.iter().map(|(name, _)| name)))
             .finish()
     }
 }
@@ -216,30 +179,28 @@ impl fmt::Debug for PrometheusCollector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::{cache::CacheMetrics, commands::NodeMetrics};
+    use crate::metrics::{cache::TableMetrics, commands::NodeMetrics};
     use prometheus_client::{encoding::text::encode, registry::Registry};
     use std::{sync::Arc, time::Duration};
 
     #[test]
     fn what_was_counted_is_exported() {
-        let (cache, node) = (Arc::new(CacheMetrics::default()), NodeMetrics::default());
+        let (cache, node) = (Arc::new(TableMetrics::default()), NodeMetrics::default());
         cache.counters.hits.add(3);
         cache.load_time.record(Duration::from_millis(40));
         node.record(None, Duration::from_micros(80), false);
         let client = ClientSnapshot { nodes: vec![node.snapshot("a:1".into())] };
         let collector = PrometheusCollector::default()
             .client("main", move || client.clone())
-            .cache("users", move || cache.snapshot())
-            .near("near", NearSnapshot::default);
+            .cache("shop", move || vec![cache.snapshot("user")]);
         let mut registry = Registry::default();
         registry.register_collector(Box::new(collector));
         let mut text = String::new();
         assert!(encode(&mut text, &registry).is_ok());
         for line in [
-            r#"rondache_cache_hits_total{cache="users"} 3"#,
-            r#"rondache_cache_load_seconds_bucket{le="0.05",cache="users"} 1"#,
+            r#"rondache_cache_hits_total{cache="shop",table="user"} 3"#,
+            r#"rondache_cache_load_seconds_bucket{le="0.05",cache="shop",table="user"} 1"#,
             r#"rondache_client_errors_total{client="main",node="a:1",family="other"} 1"#,
-            r#"rondache_near_bytes{cache="near"} 0"#,
             concat!(
                 r#"db_client_operation_duration_seconds_count{client="main",db_system_name="redis","#,
                 r#"db_operation_name="OTHER",server_address="a",server_port="1",error_type="_OTHER"} 1"#

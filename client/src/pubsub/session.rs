@@ -18,10 +18,10 @@ use super::{
 };
 use crate::{
     Bytes, Cmd,
-    client::{Inner, closed},
     config::LinkConfig,
     conn::connect::{Connected, Greeted, Stream, connect},
     error::{ClientError, LinkError, ServerError},
+    inner::{Inner, closed},
     policy::Backoff,
 };
 

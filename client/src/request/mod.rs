@@ -29,6 +29,27 @@ pub struct Cmd {
     argc: usize,
     /// The index in the command table, or [`UNKNOWN`].
     index: u16,
+    pub(crate) purpose: Purpose,
+}
+
+/// The part of the client that a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cache"), allow(dead_code))]
+pub(crate) enum Purpose {
+    Application,
+    /// A table. The owner must execute the command. If it runs late or twice, that costs a miss at most.
+    Table,
+    /// As `Table`. The reply waits for a replica, so reads must not queue behind it.
+    Invalidation,
+}
+
+/// When a command that may have been sent can be sent again. The strictest case comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resend {
+    Never,
+    /// The write is idempotent. But the first attempt could arrive after the call has returned, and undo a later write.
+    IfNodeIsGone,
+    Always,
 }
 
 const UNKNOWN: u16 = u16::MAX;
@@ -46,6 +67,7 @@ impl Cmd {
             body: Vec::with_capacity(name.len() + args_len + 16),
             argc: 0,
             index: command::lookup(name.as_bytes()).unwrap_or(UNKNOWN),
+            purpose: Purpose::Application,
         };
         cmd.push(name.as_bytes());
         cmd
@@ -107,7 +129,7 @@ impl Cmd {
 
     /// Creates an empty list of arguments, which can be appended to a command.
     fn without_name() -> Self {
-        Self { body: Vec::new(), argc: 0, index: UNKNOWN }
+        Self { body: Vec::new(), argc: 0, index: UNKNOWN, purpose: Purpose::Application }
     }
 
     fn append(mut self, other: &Self) -> Self {
@@ -195,22 +217,22 @@ impl Cmd {
         self.index().map(command::spec)
     }
 
-    /// Whether the command can be executed twice without harm. The client repeats such commands if it does not know
-    /// whether they were executed.
-    ///
-    /// This depends on the arguments: a SET with NX or GET is not idempotent, because its reply depends on the previous
-    /// value.
-    #[must_use]
-    pub fn is_idempotent(&self) -> bool {
+    /// Returns when the command may be sent again after an attempt with an unknown outcome.
+    pub(crate) fn resend(&self) -> Resend {
         let Some(spec) = self.spec() else {
-            return false;
+            return Resend::Never;
         };
-        // Reads are always idempotent. For writes it depends on the arguments.
-        if spec.flags.contains(Flags::IDEMPOTENT | Flags::READONLY) {
-            return true;
+        if self.purpose != Purpose::Application {
+            return Resend::Always;
+        }
+        if !spec.flags.intersects(Flags::WRITE | Flags::ADMIN) {
+            return if spec.flags.contains(Flags::IDEMPOTENT) { Resend::Always } else { Resend::Never };
         }
         let args: Vec<&[u8]> = self.iter().collect();
-        spec.is_idempotent_call(args.len(), |index| args.get(index).copied().unwrap_or_default())
+        match spec.is_idempotent_call(args.len(), |index| args.get(index).copied().unwrap_or_default()) {
+            true => Resend::IfNodeIsGone,
+            false => Resend::Never,
+        }
     }
 
     /// Whether the command only reads data.

@@ -1,3 +1,4 @@
+use super::Resend;
 use rondache_protocol::{command::Merge, slot::slot_of};
 
 use super::{Cmd, Routing};
@@ -71,11 +72,11 @@ fn a_split_keeps_pairs_together_and_positions_known() {
 
 #[test]
 fn conditions_take_idempotence_away() {
-    assert!(Cmd::new("SET").arg("k").arg("v").is_idempotent());
-    assert!(!Cmd::new("SET").arg("k").arg("v").arg("NX").is_idempotent());
-    assert!(!Cmd::new("INCR").arg("k").is_idempotent());
-    assert!(Cmd::new("GET").arg("k").is_idempotent());
-    assert!(!Cmd::new("NOSUCHCOMMAND").is_idempotent());
+    assert_eq!(Cmd::new("SET").arg("k").arg("v").resend(), Resend::IfNodeIsGone);
+    assert_eq!(Cmd::new("SET").arg("k").arg("v").arg("NX").resend(), Resend::Never);
+    assert_eq!(Cmd::new("INCR").arg("k").resend(), Resend::Never);
+    assert_eq!(Cmd::new("GET").arg("k").resend(), Resend::Always);
+    assert_eq!(Cmd::new("NOSUCHCOMMAND").resend(), Resend::Never);
 }
 
 #[test]

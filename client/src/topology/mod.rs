@@ -8,21 +8,21 @@
 //! owner cannot be reached.
 
 mod parse;
-mod refresh;
+mod refresher;
 mod registry;
 
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU16, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering},
     },
     time::Instant,
 };
 
 use rondache_protocol::slot::SLOTS;
 
-pub(crate) use parse::{ListedNode, SlotRange};
-pub(crate) use refresh::{Refresher, learn};
+pub(crate) use parse::{ListedNode, SlotRange, slot_ranges};
+pub(crate) use refresher::Refresher;
 pub(crate) use registry::Registry;
 
 use crate::config::seed::Seed;
@@ -34,9 +34,11 @@ use crate::policy::{Admission, BreakerConfig, CircuitBreaker, NodeLoad};
 pub(crate) struct Link {
     pub(crate) addr: Seed,
     conns: Box<[Conn]>,
-    /// For requests that would delay others because of their length. Established only if there is one.
-    large_conn: Conn,
+    /// For requests that would delay others: long ones, and invalidations. Established only if there is one.
+    side_conn: Conn,
     next: AtomicUsize,
+    /// Whether a slot table has ever named this address.
+    was_listed: AtomicBool,
     pub(crate) metrics: NodeMetrics,
     /// Only updated if replicas may serve reads.
     pub(crate) load: Arc<NodeLoad>,
@@ -45,12 +47,13 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(addr: Seed, conns: Box<[Conn]>, large_conn: Conn, hedge_quantile: f64) -> Self {
+    pub(crate) fn new(addr: Seed, conns: Box<[Conn]>, side_conn: Conn, hedge_quantile: f64) -> Self {
         Self {
             addr,
             conns,
-            large_conn,
+            side_conn,
             next: AtomicUsize::new(0),
+            was_listed: AtomicBool::new(false),
             metrics: NodeMetrics::default(),
             load: Arc::new(NodeLoad::new(hedge_quantile)),
             breaker: CircuitBreaker::new(BreakerConfig::default(), Instant::now()),
@@ -59,15 +62,15 @@ impl Link {
 
     /// Returns the connection for the next request. Several connections are used in turn.
     #[inline]
-    pub(crate) fn conn(&self) -> Option<&Conn> {
+    pub(crate) fn conn(&self) -> &Conn {
         match &*self.conns {
-            [only] => Some(only),
-            conns => conns.get(self.next.fetch_add(1, Ordering::Relaxed) % conns.len().max(1)),
+            [only] => only,
+            conns => &conns[self.next.fetch_add(1, Ordering::Relaxed) % conns.len()],
         }
     }
 
-    pub(crate) fn large_conn(&self) -> &Conn {
-        &self.large_conn
+    pub(crate) fn side_conn(&self) -> &Conn {
+        &self.side_conn
     }
 
     pub(crate) fn name(&self) -> Arc<str> {
@@ -90,17 +93,21 @@ impl Link {
         !self.breaker.is_surely_closed() && matches!(self.breaker.admit(Instant::now()), Admission::Refuse { .. })
     }
 
+    pub(crate) fn was_listed(&self) -> bool {
+        self.was_listed.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_up(&self) -> bool {
         self.conns.iter().any(Conn::is_up)
     }
 
     /// Returns the number of requests that wait for the node's replies.
     pub(crate) fn in_flight(&self) -> usize {
-        self.conns.iter().chain([&self.large_conn]).map(Conn::in_flight).sum()
+        self.conns.iter().chain([&self.side_conn]).map(Conn::in_flight).sum()
     }
 
     pub(crate) fn close(&self) {
-        self.conns.iter().chain([&self.large_conn]).for_each(Conn::close);
+        self.conns.iter().chain([&self.side_conn]).for_each(Conn::close);
     }
 }
 
@@ -136,18 +143,19 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Creates the topology of a server without a cluster: one node that owns all slots.
-    pub(crate) fn single(node: Arc<Link>) -> Self {
+    /// Creates the topology of a server without a cluster: one node that owns all slots. `others` serve the same keys,
+    /// and are used if that node fails.
+    pub(crate) fn single(node: Arc<Link>, others: Vec<Arc<Link>>) -> Self {
         Self {
             nodes: vec![node.clone()],
             traits: vec![ListedNode { addr: node.addr.clone(), main_port: None, zone: None, weight: 1.0 }],
             owners: (0..SLOTS).map(|_| AtomicU16::new(0)).collect(),
             replicas_of: vec![0; usize::from(SLOTS)].into(),
             replicas: vec![Box::default()],
-            entries: vec![node],
+            entries_forward: !others.is_empty(),
+            entries: [node].into_iter().chain(others).collect(),
             next_entry: AtomicUsize::new(0),
             is_cluster: false,
-            entries_forward: false,
         }
     }
 
@@ -191,6 +199,7 @@ impl Topology {
             let group_place = u16::try_from(group_place).unwrap_or(0);
             replicas_of.get_mut(span).unwrap_or_default().fill(group_place);
         }
+        nodes.iter().for_each(|node| node.was_listed.store(true, Ordering::Relaxed));
         let next_entry = AtomicUsize::new(fastrand::usize(..1 << 16));
         let replicas_of = replicas_of.into();
         Self { nodes, traits, owners, replicas_of, replicas, entries, next_entry, is_cluster: true, entries_forward }

@@ -20,7 +20,7 @@ pub(crate) struct Registry {
     links: Mutex<HashMap<Seed, Arc<Link>>>,
     link_config: Arc<LinkConfig>,
     /// Without observers, because they follow only the shared connections.
-    large_link_config: Arc<LinkConfig>,
+    side_link_config: Arc<LinkConfig>,
     connections: usize,
     hedge_quantile: f64,
     runtime: Arc<Runtime>,
@@ -31,7 +31,7 @@ impl Registry {
         Self {
             links: Mutex::default(),
             link_config: Arc::new(config.link.clone()),
-            large_link_config: Arc::new(LinkConfig { observers: Vec::new(), ..config.link.clone() }),
+            side_link_config: Arc::new(LinkConfig { observers: Vec::new(), ..config.link.clone() }),
             connections: config.connections_per_node,
             hedge_quantile: config.hedge.unwrap_or_default().quantile,
             runtime,
@@ -49,10 +49,15 @@ impl Registry {
         }
         let conn = |config: &Arc<LinkConfig>| Conn::new(addr.clone(), config.clone(), self.runtime.clone());
         let conns = (0..self.connections).map(|_| conn(&self.link_config)).collect();
-        let large_conn = conn(&self.large_link_config);
-        let link = Arc::new(Link::new(addr.clone(), conns, large_conn, self.hedge_quantile));
+        let side_conn = conn(&self.side_link_config);
+        let link = Arc::new(Link::new(addr.clone(), conns, side_conn, self.hedge_quantile));
         links.insert(addr.clone(), link.clone());
         link
+    }
+
+    /// Forgets all nodes. Their connections are closed when the last call has ended.
+    pub(crate) fn clear(&self) {
+        self.links.lock().clear();
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Link>> {

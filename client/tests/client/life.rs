@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_client::{Client, ClientError, cache::Cache, cache::LoadOptions, cmd};
+use rondache_client::{Client, ClientError, cache::Cache, cache::Table, cmd};
 use tokio::{
     runtime::{Builder, Runtime},
     time::timeout,
@@ -66,12 +66,11 @@ async fn nodes_that_all_refuse_cost_a_call_next_to_nothing() {
     let client = lazy(&free_addresses::<3>());
     let started = Instant::now();
     client.get::<Option<String>>("k").await.expect_err("there is no node");
-    let cache: Cache = Cache::new(client.clone());
-    let options = LoadOptions::new(Duration::from_secs(60));
+    let numbers: Table<u32, u32> =
+        Cache::new(client.clone()).table("number", PATIENCE).loader(|number| async move { Ok(number) });
     for number in 0..1000 {
         client.set(number, "v").await.expect_err("there is no node");
-        let load = move || async move { Ok::<_, std::io::Error>(number) };
-        assert_eq!(cache.get_or_load(number.to_string(), &options, load).await.expect("the origin is up"), number);
+        assert_eq!(numbers.get(&number).await.expect("the origin is up"), number);
     }
     // If each call connected to the nodes or waited for a timeout, this would take a thousand times as long.
     assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());

@@ -6,4 +6,4 @@ mod commands;
 mod embedded;
 mod life;
 mod streams;
-mod support;
+pub(crate) mod support;

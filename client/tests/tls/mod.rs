@@ -8,10 +8,7 @@ use std::{
 };
 
 use authority::Authority;
-use rondache_client::{
-    Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError,
-    near::{NearCache, NearConfig},
-};
+use rondache_client::{Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError, cache::Cache};
 use rondache_server::{Node, RunningNode, Settings, TlsSettings, testing::CloseReason};
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
@@ -120,19 +117,13 @@ async fn messages_and_blocking_commands_have_tls_too() {
 }
 
 #[tokio::test]
-async fn the_near_cache_hears_of_changes_over_tls() {
+async fn local_memory_gets_reports_over_tls() {
     let secured = Secured::start();
-    let near = NearCache::connect(secured.builder(), NearConfig::default()).await.expect("the node is trusted");
-    let writer = secured.client().await;
-    writer.set("k", "one").await.expect("SET");
-    assert_eq!(near.get::<String>("k").await.expect("GET"), "one");
-    writer.set("k", "two").await.expect("SET");
-    let seen = async {
-        while near.get::<String>("k").await.expect("GET") != "two" {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(PATIENCE, seen).await.expect("the change to be reported");
+    let cache = Cache::builder().read_timeout(PATIENCE).build(secured.client().await);
+    let users = crate::tables::counting(cache.table("user", 100 * PATIENCE).local(10));
+    crate::tables::until_local(&users, 1).await;
+    secured.client().await.del("user:7").await.expect("DEL");
+    crate::tables::until_local(&users, 2).await;
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ pub(crate) struct Address {
     pg_database: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Course {
     id: i32,
     title: String,
@@ -41,7 +41,7 @@ pub(crate) struct Course {
 }
 
 /// A part of the site that is cached as one value.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Page {
     Catalogue,
     Course(i32),

@@ -1,10 +1,10 @@
 //! One instance of the service. This file is all that a real site needs to use the cache.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use rondache_client::{
     Client,
-    cache::{Cache, LoadOptions},
+    cache::{Cache, Table},
 };
 
 use crate::{
@@ -17,50 +17,44 @@ pub(crate) const RULE: &str = "shop: LOADS 15";
 const TTL: Duration = Duration::from_secs(300);
 
 pub(crate) struct Shop {
-    cache: Cache,
+    pub(crate) pages: Table<Page, Vec<Course>>,
+    client: Client,
     database: Arc<Database>,
 }
 
-fn key_of(page: Page) -> String {
-    match page {
-        Page::Catalogue => "catalogue".to_owned(),
-        Page::Course(id) => format!("course:{id}"),
-        Page::Recommendations(id) => format!("recommendations:{id}"),
-        Page::Library(customer) => format!("library:{customer}"),
+/// The key of a page, such as `shop:Course(7)`.
+impl fmt::Display for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:?}")
     }
 }
 
 impl Shop {
     /// `loads_max` is this instance's share of the database. It also holds while no node is running.
     pub(crate) fn new(client: Client, database: Arc<Database>, loads_max: usize) -> Self {
-        Self { cache: Cache::builder().prefix("shop:").loads_max(loads_max).build(client), database }
-    }
-
-    pub(crate) async fn page(&self, page: Page) -> Result<Vec<Course>> {
-        let database = self.database.clone();
-        Ok(self.cache.get_or_load(key_of(page), &LoadOptions::new(TTL), move || database.read(page)).await?)
+        let (cache, origin) = (Cache::builder().loads_max(loads_max).build(client.clone()), database.clone());
+        Self { pages: cache.table("shop", TTL).loader(move |page| origin.clone().read(page)), client, database }
     }
 
     /// A load that began before the purchase is not stored after it, on any instance.
     pub(crate) async fn buy(&self, customer: i32, course: i32) -> Result<()> {
         self.database.clone().buy(customer, course).await?;
-        Ok(self.cache.invalidate_many([Page::Library(customer), Page::Course(course)].map(key_of)).await?)
+        Ok(self.pages.invalidate_many(&[Page::Library(customer), Page::Course(course)]).await?)
     }
 
     /// For comparison: GET and SET of keys without a rule. If the cache fails, the database is asked.
     pub(crate) async fn page_without_shield(&self, page: Page) -> Result<Vec<Course>> {
-        let (client, key) = (self.cache.backend(), key_of(page));
-        if let Ok(Some(json)) = client.get::<Option<String>>(&key).await {
+        if let Ok(Some(json)) = self.client.get::<Option<String>>(page.to_string()).await {
             return Ok(serde_json::from_str(&json)?);
         }
         let courses = self.database.clone().read(page).await?;
-        let _ = client.set_for(&key, serde_json::to_string(&courses)?, TTL).await;
+        let _ = self.client.set_for(page.to_string(), serde_json::to_string(&courses)?, TTL).await;
         Ok(courses)
     }
 
     pub(crate) async fn buy_without_shield(&self, customer: i32, course: i32) -> Result<()> {
         self.database.clone().buy(customer, course).await?;
-        self.cache.backend().del([Page::Library(customer), Page::Course(course)].map(key_of)).await?;
+        self.client.del([Page::Library(customer), Page::Course(course)].map(|page| page.to_string())).await?;
         Ok(())
     }
 }

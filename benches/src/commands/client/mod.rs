@@ -3,15 +3,13 @@
 //! | case | what is measured |
 //! |---|---|
 //! | `throughput` | GET and SET from many tasks: requests a second and CPU per request, against redis-rs |
-//! | `near` | hits of the near cache, and the delay until it shows a write that another client made |
-//! | `flight` | how often 1,000 tasks that want one missing key at once load it |
+//! | `local` | hits of local memory, and the delay until it shows a write that another client made |
 //! | `kill` | errors and the slowest call of idempotent commands while a node is killed |
 
 mod cluster;
 mod death;
 mod drivers;
-mod flight;
-mod near;
+mod local;
 mod throughput;
 pub mod worker;
 
@@ -27,10 +25,8 @@ use crate::output::{self, Format, Table};
 pub enum Case {
     /// CPU and throughput against other clients
     Throughput,
-    /// Hits and staleness of the near cache
-    Near,
-    /// One load for many concurrent callers
-    Flight,
+    /// Hits and staleness of local memory
+    Local,
     /// Calls while a node is killed
     Kill,
 }
@@ -72,15 +68,14 @@ pub struct ClientArgs {
 /// # Errors
 /// A cluster that does not come together, or a client that fails.
 pub fn run(args: &ClientArgs) -> Result<()> {
-    let all = [Case::Throughput, Case::Near, Case::Flight, Case::Kill];
+    let all = [Case::Throughput, Case::Local, Case::Kill];
     let cases = if args.cases.is_empty() { &all[..] } else { &args.cases };
     let mut tables: Vec<Table> = Vec::new();
     for case in cases {
         // Each case has a cluster of its own, so that no data of another case is left in it.
         tables.push(match case {
             Case::Throughput => throughput::measure(args)?,
-            Case::Near => near::measure(args)?,
-            Case::Flight => flight::measure(args)?,
+            Case::Local => local::measure(args)?,
             Case::Kill => death::measure(args)?,
         });
     }

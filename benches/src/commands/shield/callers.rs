@@ -2,19 +2,20 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::ValueEnum;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, cmd, pipe};
-use rondache_client::cache::{Cache, LoadOptions};
+use rondache_client::cache::{Cache, Table};
 
 pub(super) const CALLERS: usize = 100;
 /// The processes of an application whose callers share a connection.
 const PROCESSES: usize = 4;
 const TTL_S: u64 = 600;
 
+type Rows = Table<String, Option<String>>;
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 pub(super) type Fallible<T> = Result<T, Failure>;
 
@@ -37,7 +38,7 @@ pub(super) enum Kind {
     Hash,
     /// The steps of docs/shield/recipe.js, on shared connections
     Recipe,
-    /// `Cache::get_or_load_optional`, in four processes
+    /// A table of the Rust client, in four processes
     Rust,
 }
 
@@ -70,7 +71,8 @@ pub(super) struct Callers {
     connections: Vec<MultiplexedConnection>,
     /// The indexes of a pool's free connections.
     free: Mutex<Vec<usize>>,
-    caches: Vec<Cache>,
+    /// Each process creates its table with its first call.
+    caches: Vec<(Cache, OnceLock<Rows>)>,
 }
 
 pub(super) async fn connect(addr: SocketAddr) -> Fallible<MultiplexedConnection> {
@@ -87,7 +89,7 @@ impl Callers {
             connections.push(connect(*addr).await?);
             if kind == Kind::Rust {
                 let client = rondache_client::Client::builder().seeds([addr.to_string()]).build().await?;
-                caches.push(Cache::builder().read_timeout(Duration::from_secs(1)).build(client));
+                caches.push((Cache::builder().read_timeout(Duration::from_secs(1)).build(client), OnceLock::new()));
             }
         }
         cmd("SET").arg(&other_key).arg("other").exec_async(&mut connections[0]).await?;
@@ -110,9 +112,16 @@ impl Callers {
         match self.kind {
             Kind::Recipe => return self.follow_recipe(caller, key, origin).await,
             Kind::Rust => {
-                let origin = origin.clone();
-                let load = || async move { origin.load().await };
-                return Ok(self.caches[caller % PROCESSES].get_or_load_optional(key, &options(), load).await?);
+                let ((cache, table), origin) = (&self.caches[caller % PROCESSES], origin.clone());
+                let (name, id) = key.rsplit_once(':').ok_or("a key without a prefix")?;
+                let load = move |_| {
+                    let origin = origin.clone();
+                    async move { origin.load().await }
+                };
+                return Ok(table
+                    .get_or_init(|| cache.table(name, Duration::from_secs(TTL_S)).loader(load))
+                    .get(id)
+                    .await?);
             }
             Kind::Own | Kind::Pool | Kind::Shared => read.get(key),
             Kind::Mget => read.cmd("MGET").arg(key).arg(&self.other_key),
@@ -134,7 +143,8 @@ impl Callers {
 
     pub(super) async fn store(&self, caller: usize, key: &str, value: &String) -> Fallible<()> {
         match self.kind {
-            Kind::Rust => Ok(self.caches[caller % PROCESSES].put(key, value, &options()).await?),
+            // Only its loader writes to a table.
+            Kind::Rust => self.query(caller, pipe().del(key)).await,
             Kind::Hash => self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await,
             _ => self.query(caller, pipe().set_ex(key, value, TTL_S)).await,
         }
@@ -163,8 +173,4 @@ impl Callers {
         }
         origin.load().await
     }
-}
-
-fn options() -> LoadOptions {
-    LoadOptions::new(Duration::from_secs(TTL_S))
 }

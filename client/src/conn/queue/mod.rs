@@ -378,7 +378,8 @@ impl Queue {
     }
 
     /// Fails all requests whose deadline has passed. They stay in `in_flight`, and their replies will be dropped.
-    pub(crate) fn expire(&mut self, now: Instant, written: u64, wakers: &mut Vec<Waker>) {
+    /// A request that is still in the buffer counts as sent, because it will be written.
+    pub(crate) fn expire(&mut self, now: Instant, wakers: &mut Vec<Waker>) {
         if self.earliest.is_none_or(|earliest| earliest > now) {
             return;
         }
@@ -388,11 +389,7 @@ impl Queue {
                 let slot = self.slots.get_mut(pending.slot as usize);
                 pending.slot = NOBODY;
                 if let Some(slot) = slot {
-                    let failure = |replies| Failure {
-                        kind: FailureKind::Timeout,
-                        sent: written >= pending.committed_at,
-                        replies,
-                    };
+                    let failure = |replies| Failure { kind: FailureKind::Timeout, sent: true, replies };
                     fail(slot, failure, wakers);
                 }
             } else if self.earliest.is_none_or(|earliest| pending.deadline < earliest) {

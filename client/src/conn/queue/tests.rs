@@ -104,7 +104,7 @@ fn a_request_that_timed_out_does_not_shift_the_replies() {
     let (a, b) = (enqueue(&mut queue, 1, later(now, 10)), enqueue(&mut queue, 1, later(now, 50)));
     assert_eq!(queue.earliest_deadline(), Some(later(now, 10)));
     let mut wakers = Vec::new();
-    queue.expire(later(now, 20), 10, &mut wakers);
+    queue.expire(later(now, 20), &mut wakers);
     assert_eq!(wakers.len(), 1);
     assert_eq!(queue.earliest_deadline(), Some(later(now, 50)));
     let failed = queue.poll_slot(a, Waker::noop());
@@ -211,7 +211,7 @@ proptest! {
                 }
                 _ => {
                     clock += 5;
-                    queue.expire(later(start, clock), 0, &mut Vec::new());
+                    queue.expire(later(start, clock), &mut Vec::new());
                 }
             }
             waiting.retain(|(slot, number)| match queue.poll_slot(*slot, Waker::noop()) {

@@ -35,7 +35,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::FAST])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
-        .docs("Ends a load that brings no value, so that another client can load the key. The token ALL deletes the key.", "O(1)"),
+        .docs(
+            "Ends a load that brings no value, so that another client can load the key. The token ALL deletes the key.",
+            "O(1)",
+        ),
     command("shield", -2, Group::Server)
         .docs("Container for the commands about the rules that protect keys.", "By subcommand")
         .subcommands(SHIELD),

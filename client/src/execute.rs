@@ -1,22 +1,26 @@
-//! Executes several commands at the same time: groups them by owner, sends the groups in parallel, and returns the
-//! replies in order.
+//! Chooses how a command is executed. Groups the commands of a batch by owner, sends the groups in parallel, and
+//! returns the replies in order.
 
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{
+    command::Merge,
+    resp::{decoder::ReplyDecoder, value::Value},
+};
 
 use crate::{
     Cmd,
     attempts::Attempts,
     call::{LARGE_LEN, settled},
-    client::Inner,
     conn::{Outcome, Payload, refusal_error, request_error},
     error::ClientError,
+    inner::Inner,
     join::join_all,
-    request::Routing,
+    request::{Purpose, Resend, Routing},
     topology::Link,
 };
 
@@ -35,6 +39,60 @@ struct Group {
 }
 
 impl Inner {
+    /// Executes any command.
+    pub(crate) async fn execute(
+        self: &Arc<Self>,
+        cmd: &Cmd,
+        started: Instant,
+        deadline: Instant,
+    ) -> Result<Value, ClientError> {
+        self.check_len(cmd)?;
+        cmd.check_shareable()?;
+        if cmd.is_blocking() {
+            return self.execute_blocking(cmd, started, deadline).await;
+        }
+        let routing = cmd.routing(self.database())?;
+        if matches!(routing, Routing::Slot(_))
+            && let Some(value) = self.execute_locally(cmd)
+        {
+            return settled(value);
+        }
+        self.ready(deadline).await?;
+        match routing {
+            Routing::Slot(slot)
+                if self.reads_replicas() && cmd.is_read_only() && cmd.purpose == Purpose::Application =>
+            {
+                Box::pin(self.read(cmd, slot, started, deadline)).await
+            }
+            Routing::Slot(slot) => self.call(cmd, Some(slot), started, deadline).await,
+            Routing::Any => self.call(cmd, None, started, deadline).await,
+            // Boxed to keep the future of a usual call small.
+            Routing::Split => Box::pin(self.execute_split(cmd, started, deadline)).await,
+        }
+    }
+
+    /// Executes a command on the node in this process. Returns `None` if there is none, or it did not execute the
+    /// command.
+    fn execute_locally(&self, cmd: &Cmd) -> Option<Value> {
+        let local = self.config.local.as_ref()?;
+        // An executor has database 0 selected.
+        if self.is_closed() || self.config.link.db != 0 {
+            return None;
+        }
+        let mut request = Vec::new();
+        cmd.encode_to(&mut request);
+        let mut reply = Vec::new();
+        if !local.execute(cmd.name(), &request, &mut reply) {
+            return None;
+        }
+        let decoded = ReplyDecoder::new(self.config.link.limits.clone()).decode(&reply);
+        let value = decoded.ok().and_then(|decoded| decoded.value);
+        // The command was executed, so it must not be sent again.
+        Some(
+            value.unwrap_or_else(|| Value::Error(bytes::Bytes::from_static(b"ERR the local node gave no whole reply"))),
+        )
+    }
+
     /// Executes several commands. Those for the same node are sent together, in their order. Commands that must be
     /// split or that block are executed one by one after the others.
     pub(crate) async fn execute_batch(
@@ -101,7 +159,8 @@ impl Inner {
             // Commands that must not be repeated, or that take long to send, may use all the time until the call's
             // deadline.
             let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_LEN;
-            let until = if is_brief && cmds.iter().all(|cmd| cmd.is_idempotent()) { until } else { deadline };
+            let until =
+                if is_brief && cmds.iter().all(|cmd| cmd.resend() == Resend::Always) { until } else { deadline };
             async move {
                 let outcome = self.send(&group.link, Payload::Many(&cmds), until).await;
                 (outcome, until.duration_since(now), now.elapsed())
@@ -120,6 +179,9 @@ impl Inner {
                 }
                 Err(refusal) => (Vec::new(), refusal_error(&name, refusal)),
             };
+            let resends = resends(entries, group.places.get(replies.len()..).unwrap_or_default());
+            let is_gone = resends.values().any(|resend| *resend == Resend::IfNodeIsGone)
+                && self.may_resend(Resend::IfNodeIsGone, &group.link, &error, deadline).await;
             let mut replies = replies.into_iter();
             for place in group.places {
                 let Some(entry) = entries.get_mut(place) else {
@@ -127,7 +189,10 @@ impl Inner {
                 };
                 let reply = replies.next().map_or_else(|| Err(error.clone()), settled);
                 group.link.metrics.record(entry.cmd.index(), latency, reply.is_ok());
-                if let Some(wait) = self.weigh(entry, &group.link, reply, deadline) {
+                let may_resend = resends
+                    .get(&place)
+                    .is_some_and(|resend| *resend == Resend::Always || *resend == Resend::IfNodeIsGone && is_gone);
+                if let Some(wait) = self.weigh(entry, &group.link, reply, may_resend, deadline) {
                     pause = pause.max(wait);
                     again.push(place);
                 }
@@ -147,6 +212,7 @@ impl Inner {
         entry: &mut Queued<'_>,
         link: &Link,
         reply: Result<Value, ClientError>,
+        may_resend: bool,
         deadline: Instant,
     ) -> Option<Duration> {
         let error = match reply {
@@ -156,7 +222,7 @@ impl Inner {
             }
             Err(error) => error,
         };
-        let verdict = entry.attempts.judge(self, entry.cmd, entry.slot, link, error.clone());
+        let verdict = entry.attempts.judge(self, may_resend, entry.slot, link, error.clone());
         match verdict {
             Ok(pause) if Instant::now() + pause < deadline => Some(pause),
             Ok(_) => {
@@ -199,5 +265,64 @@ impl Inner {
             }
         }
         groups
+    }
+
+    /// Executes a command with keys in several slots as one command per slot, and combines the replies.
+    async fn execute_split(
+        self: &Arc<Self>,
+        cmd: &Cmd,
+        started: Instant,
+        deadline: Instant,
+    ) -> Result<Value, ClientError> {
+        let split = cmd.split()?;
+        let (cmds, positions): (Vec<Cmd>, Vec<Vec<usize>>) = split.parts.into_iter().unzip();
+        let replies = self.execute_batch(&cmds, started, deadline).await;
+        let mut merged = Merged { sum: 0, places: vec![Value::Null; split.keys] };
+        for (reply, positions) in replies.into_iter().zip(positions) {
+            merged.add(split.merge, reply?, &positions)?;
+        }
+        Ok(match split.merge {
+            Merge::Positions => Value::Array(merged.places),
+            Merge::Sum => Value::Integer(merged.sum),
+            _ => Value::Simple(bytes::Bytes::from_static(b"OK")),
+        })
+    }
+}
+
+/// Returns for each command without a reply when it may be sent again. The later commands of its slot may have run. So
+/// a read before a write is not sent again, and a write only if all later ones can follow it.
+fn resends(entries: &[Queued<'_>], unanswered: &[usize]) -> HashMap<usize, Resend> {
+    let mut strictest_later = HashMap::new();
+    let resend = |place: &usize| {
+        let (own, later) =
+            (entries[*place].cmd.resend(), strictest_later.entry(entries[*place].slot).or_insert(Resend::Always));
+        let resend = if own <= *later { own } else { Resend::Never };
+        *later = own.min(*later);
+        (*place, resend)
+    };
+    unanswered.iter().rev().map(resend).collect()
+}
+
+/// The combined replies of a split command.
+struct Merged {
+    sum: i64,
+    places: Vec<Value>,
+}
+
+impl Merged {
+    fn add(&mut self, merge: Merge, reply: Value, positions: &[usize]) -> Result<(), ClientError> {
+        match (merge, reply) {
+            (Merge::AllOk, _) => {}
+            (Merge::Sum, Value::Integer(count)) => self.sum = self.sum.saturating_add(count),
+            (Merge::Positions, Value::Array(values)) if values.len() == positions.len() => {
+                for (value, position) in values.into_iter().zip(positions) {
+                    if let Some(place) = self.places.get_mut(*position) {
+                        *place = value;
+                    }
+                }
+            }
+            (_, other) => return Err(crate::ConvertError::new("part of a split command's reply", &other).into()),
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,92 @@
+//! The limit on concurrent loads, and loads inside other loads.
+//!
+//! A loader may read tables. Such an inner load may borrow the permit of the outer one, which is waiting anyway.
+//! Otherwise loads that hold all permits could wait for each other forever.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::envelope::Life;
+
+tokio::task_local! {
+    /// The permit of the loader that runs in this task.
+    static OUTER: Arc<Permit>;
+}
+
+/// The permission to run one loader.
+pub(super) struct Permit {
+    _held: Option<OwnedSemaphorePermit>,
+    /// Identifies the cache. Each cache has its own limit, for its own origin.
+    limit: Arc<Semaphore>,
+    /// Lends this permit to one inner load at a time.
+    loan: Arc<Semaphore>,
+    outer: Option<Arc<Self>>,
+    /// The loaded value must not outlive the values that it was made from.
+    pub(super) life_max: Mutex<Life>,
+}
+
+impl Permit {
+    /// Returns the permit of the caller, if that is a loader. A task that a loader has spawned has none.
+    #[inline]
+    pub(super) fn of_caller() -> Option<Arc<Self>> {
+        OUTER.try_with(Arc::clone).ok()
+    }
+
+    pub(super) fn around<F: Future>(self: Arc<Self>, loader: F) -> impl Future<Output = F::Output> {
+        OUTER.scope(self, loader)
+    }
+
+    pub(super) fn cap_life(&self, cap: Life) {
+        let mut life_max = self.life_max.lock();
+        *life_max = life_max.capped(cap);
+    }
+}
+
+pub(super) struct LoadLimit {
+    pub(super) loads_max: usize,
+    permits: Arc<Semaphore>,
+    /// One for each load that runs or waits.
+    places: Arc<Semaphore>,
+}
+
+impl LoadLimit {
+    pub(super) fn new(loads_max: usize, queue_max: usize) -> Self {
+        let (loads_max, semaphore) =
+            (loads_max.max(1), |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS))));
+        Self { loads_max, permits: semaphore(loads_max), places: semaphore(loads_max.saturating_add(queue_max)) }
+    }
+
+    /// Returns a place in the queue, or `None` if it is full.
+    pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.places).try_acquire_owned().ok()
+    }
+
+    /// Waits for a permit. Loads get permits in the order of their arrival.
+    pub(super) async fn permit(&self, outer: Option<&Arc<Permit>>) -> Arc<Permit> {
+        let own = Arc::clone(&self.permits).acquire_owned();
+        let held = match self.lender(outer) {
+            Some(lender) => tokio::select! {
+                biased;
+                borrowed = Arc::clone(&lender.loan).acquire_owned() => borrowed,
+                own = own => own,
+            },
+            None => own.await,
+        };
+        let (limit, loan) = (Arc::clone(&self.permits), Arc::new(Semaphore::new(1)));
+        Arc::new(Permit {
+            _held: held.ok(),
+            limit,
+            loan,
+            outer: outer.cloned(),
+            life_max: Life::until(u64::MAX).into(),
+        })
+    }
+
+    /// Returns the innermost permit around the caller that belongs to this limit.
+    pub(super) fn lender<'a>(&self, outer: Option<&'a Arc<Permit>>) -> Option<&'a Arc<Permit>> {
+        std::iter::successors(outer, |permit| permit.outer.as_ref())
+            .find(|permit| Arc::ptr_eq(&permit.limit, &self.permits))
+    }
+}

@@ -1,0 +1,101 @@
+//! Decoded values in the memory of this process.
+//!
+//! A value and the report of its change can arrive in any order. So a reader notes the key's generation first, each
+//! change increases it, and the value is kept only if the generation is still the same.
+
+use std::{
+    hash::{BuildHasher, Hasher},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use moka::{policy::EvictionPolicy, sync::Cache};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Keys share this many generations. A change of one key during the read of another costs only a further read.
+const GENERATIONS: usize = 256;
+
+pub(super) struct LocalMemory<T> {
+    /// Each entry with its weight.
+    entries: Cache<Bytes, (Arc<T>, u32), KeyHash>,
+    /// Locked while an entry is added or removed.
+    generations: Box<[Mutex<u64>]>,
+}
+
+impl<T: Send + Sync + 'static> LocalMemory<T> {
+    pub(super) fn new(weight_max: u64, policy: EvictionPolicy) -> Self {
+        let entries = Cache::builder()
+            .max_capacity(weight_max)
+            .eviction_policy(policy)
+            .weigher(|_, (_, weight): &(_, u32)| *weight);
+        Self {
+            entries: entries.build_with_hasher(KeyHash::new()),
+            generations: (0..GENERATIONS).map(|_| Mutex::new(0)).collect(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, name: &[u8]) -> Option<Arc<T>> {
+        self.entries.get(name).map(|(entry, _)| entry)
+    }
+
+    pub(super) fn generation(&self, name: &[u8]) -> u64 {
+        *self.generation_of(name).lock()
+    }
+
+    /// Adds an entry if `is_valid` holds for the key's present generation.
+    pub(super) fn keep_if(&self, name: &Bytes, entry: T, weight: u32, is_valid: impl FnOnce(u64) -> bool) {
+        let generation = self.generation_of(name).lock();
+        if is_valid(*generation) {
+            self.entries.insert(name.clone(), (Arc::new(entry), weight));
+        }
+    }
+
+    pub(super) fn forget(&self, name: &[u8]) {
+        let mut generation = self.generation_of(name).lock();
+        *generation += 1;
+        self.entries.invalidate(name);
+    }
+
+    fn generation_of(&self, name: &[u8]) -> &Mutex<u64> {
+        &self.generations[xxh3_64(name) as usize % GENERATIONS]
+    }
+}
+
+/// Creates hashers with the same seed.
+#[derive(Clone, Copy, Debug)]
+struct KeyHash {
+    seed: u64,
+}
+
+impl KeyHash {
+    fn new() -> Self {
+        Self { seed: fastrand::u64(..) }
+    }
+}
+
+impl BuildHasher for KeyHash {
+    type Hasher = KeyHasher;
+
+    fn build_hasher(&self) -> KeyHasher {
+        KeyHasher(self.seed)
+    }
+}
+
+/// Hashes a key that is written in one piece, such as a byte string.
+struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    /// Ignores the length that a slice writes first. The hash of the bytes depends on it already.
+    fn write_usize(&mut self, _: usize) {}
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}

@@ -1,0 +1,63 @@
+//! A store without nodes.
+
+use std::{collections::HashMap, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::reply::{Fetched, Token};
+
+pub(crate) struct InMemory {
+    began: Instant,
+    keys: Mutex<HashMap<Bytes, Key>>,
+}
+
+#[derive(Default)]
+struct Key {
+    value: Option<Bytes>,
+    until_ms: u64,
+    /// The tokens that were given since the last write, and when.
+    leases: Vec<(Token, Instant)>,
+}
+
+impl InMemory {
+    pub(crate) fn new() -> Self {
+        Self { began: Instant::now(), keys: Mutex::default() }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    pub(super) fn get(&self, name: &Bytes) -> Option<Bytes> {
+        self.keys.lock().get(name).filter(|key| self.now_ms() < key.until_ms)?.value.clone()
+    }
+
+    pub(super) fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Fetched {
+        let mut keys = self.keys.lock();
+        let key = keys.entry(name.clone()).or_default();
+        let value = key.value.clone().filter(|_| self.now_ms() < key.until_ms);
+        let is_free = key.leases.last().is_none_or(|(_, given)| given.elapsed() >= lease);
+        let token =
+            (is_free && (renews || value.is_none())).then(|| Token::Lease(fastrand::u64(..).to_string().into()));
+        key.leases.extend(token.clone().map(|token| (token, Instant::now())));
+        Fetched { value, ttl_ms: None, token }
+    }
+
+    pub(super) fn fill(&self, name: &Bytes, token: &Token, value: Bytes, ttl_ms: u64) -> bool {
+        let mut keys = self.keys.lock();
+        let key = keys.get_mut(name).filter(|key| key.leases.iter().any(|(given, _)| given == token));
+        key.map(|key| *key = Key { value: Some(value), until_ms: self.now_ms() + ttl_ms, leases: Vec::new() }).is_some()
+    }
+
+    pub(super) fn release(&self, name: &Bytes, token: &Token) {
+        if let Some(key) = self.keys.lock().get_mut(name) {
+            key.leases.retain(|(given, _)| given != token);
+        }
+    }
+
+    pub(super) fn delete(&self, name: &Bytes) {
+        self.keys.lock().remove(name);
+    }
+}

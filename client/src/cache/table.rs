@@ -1,0 +1,297 @@
+//! A table, and the part of a read that runs in the caller's task.
+
+use std::{
+    borrow::Borrow,
+    cell::Cell,
+    fmt::{self, Display, Write},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    envelope::{Envelope, finite},
+    error::{BoxError, TableError},
+    flight::{Dated, Moment, Progress},
+    limit::Permit,
+    load::{Core, Job, LocalValue},
+    store::Failure,
+};
+use crate::{ClientError, join::join_in_turns, metrics::TableSnapshot};
+
+/// How often a waiting caller reads the key again. Another process may have been faster than the flight.
+const REREAD_INTERVAL: Duration = Duration::from_millis(500);
+/// Local memory reads a value again after this time, so that the nodes see that the key is in use.
+const LOCAL_FOR_MAX: Duration = Duration::from_secs(60);
+
+/// Values of type `V` by keys of type `K`, with a loader that fails with `E`. Cloning is cheap.
+///
+/// [`Cache::table`](super::Cache::table) creates one.
+pub struct Table<K, V, E = BoxError> {
+    core: Arc<Core<K, V, E>>,
+    deadline: Duration,
+}
+
+/// One call of a table.
+struct Call {
+    began_at: Moment,
+    until: Instant,
+    /// Present if the caller is a loader. It would store an old value for a whole TTL, so it gets none from local memory.
+    outer: Option<Arc<Permit>>,
+}
+
+/// One key of a call.
+struct Wanted<K, V, E> {
+    key: K,
+    name: Bytes,
+    found: Option<Dated<V>>,
+    /// The value that is returned instead of an error.
+    expired: Option<Dated<V>>,
+    /// The stored bytes, if they have to be replaced.
+    due: Option<Bytes>,
+    flight: Option<watch::Receiver<Progress<V, E>>>,
+}
+
+impl<K, V, E> Table<K, V, E>
+where
+    K: Display + Clone + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+    E: Send + Sync + 'static,
+{
+    pub(super) fn new(core: Arc<Core<K, V, E>>) -> Self {
+        // A call takes two loads if the key changes during the first.
+        Self { deadline: Duration::from_secs(20).max(2 * core.settings.load_timeout), core }
+    }
+
+    /// Returns the same table with another limit for the whole of each call. A load goes on for the other callers when
+    /// the limit has passed. Default: 20 s, or twice the [`load_timeout`](super::TableBuilder::load_timeout) if longer.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self { core: Arc::clone(&self.core), deadline: finite(deadline) }
+    }
+
+    /// Returns the value of a key, and loads it if it is missing.
+    ///
+    /// # Errors
+    /// Fails if the value cannot be loaded in time, and none has expired
+    /// [recently](super::TableBuilder::stale_if_error).
+    pub async fn get<Q: Display + ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Result<V, TableError<E>> {
+        match self.get_local(key) {
+            Some(value) => Ok(value),
+            // Boxed to keep the future of a local hit small.
+            None => Ok(Box::pin(self.read(vec![key.to_owned()])).await?.remove(0)),
+        }
+    }
+
+    /// Returns the values of many keys, in their order. A [batch loader](super::TableBuilder::batch_loader) gets all
+    /// missing keys at once, except for those that another caller or process is loading.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), for the first key without a value. The values that were loaded stay cached.
+    pub async fn get_many(&self, keys: &[K]) -> Result<Vec<V>, TableError<E>> {
+        let local: Vec<Option<V>> = keys.iter().map(|key| self.get_local(key)).collect();
+        let others = keys.iter().zip(&local).filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
+        let mut others = self.read(others).await?.into_iter();
+        Ok(local.into_iter().filter_map(|value| value.or_else(|| others.next())).collect())
+    }
+
+    /// Removes a key for all processes and versions, and keeps running loads from storing it. Call this after the
+    /// origin has committed a change. Once it has begun, the removal goes on even if the future is dropped.
+    ///
+    /// # Errors
+    /// Fails if the nodes may still have the old value. The cache then tries again twice a second, until that value
+    /// has expired or the process ends. It does so for up to 100,000 keys.
+    pub async fn invalidate<Q: Display + ?Sized>(&self, key: &Q) -> Result<(), ClientError>
+    where
+        K: Borrow<Q>,
+    {
+        self.remove(vec![self.name_of(key)]).await
+    }
+
+    /// Removes many keys.
+    ///
+    /// # Errors
+    /// As [`invalidate`](Self::invalidate).
+    pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), ClientError> {
+        let names = keys.iter().map(|key| self.name_of(key)).collect();
+        self.remove(names).await
+    }
+
+    /// Returns the table's counters.
+    #[must_use]
+    pub fn metrics(&self) -> TableSnapshot {
+        self.core.metrics.snapshot(&self.core.settings.name)
+    }
+
+    async fn remove(&self, names: Vec<Bytes>) -> Result<(), ClientError> {
+        let Core { cache, settings, metrics, .. } = &*self.core;
+        metrics.counters.invalidations.add(names.len() as u64);
+        let life = Duration::from_millis(settings.life(settings.ttl, 0.0, 0).kept_until_ms) + settings.load_timeout;
+        let removed = tokio::time::timeout(self.deadline, Arc::clone(cache).invalidate(names, life)).await;
+        removed.unwrap_or_else(|_| {
+            Err(ClientError::Timeout { node: "the owner".into(), sent: true, after: self.deadline })
+        })
+    }
+
+    fn name_of(&self, key: &(impl Display + ?Sized)) -> Bytes {
+        format!("{}{key}", self.core.prefix).into()
+    }
+
+    #[inline]
+    fn get_local(&self, key: &(impl Display + ?Sized)) -> Option<V> {
+        thread_local!(static NAME: Cell<String> = const { Cell::new(String::new()) });
+        let local = self.core.local.as_ref().filter(|_| Permit::of_caller().is_none())?;
+        let mut name = NAME.take();
+        name.clone_from(&self.core.prefix);
+        write!(name, "{key}").ok()?;
+        let (entry, now) = (local.get(name.as_bytes()), Instant::now());
+        NAME.set(name);
+        let entry = entry.filter(|entry| now < entry.until && entry.tracked.holds(now))?;
+        self.core.metrics.counters.local_hits.increment();
+        Some(entry.value.clone())
+    }
+
+    async fn read(&self, keys: Vec<K>) -> Result<Vec<V>, TableError<E>> {
+        let call = Call { began_at: Moment::now(), until: Instant::now() + self.deadline, outer: Permit::of_caller() };
+        let wanted =
+            |key| Wanted { name: self.name_of(&key), key, found: None, expired: None, due: None, flight: None };
+        let mut all: Vec<_> = keys.into_iter().map(wanted).collect();
+        let _ = timeout_at(call.until, join_in_turns(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
+        let (hits, mut misses): (Vec<_>, Vec<_>) = all.iter_mut().partition(|wanted| wanted.found.is_some());
+        let Core { cache, settings, metrics, .. } = &*self.core;
+        metrics.counters.hits.add(hits.len() as u64);
+        metrics.counters.misses.add(misses.len() as u64);
+        // One large call must not fill the queue of loads.
+        let turn_len = if settings.loads_batches { usize::MAX } else { cache.limit.loads_max };
+        self.refresh(&hits, turn_len);
+        for turn in misses.chunks_mut(turn_len) {
+            self.wait_for(turn, &call).await?;
+        }
+        let values = all.into_iter().filter_map(|wanted| wanted.found);
+        Ok(values
+            .inspect(|dated| call.outer.iter().for_each(|outer| outer.cap_life(dated.life)))
+            .map(|dated| dated.value)
+            .collect())
+    }
+
+    /// Reads a key from the store, or else from the values that could not be stored.
+    async fn look_up(&self, wanted: &mut Wanted<K, V, E>, call: &Call) {
+        if wanted.found.is_some() {
+            return;
+        }
+        let Core { cache, local, metrics, unstored, .. } = &*self.core;
+        let generation = local.as_ref().map(|local| local.generation(&wanted.name));
+        let read = cache.store.get(&wanted.name, local.as_ref().map(|_| &cache.tables)).await;
+        let (now_ms, has_failed) = (cache.store.now_ms(), read.is_err());
+        let (stored, tracked) = read.inspect_err(|_| metrics.counters.read_failures.increment()).unwrap_or_default();
+        wanted.due = stored;
+        match wanted.due.as_ref().map(|stored| self.core.open(stored)) {
+            Some(Some((dated, envelope))) if !envelope.is_due(now_ms) => {
+                if let Some((local, tracked)) = local.as_ref().zip(tracked) {
+                    // Half of the rest: the reads get denser towards the end of the TTL, and one of them refreshes it.
+                    let until = Instant::now()
+                        + LOCAL_FOR_MAX.min(Duration::from_millis((dated.life.fresh_until_ms - now_ms) / 2));
+                    let entry = LocalValue { value: dated.value.clone(), until, tracked };
+                    local.keep_if(&wanted.name, entry, 1, |present| Some(present) == generation);
+                }
+                (wanted.found, wanted.due) = (Some(dated), None);
+                return;
+            }
+            Some(Some((dated, Envelope { life, .. }))) => {
+                if now_ms < if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
+                    wanted.found = Some(dated);
+                } else if now_ms < life.kept_until_ms {
+                    wanted.expired = Some(dated);
+                }
+            }
+            Some(None) => metrics.counters.undecodable.increment(),
+            None => {}
+        }
+        if let Some(kept) = unstored.get(&wanted.name).filter(|_| call.outer.is_none())
+            && (has_failed || kept.failure == Failure::Refused)
+            && Instant::now() < kept.until
+            && now_ms < kept.dated.life.fresh_until_ms
+        {
+            (wanted.found, wanted.due) = (Some(kept.dated.clone()), None);
+        }
+    }
+
+    /// Starts loads in the background for up to `count_max` values that are due.
+    fn refresh(&self, hits: &[&mut Wanted<K, V, E>], count_max: usize) {
+        let jobs = hits.iter().filter(|hit| hit.due.is_some()).filter_map(|hit| {
+            let (flight, is_new) = self.core.flights.join(&hit.name);
+            is_new.then(|| Job { key: hit.key.clone(), flight, stored: hit.due.clone() })
+        });
+        let jobs = jobs.take(count_max).inspect(|_| self.core.metrics.counters.refreshes.increment());
+        self.core.start(jobs.collect(), None);
+    }
+
+    /// Gives each key a value.
+    async fn wait_for(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
+        loop {
+            // Also after the deadline. Otherwise no value would ever be loaded if all callers are in a hurry.
+            self.join_flights(misses, call);
+            let until = call.until.min(Instant::now() + REREAD_INTERVAL);
+            for wanted in misses.iter_mut() {
+                if let (None, Some(flight)) = (&wanted.found, &mut wanted.flight) {
+                    let _ = timeout_at(until, flight.wait_for(|progress| progress.is_over)).await;
+                    self.take_result(wanted, call)?;
+                }
+            }
+            if misses.iter().all(|wanted| wanted.found.is_some()) {
+                return Ok(());
+            }
+            let _ = timeout_at(call.until, join_in_turns(misses.iter_mut(), |wanted| self.look_up(wanted, call))).await;
+        }
+    }
+
+    fn join_flights(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) {
+        let mut jobs = Vec::new();
+        for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
+            let (flight, is_new) = self.core.flights.join(&wanted.name);
+            wanted.flight = Some(flight.progress.subscribe());
+            self.core.metrics.counters.coalesced.add(u64::from(!is_new));
+            // A loader adds a task with its own permit. The flight's first task may wait for that very permit.
+            if is_new || self.core.cache.limit.lender(call.outer.as_ref()).is_some() {
+                jobs.push(Job { key: wanted.key.clone(), flight, stored: wanted.due.clone() });
+            }
+        }
+        self.core.start(jobs, call.outer.as_ref());
+    }
+
+    /// Takes the result of a key's flight if it is valid for this call. Leaves a flight that is over.
+    fn take_result(&self, wanted: &mut Wanted<K, V, E>, call: &Call) -> Result<(), TableError<E>> {
+        let Some(flight) = wanted.flight.take() else { return Ok(()) };
+        let progress = flight.borrow();
+        let result = match &progress.result {
+            Some(result) if result.is_err() || progress.valid_at > call.began_at => result.clone(),
+            _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
+            _ => {
+                wanted.flight = (!progress.is_over).then(|| flight.clone());
+                return Ok(());
+            }
+        };
+        let expired = |error| {
+            wanted.expired.take().inspect(|_| self.core.metrics.counters.stale_on_error.increment()).ok_or(error)
+        };
+        wanted.found = Some(result.or_else(expired)?);
+        Ok(())
+    }
+}
+
+impl<K, V, E> Clone for Table<K, V, E> {
+    fn clone(&self) -> Self {
+        Self { core: Arc::clone(&self.core), deadline: self.deadline }
+    }
+}
+
+impl<K, V, E> fmt::Debug for Table<K, V, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Table").field("prefix", &self.core.prefix).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,215 @@
+//! Tables in virtual time. The tests with nodes and sockets are in `tests/tables`.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use super::*;
+
+const TTL: Duration = Duration::from_secs(100);
+const LOAD: Duration = Duration::from_millis(300);
+
+#[derive(Debug, PartialEq)]
+struct Down;
+
+/// Every key has the origin's version as its value.
+#[derive(Default)]
+struct Origin {
+    version: AtomicU64,
+    queries: AtomicU64,
+    is_down: AtomicBool,
+}
+
+type Versions = Table<u64, u64, Down>;
+
+impl Origin {
+    async fn query(self: Arc<Self>, time: Duration) -> Result<u64, Down> {
+        let version = self.version.load(SeqCst);
+        self.queries.fetch_add(1, SeqCst);
+        sleep(time).await;
+        if self.is_down.load(SeqCst) { Err(Down) } else { Ok(version) }
+    }
+
+    /// Tables of one name share only the store, as those of different processes do.
+    fn behind(self: &Arc<Self>, table: TableBuilder<u64>, time: Duration) -> Versions {
+        let origin = self.clone();
+        table.loader(move |_| origin.clone().query(time))
+    }
+
+    fn queries(&self) -> u64 {
+        self.queries.load(SeqCst)
+    }
+}
+
+fn users(cache: CacheBuilder) -> (Cache, Arc<Origin>, Versions) {
+    let (cache, origin) = (cache.build_in_memory(), Arc::<Origin>::default());
+    let users = origin.behind(cache.table("user", TTL), LOAD);
+    (cache, origin, users)
+}
+
+fn pages(cache: &Cache, users: &Versions) -> Table<u64, u64, TableError<Down>> {
+    let users = users.clone();
+    cache.table("page", 100 * TTL).loader(move |id| {
+        let users = users.clone();
+        async move { users.get(&id).await }
+    })
+}
+
+/// Requests each key in a task of its own.
+fn ask<E: Send + Sync + 'static>(
+    table: &Table<u64, u64, E>,
+    keys: impl IntoIterator<Item = u64>,
+) -> JoinSet<Option<u64>> {
+    keys.into_iter()
+        .zip(std::iter::repeat(table.clone()))
+        .map(|(key, table)| async move { table.get(&key).await.ok() })
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_come_during_a_load_share_it() {
+    let (cache, origin, users) = users(Cache::builder());
+    let first = ask(&users, [7; 500]);
+    sleep(LOAD / 2).await;
+    for callers in [first, ask(&users, [7; 500]), ask(&origin.behind(cache.table("user", TTL), LOAD), [7; 500])] {
+        assert_eq!(callers.join_all().await, [Some(0); 500]);
+    }
+    assert_eq!(origin.queries(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loader_does_not_get_a_value_that_another_process_has_invalidated() {
+    let (cache, origin, users) = users(Cache::builder());
+    let _early = ask(&users, [7]);
+    sleep(LOAD / 2).await;
+    origin.version.store(1, SeqCst);
+    cache.0.store.delete(&"user:7".into()).await.unwrap();
+    assert_eq!(pages(&cache, &users).get(&7).await.ok(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_does_not_outlive_the_values_that_it_was_made_from() {
+    let (cache, origin, users) = users(Cache::builder());
+    let pages = pages(&cache, &users);
+    pages.get(&7).await.unwrap();
+    origin.version.store(1, SeqCst);
+    sleep(TTL + TTL / 10).await;
+    assert_eq!(pages.get(&7).await.ok(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn inner_load_does_not_wait_for_the_permit_of_the_outer_one() {
+    let (cache, origin, users) = users(Cache::builder().loads_max(1));
+    let (began, calls) = (Instant::now(), [ask(&pages(&cache, &users), 0..3), ask(&users, 0..3)]);
+    for callers in calls {
+        assert_eq!(callers.join_all().await, [Some(0); 3]);
+    }
+    assert_eq!((origin.queries(), began.elapsed()), (3, 3 * LOAD));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_ends_only_its_own_call() {
+    let (_cache, origin, users) = users(Cache::builder());
+    let began = Instant::now();
+    assert!(matches!(users.with_deadline(LOAD / 3).get(&7).await, Err(TableError::TimedOut(_))));
+    assert_eq!(began.elapsed(), LOAD / 3);
+    assert_eq!(ask(&users.with_deadline(Duration::MAX), [7; 20]).join_all().await, [Some(0); 20]);
+    assert_eq!((origin.queries(), began.elapsed()), (1, LOAD));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hot_key_is_refreshed_without_a_wait() {
+    let (_cache, origin, users) = users(Cache::builder());
+    for _ in 0..2500 {
+        users.get(&7).await.unwrap();
+        sleep(TTL / 1000).await;
+    }
+    assert_eq!((origin.queries(), users.metrics().counts.misses), (3, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_value_stands_in_for_an_error_for_a_while() {
+    let (_cache, origin, users) = users(Cache::builder());
+    users.get_many(&[7, 8]).await.unwrap();
+    origin.is_down.store(true, SeqCst);
+    sleep(TTL + TTL / 2).await;
+    users.invalidate(&8).await.unwrap();
+    assert_eq!((users.get(&7).await.ok(), users.get(&8).await.ok()), (Some(0), None));
+    sleep(TTL / 2).await;
+    assert!(matches!(users.get(&7).await, Err(TableError::Load(error)) if *error == Down));
+}
+
+#[tokio::test(start_paused = true)]
+async fn values_that_were_loaded_together_expire_over_a_tenth_of_their_ttl() {
+    let origin = Arc::<Origin>::default();
+    let table = Cache::in_memory().table("user", Duration::MAX).ttl_of(|_| TTL).stale_while_revalidate(Duration::ZERO);
+    let (users, keys) = (origin.behind(table, Duration::ZERO), Vec::from_iter(0..2000));
+    for (wait, queries) in [(0, 2000..2001), (89, 2000..2001), (6, 2700..3300), (5, 4000..4001)] {
+        sleep(wait * TTL / 100).await;
+        users.get_many(&keys).await.unwrap();
+        assert!(queries.contains(&origin.queries()), "{}", origin.queries());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loads_beyond_the_limit_and_the_queue_are_shed() {
+    let (_cache, origin, users) = users(Cache::builder().loads_max(2).load_queue_max(4));
+    let began = Instant::now();
+    assert_eq!(ask(&users, 0..10).join_all().await.into_iter().flatten().count(), 6);
+    assert_eq!((origin.queries(), users.metrics().counts.shed, began.elapsed()), (6, 4, 3 * LOAD));
+}
+
+#[tokio::test(start_paused = true)]
+async fn loader_that_panics_or_hangs_gives_its_lease_back() {
+    let (cache, origin, users) = users(Cache::builder());
+    let (began, broken): (_, Versions) =
+        (Instant::now(), cache.table("user", TTL).loader(|_| async { panic!("a bug") }));
+    assert!(matches!(broken.get(&7).await, Err(TableError::Panicked)));
+    let hanging = origin.behind(cache.table("user", TTL).load_timeout(LOAD), TTL);
+    assert!(matches!(hanging.get(&7).await, Err(TableError::TimedOut(LOAD))));
+    assert_eq!((users.get(&7).await.ok(), began.elapsed()), (Some(0), 2 * LOAD));
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_whose_process_has_taken_a_load_over_gets_the_first_value() {
+    let (cache, origin, _) = users(Cache::builder());
+    let (began, slow) = (Instant::now(), Duration::from_secs(8));
+    for callers in [(); 2].map(|()| ask(&origin.behind(cache.table("user", TTL), slow), [7])) {
+        assert_eq!(callers.join_all().await, [Some(0)]);
+    }
+    assert_eq!((origin.queries(), began.elapsed().as_secs()), (2, 8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_load_each_key_once() {
+    let (cache, batches) = (Cache::in_memory(), Arc::new(parking_lot::Mutex::new(Vec::new())));
+    let [one, other] = [batches.clone(), batches.clone()].map(|batches| {
+        cache.table("square", TTL).batch_loader(move |ids: Vec<u64>| {
+            batches.lock().push(ids.clone());
+            async {
+                sleep(LOAD).await;
+                Ok::<_, Down>(ids.into_iter().rev().filter(|id| *id != 3).map(|id| (id, id * id)))
+            }
+        })
+    });
+    let (first, second) = tokio::join!(one.get_many(&[1, 2, 1, 3]), other.get_many(&[4, 3, 2, 5]));
+    assert_eq!(first.unwrap(), [Some(1), Some(4), Some(1), None]);
+    assert_eq!(second.unwrap(), [Some(16), None, Some(4), Some(25)]);
+    assert_eq!(one.get_many(&[]).await.unwrap(), []);
+    assert_eq!(*batches.lock(), [vec![1, 2, 3], vec![4, 5]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_that_cannot_be_encoded_is_kept_for_a_second() {
+    let value = || std::collections::BTreeMap::from([((1u8, 2u8), 3u8)]);
+    let table: Table<String, _> =
+        Cache::in_memory().table("map", TTL).codec(Json).loader(move |_| async move { Ok(value()) });
+    for _ in 0..20 {
+        assert_eq!(table.get("key").await.unwrap(), value());
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(table.metrics().counts.loads, 2);
+}

@@ -1,0 +1,22 @@
+//! The events of a connection, for the parts of the client that depend on them.
+
+use rondache_protocol::resp::value::Value;
+
+use crate::Cmd;
+
+/// An observer of connections. For example, local memory uses it to receive invalidations, and to
+/// learn when some may have been missed. The methods run in the task of the connection, so they must return quickly.
+pub(crate) trait ConnectionObserver: Send + Sync {
+    /// Returns commands for each new connection, such as CLIENT TRACKING. They are sent after the handshake and before
+    /// any request. If one returns an error, the connection fails.
+    fn greeting(&self) -> Vec<Cmd> {
+        Vec::new()
+    }
+
+    /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Replies that arrived
+    /// before it have been passed to their callers, but these may not have run yet.
+    fn pushed(&self, kind: &[u8], message: &[Value]);
+
+    /// Called when a connection that could be used has ended.
+    fn disconnected(&self);
+}

@@ -1,0 +1,219 @@
+//! The state that a client's clones share, and whether calls can be made.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::RwLock;
+use rondache_protocol::slot::{Database, WholeDatabases};
+use tokio::{sync::watch, time::timeout};
+
+use crate::{
+    config::Config,
+    error::ClientError,
+    policy::{BudgetConfig, Hedger, ReadSelector, ShareBudget},
+    pool::BlockingPool,
+    runtime::Runtime,
+    topology::{Refresher, Registry, Topology},
+};
+
+/// The state that a client's clones share.
+pub(crate) struct Inner {
+    pub(crate) config: Config,
+    pub(crate) registry: Registry,
+    /// Locked only to copy or replace the pointer.
+    topology: RwLock<Arc<Topology>>,
+    pub(crate) refresher: Arc<Refresher>,
+    pub(crate) retry_budget: ShareBudget,
+    pub(crate) selector: ReadSelector,
+    pub(crate) hedger: Option<Hedger>,
+    pub(crate) blocking: Arc<BlockingPool>,
+    main_ports: AtomicBool,
+    pub(crate) runtime: Arc<Runtime>,
+    state: watch::Sender<State>,
+    /// Whether the state is [`State::Ready`]. While it is, calls read nothing else.
+    is_ready: AtomicBool,
+}
+
+/// Whether calls can be made.
+///
+/// ```text
+///             the topology is known
+///   Unknown ──────────────────────────────► Ready ◄─────────┐
+///      │  ▲                                   │             │ a node replies to a probe
+///      │  └── the refreshing task has ended ──┤             │
+///      └───────────── all nodes refuse ───────┴──► Unreachable
+/// ```
+#[derive(Clone, Debug)]
+pub(crate) enum State {
+    /// The topology is not known yet. Calls wait.
+    Unknown,
+    Ready,
+    /// No node accepts connections, for this reason. Calls fail at once, and the refresh task keeps trying to connect.
+    Unreachable(ClientError),
+    /// The client was closed. This state is final.
+    Closed,
+}
+
+/// Retries may be a fifth of the traffic. The burst covers the requests that are in flight when a node dies.
+const RETRY_BUDGET: BudgetConfig = BudgetConfig { share: 0.2, burst: 10_000 };
+
+impl Inner {
+    /// Creates a client that has not connected yet.
+    pub(crate) fn new(mut config: Config) -> Self {
+        // Clones of a builder make separate clients.
+        config.link.cluster_id = Arc::default();
+        let refresher = Arc::<Refresher>::default();
+        config.link.observers.push(refresher.clone());
+        let runtime = Arc::<Runtime>::default();
+        let registry = Registry::new(&config, runtime.clone());
+        let seeds = config.seeds.iter().map(|seed| registry.link(seed)).collect();
+        let topology = Topology::cluster(&[], seeds, false, |seed| registry.link(seed));
+        Self {
+            blocking: Arc::new(BlockingPool::new(&config)),
+            selector: ReadSelector::new(config.read_policy),
+            hedger: config.hedge.map(Hedger::new),
+            config,
+            registry,
+            topology: RwLock::new(Arc::new(topology)),
+            refresher,
+            retry_budget: ShareBudget::new(RETRY_BUDGET),
+            main_ports: AtomicBool::new(false),
+            runtime,
+            state: watch::Sender::new(State::Unknown),
+            is_ready: AtomicBool::new(false),
+        }
+    }
+
+    /// The client's database. In a cluster, its connections can select only database 0 and whole databases.
+    #[inline]
+    pub(crate) fn database(&self) -> Database {
+        WholeDatabases::ALL.database(self.config.link.db as usize)
+    }
+
+    /// Returns the current topology.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        self.topology.read().clone()
+    }
+
+    /// Reads the current topology without copying the pointer.
+    #[inline]
+    pub(crate) fn with_topology<T>(&self, look: impl FnOnce(&Topology) -> T) -> T {
+        look(&self.topology.read())
+    }
+
+    pub(crate) fn set_topology(&self, topology: Topology) {
+        *self.topology.write() = Arc::new(topology);
+    }
+
+    /// Whether the topology is known and a node can be reached.
+    #[inline]
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Relaxed)
+    }
+
+    /// Returns an error if the call must not continue. The state can change between two attempts.
+    #[inline]
+    pub(crate) fn check(&self) -> Result<(), ClientError> {
+        if self.is_ready() { Ok(()) } else { self.state.borrow().check() }
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        !self.is_ready() && matches!(*self.state.borrow(), State::Closed)
+    }
+
+    /// Waits before the next attempt of a call. Returns early if no node can be reached any more.
+    pub(crate) async fn pause(&self, pause: Duration) {
+        let mut state = self.state.subscribe();
+        let _ = timeout(pause, state.wait_for(|state| state.check().is_err())).await;
+    }
+
+    /// Returns a receiver for state changes. Subscriptions use it, because they outlast a call.
+    pub(crate) fn watch_state(&self) -> watch::Receiver<State> {
+        self.state.subscribe()
+    }
+
+    /// Stores a topology that a node has sent.
+    pub(crate) fn learnt(&self, topology: Topology) {
+        self.set_topology(topology);
+        let mut was_unreachable = false;
+        self.set_state(|state| {
+            was_unreachable = matches!(state, State::Unreachable(_));
+            (!matches!(state, State::Closed | State::Ready)).then_some(State::Ready)
+        });
+        if was_unreachable {
+            tracing::info!("nodes can be reached again");
+        }
+    }
+
+    /// Handles a failed refresh. It changes the state only if no topology is known, or no node accepts connections.
+    pub(crate) fn not_learnt(&self, error: &ClientError) {
+        let is_unknown = matches!(*self.state.borrow(), State::Unknown);
+        if is_unknown || self.with_topology(Topology::is_refused_by_all) {
+            self.unreachable(error);
+        }
+    }
+
+    /// Whether no node accepts connections, checked after a request could not be sent. If so, this call and the next
+    /// ones fail without further attempts.
+    pub(crate) fn is_refused_by_all(&self, error: &ClientError) -> bool {
+        let is_refused = self.with_topology(Topology::is_refused_by_all);
+        if is_refused {
+            self.unreachable(error);
+        }
+        is_refused
+    }
+
+    fn unreachable(&self, error: &ClientError) {
+        let mut is_new = false;
+        self.set_state(|state| {
+            is_new = matches!(state, State::Unknown | State::Ready);
+            is_new.then(|| State::Unreachable(error.clone()))
+        });
+        if is_new {
+            tracing::warn!(%error, "no node can be reached: calls fail at once until one replies");
+        }
+        self.refresher.request();
+    }
+
+    /// Handles the end of the refresh task, which ended with its runtime.
+    pub(crate) fn not_refreshed(&self) {
+        self.set_state(|state| (!matches!(state, State::Closed)).then_some(State::Unknown));
+    }
+
+    /// Changes the state if `change` returns a new one. Concurrent changes run one after the other.
+    pub(crate) fn set_state(&self, change: impl FnOnce(&State) -> Option<State>) {
+        self.state.send_if_modified(|state| {
+            let Some(next) = change(state) else { return false };
+            self.is_ready.store(matches!(next, State::Ready), Ordering::Relaxed);
+            *state = next;
+            true
+        });
+    }
+
+    /// Whether the nodes have main ports, which serve every key. Stays true once `seen` was true.
+    pub(crate) fn saw_main_ports(&self, seen: bool) -> bool {
+        self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
+    }
+}
+
+impl State {
+    pub(crate) fn check(&self) -> Result<(), ClientError> {
+        match self {
+            Self::Unknown | Self::Ready => Ok(()),
+            Self::Unreachable(error) => Err(error.clone()),
+            Self::Closed => Err(ClientError::Closed),
+        }
+    }
+}
+
+/// Returns when the client is closed or its last clone was dropped.
+pub(crate) async fn closed(mut state: watch::Receiver<State>) {
+    // The result is an error if the last clone was dropped.
+    let _ = state.wait_for(|state| matches!(state, State::Closed)).await;
+}

@@ -1,0 +1,99 @@
+//! Connections that one caller has for itself: for a blocking command, or while it watches keys.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    config::{Config, LinkConfig, seed::Seed},
+    conn::Conn,
+    error::{BusyLimit, ClientError},
+    runtime::Runtime,
+};
+
+/// The longest wait of a blocking command without a timeout.
+pub(crate) const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// The connections for blocking commands. Idle ones are reused.
+pub(crate) struct BlockingPool {
+    idle: Mutex<Vec<Conn>>,
+    count: AtomicUsize,
+    count_max: usize,
+    link_config: Arc<LinkConfig>,
+}
+
+/// A connection that is reserved for one blocking command. If it is dropped before the command has ended, it is closed.
+/// Otherwise the node could send an element to a caller that does not wait any more.
+pub(crate) struct Loan {
+    pool: Arc<BlockingPool>,
+    conn: Option<Conn>,
+}
+
+impl BlockingPool {
+    pub(crate) fn new(config: &Config) -> Self {
+        // These connections are silent while a command blocks. Observers follow only the shared connections.
+        let link = LinkConfig { silence_max: FOREVER, observers: Vec::new(), ..config.link.clone() };
+        Self {
+            idle: Mutex::default(),
+            count: AtomicUsize::new(0),
+            count_max: config.blocking_connections_max,
+            link_config: Arc::new(link),
+        }
+    }
+
+    pub(crate) fn borrow(self: &Arc<Self>, addr: &Seed, runtime: &Arc<Runtime>) -> Result<Loan, ClientError> {
+        let mut idle = self.idle.lock();
+        // Removes connections that were lost while they were idle.
+        let before = idle.len();
+        idle.retain(Conn::is_up);
+        self.count.fetch_sub(before - idle.len(), Ordering::Relaxed);
+        if let Some(place) = idle.iter().position(|conn| conn.addr() == addr) {
+            return Ok(Loan { pool: self.clone(), conn: Some(idle.swap_remove(place)) });
+        }
+        if self.count.load(Ordering::Relaxed) >= self.count_max {
+            // Closes an idle connection to another node to make room.
+            if idle.pop().is_none() {
+                let limit = BusyLimit::Connections(self.count_max);
+                return Err(ClientError::Busy { node: addr.to_string().into(), limit });
+            }
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.count.fetch_add(1, Ordering::Relaxed);
+        let conn = Conn::new(addr.clone(), self.link_config.clone(), runtime.clone());
+        Ok(Loan { pool: self.clone(), conn: Some(conn) })
+    }
+
+    /// Closes all idle connections.
+    pub(crate) fn close(&self) {
+        let idle = std::mem::take(&mut *self.idle.lock());
+        self.count.fetch_sub(idle.len(), Ordering::Relaxed);
+    }
+}
+
+impl Loan {
+    /// Returns the connection. `None` only after the loan has ended.
+    pub(crate) fn conn(&self) -> Option<&Conn> {
+        self.conn.as_ref()
+    }
+
+    /// Returns the connection to the pool, after its command has ended.
+    pub(crate) fn give_back(mut self) {
+        if let Some(conn) = self.conn.take() {
+            self.pool.idle.lock().push(conn);
+        }
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        if self.conn.take().is_some() {
+            self.pool.count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Reads the topology from the nodes, at the start and whenever it may have changed.
+//!
+//! A node of another cluster may get the address of a former member. So the client pins the id of its cluster, and each
+//! new connection checks it. The id changes in two ways: a member reports a new one after a merge, or no member replies
+//! and a seed belongs to another cluster, as after a restart of all nodes.
+
+use std::{
+    sync::{Arc, Weak, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::resp::value::Value;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout, timeout_at},
+};
+
+use crate::{
+    Cmd,
+    config::{LinkConfig, seed::Seed},
+    conn::{
+        Conn, Outcome, Payload,
+        connect::{cluster_id_in, introduction},
+        refusal_error, request_error,
+    },
+    error::{ClientError, LinkError, ServerError},
+    inner::{Inner, State},
+    policy::Backoff,
+    runtime::NoRuntime,
+    topology::{Link, ListedNode, SlotRange, Topology, slot_ranges},
+};
+
+/// The shortest time between two refreshes, so that many redirections cause only one.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// If a node does not reply within this time, the next one is asked too.
+const IMPATIENCE: Duration = Duration::from_millis(150);
+
+/// A node's reply to CLUSTER SLOTS.
+enum Learnt {
+    Cluster(Vec<SlotRange>),
+    NoCluster,
+    /// The user may not read the slot table.
+    Forbidden,
+}
+
+/// The wait after a failed refresh. It is short at first, because soon a node will reply, or all are known to be down.
+const PROBE: Backoff = Backoff { first: Duration::from_millis(5), longest: Duration::from_secs(1) };
+
+/// The task that keeps the topology up to date until the client is closed or dropped. It is dropped if its runtime
+/// ends.
+struct RefreshTask(Weak<Inner>);
+
+impl Inner {
+    /// Waits until the topology is known. Only the first calls of a lazily built client wait.
+    ///
+    /// # Errors
+    /// Fails if the client is closed, or no node can be reached.
+    #[inline]
+    pub(crate) async fn ready(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        // Boxed to keep the future of a usual call small.
+        Box::pin(self.wait_until_known(deadline)).await
+    }
+
+    async fn wait_until_known(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
+        if self.is_closed() {
+            return Err(ClientError::Closed);
+        }
+        // If the runtime of the refresh task has ended, the task restarts in the caller's runtime.
+        self.start_refreshing()?;
+        let (started, mut state) = (Instant::now(), self.watch_state());
+        let known = timeout_at(deadline.into(), state.wait_for(|state| !matches!(state, State::Unknown))).await;
+        let after = deadline.saturating_duration_since(started);
+        match known {
+            Err(_) => Err(ClientError::Timeout { node: "any node".into(), sent: false, after }),
+            Ok(Err(_)) => Err(ClientError::Closed),
+            Ok(Ok(state)) => state.check(),
+        }
+    }
+
+    /// Starts the task that keeps the topology up to date, unless it is running.
+    pub(crate) fn start_refreshing(self: &Arc<Self>) -> Result<(), ClientError> {
+        if self.refresher.runs.swap(true, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let task = RefreshTask(Arc::downgrade(self));
+        let spawned = self.runtime.spawn(task.run());
+        spawned.map_err(|NoRuntime| ClientError::NotSent { node: "any node".into(), reason: LinkError::NoRuntime })
+    }
+}
+
+impl RefreshTask {
+    async fn run(self) {
+        let Some(inner) = self.0.upgrade() else { return };
+        let (refresher, interval) = (inner.refresher.clone(), inner.config.refresh_interval);
+        let mut pause = if inner.is_ready() { interval } else { Duration::ZERO };
+        drop(inner);
+        let mut failures = 0;
+        loop {
+            refresher.requested(pause).await;
+            let Some(inner) = self.0.upgrade().filter(|inner| !inner.is_closed()) else {
+                return;
+            };
+            match learn(&inner).await {
+                Ok(topology) => {
+                    inner.learnt(topology);
+                    failures = 0;
+                    // The interval varies by a quarter, so that clients which started together do not refresh together.
+                    pause = interval.mul_f64(0.75 + fastrand::f64() / 2.0);
+                    drop(inner);
+                    sleep(INTERVAL_MIN).await;
+                }
+                Err(error) => {
+                    inner.not_learnt(&error);
+                    drop(inner);
+                    sleep(PROBE.delay(failures, &mut fastrand::Rng::new())).await;
+                    failures += 1;
+                    pause = Duration::ZERO;
+                }
+            }
+        }
+    }
+}
+
+impl Drop for RefreshTask {
+    fn drop(&mut self) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.refresher.runs.store(false, Ordering::Release);
+            inner.not_refreshed();
+        }
+    }
+}
+
+/// Reads the topology from a member, or else from a seed that belongs to another cluster by now.
+pub(crate) async fn learn(inner: &Arc<Inner>) -> Result<Topology, ClientError> {
+    let mut failures = match ask_members(inner).await {
+        Ok(topology) => return Ok(topology),
+        Err(failures) => failures,
+    };
+    for (link, error) in &failures {
+        if !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. })
+            || !inner.config.seeds.contains(&link.addr)
+        {
+            continue;
+        }
+        let unpinned = LinkConfig { cluster_id: Arc::default(), observers: Vec::new(), ..inner.config.link.clone() };
+        let conn = Conn::new(link.addr.clone(), Arc::new(unpinned), inner.runtime.clone());
+        if let Ok((id, learnt)) = ask(&conn, inner.config.link.connect_timeout * 2).await {
+            tracing::warn!(seed = %link.addr, cluster = id, "no member replies, so the client uses the seed's new cluster");
+            *inner.config.link.cluster_id.lock() = id;
+            inner.registry.clear();
+            inner.blocking.close();
+            return Ok(assemble(inner, learnt, inner.registry.link(&link.addr)));
+        }
+    }
+    Err(failures.pop().map_or(ClientError::Closed, |(_, error)| error))
+}
+
+/// Asks nodes until one replies: first those of the current topology, then the seeds, then all other known nodes.
+async fn ask_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<Link>, ClientError)>> {
+    let (mut remaining, mut asked, mut failures) = (candidates(inner).into_iter(), JoinSet::new(), Vec::new());
+    let limit = inner.config.link.connect_timeout * 2;
+    loop {
+        if let Some(next) = remaining.next() {
+            asked.spawn(async move { (ask(next.conn(), limit).await, next) });
+        }
+        match timeout(IMPATIENCE, asked.join_next()).await {
+            Ok(Some(Ok((Ok((id, learnt)), node)))) => {
+                if !id.is_empty() {
+                    *inner.config.link.cluster_id.lock() = id;
+                }
+                return Ok(assemble(inner, learnt, node));
+            }
+            Ok(Some(Ok((Err(error), node)))) => failures.push((node, error)),
+            Ok(None) => return Err(failures),
+            Ok(Some(Err(_))) | Err(_) => {}
+        }
+    }
+}
+
+fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
+    let mut candidates: Vec<Arc<Link>> = Vec::new();
+    let topology = inner.topology();
+    let mut named: Vec<Arc<Link>> = topology.entries.iter().chain(&topology.nodes).cloned().collect();
+    fastrand::shuffle(&mut named);
+    named.sort_by_key(|link| !link.is_up());
+    let seeds = inner.config.seeds.iter().map(|seed| inner.registry.link(seed));
+    for link in named.into_iter().chain(seeds).chain(inner.registry.all()) {
+        if !candidates.iter().any(|known| Arc::ptr_eq(known, &link)) {
+            candidates.push(link);
+        }
+    }
+    // Nodes that could not be reached recently come last.
+    candidates.sort_by_key(|link| link.is_down());
+    candidates
+}
+
+/// Returns a node's cluster id and its slot table. A Rondache node is asked by its own command, which works at every
+/// port, and any other server by CLUSTER SLOTS.
+async fn ask(conn: &Conn, limit: Duration) -> Result<(String, Learnt), ClientError> {
+    let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
+    let request = |cmd: Cmd| async move {
+        match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
+            Ok(Outcome::One(reply)) => Ok(reply),
+            Ok(Outcome::Failed(failure)) => Err(request_error(conn.name(), &failure, limit)),
+            Ok(Outcome::Many(_)) => Err(unreadable()),
+            Err(refusal) => Err(refusal_error(conn.name(), refusal)),
+        }
+    };
+    let id = cluster_id_in(&request(introduction()).await?).unwrap_or_default();
+    let mut learnt = Learnt::NoCluster;
+    for command in ["RONDACHE", "CLUSTER"] {
+        let reply = request(Cmd::new(command).arg("SLOTS")).await?;
+        match reply.as_error().map(ServerError::parse) {
+            Some(error) if error.code() == "NOPERM" => learnt = Learnt::Forbidden,
+            Some(error) if error.is_retry_safe() || error.is_credentials() => return Err(ClientError::Server(error)),
+            Some(_) => {}
+            // The database is whole, and every node serves all of its keys.
+            None if reply == Value::Null && command == "RONDACHE" => break,
+            None => return Ok((id, Learnt::Cluster(slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?))),
+        }
+    }
+    Ok((id, learnt))
+}
+
+fn assemble(inner: &Inner, learnt: Learnt, node: Arc<Link>) -> Topology {
+    let ranges = match learnt {
+        Learnt::Cluster(ranges) => ranges,
+        Learnt::NoCluster | Learnt::Forbidden => {
+            if matches!(learnt, Learnt::Forbidden) && !inner.is_ready() {
+                tracing::warn!(
+                    "the user may not read the slot table, so commands go through a seed, which is slower: \
+                     allow +rondache|slots, or +cluster|slots on other servers"
+                );
+            }
+            // Only the id shows that another seed has the same keys.
+            let has_id = !inner.config.link.cluster_id.lock().is_empty();
+            let others = inner.config.seeds.iter().filter(|seed| has_id && **seed != node.addr);
+            return Topology::single(node.clone(), others.map(|seed| inner.registry.link(seed)).collect());
+        }
+    };
+    let seeds = || inner.config.seeds.iter();
+    let listed = || ranges.iter().flat_map(|range| [&range.owner].into_iter().chain(&range.replicas));
+    let entries_forward = inner.saw_main_ports(listed().any(|node| node.main_port.is_some()));
+    let mut entries: Vec<Arc<Link>> = Vec::new();
+    let mut add = |seed: Seed| {
+        if !entries.iter().any(|known| known.addr == seed) {
+            entries.push(inner.registry.link(&seed));
+        }
+    };
+    if entries_forward {
+        let is_listed = |seed: &Seed| listed().any(|node| node.addr.port == seed.port);
+        seeds().filter(|seed| !is_listed(seed)).cloned().for_each(&mut add);
+        listed().filter_map(ListedNode::main).for_each(&mut add);
+    } else {
+        seeds().cloned().for_each(&mut add);
+        if ranges.is_empty() {
+            add(node.addr.clone());
+        }
+    }
+    Topology::cluster(&ranges, entries, entries_forward, |seed| inner.registry.link(seed))
+}

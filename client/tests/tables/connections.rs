@@ -1,0 +1,79 @@
+//! What tables rely on: no write runs later than its caller was told, and none runs in another cluster.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rondache_client::cmd;
+
+use super::*;
+
+#[tokio::test]
+async fn write_that_may_still_arrive_is_not_reported_as_done() {
+    let (_node, admin, proxy) = start().await;
+    run(&admin, "ACL SETUSER app +@transaction").await;
+    for way in ["alone", "pipeline", "transaction", "deletion"] {
+        let client = proxy.builder().build().await.unwrap();
+        let mut fate = Fate::Late(PATIENCE);
+        proxy.set(
+            move |bytes| if bytes.contains("old") { std::mem::replace(&mut fate, Fate::Pass) } else { Fate::Pass },
+        );
+        let result = match way {
+            "alone" => client.set("k", "old").await,
+            "pipeline" => client.pipeline((cmd::set("k", "old"), cmd::set("l", "old"))).await.map(drop),
+            "transaction" => client.transaction((cmd::set("k", "old"), cmd::set("k", "old"))).await.map(drop),
+            _ => client.del("old").await.map(drop),
+        };
+        assert!(result.is_err_and(|error| error.may_have_executed()), "{way}");
+    }
+}
+
+#[tokio::test]
+async fn write_that_times_out_in_the_queue_may_have_executed() {
+    let (_node, admin, proxy) = start().await;
+    let client = proxy.builder().connect_timeout(PATIENCE).build().await.unwrap();
+    proxy.set(|bytes| match bytes {
+        _ if bytes.contains("INCR") => Fate::Cut,
+        _ if bytes.contains("AUTH") => Fate::Delay(Duration::from_secs(1)),
+        _ => Fate::Pass,
+    });
+    client.incr("n").await.unwrap_err();
+    let error = client.with_deadline(Duration::from_millis(20)).set("k", 1).await.unwrap_err();
+    until("the write arrives", async || admin.get::<Option<u32>>("k").await.unwrap().is_some()).await;
+    assert!(error.may_have_executed(), "{error}");
+}
+
+#[tokio::test]
+async fn client_stays_with_its_cluster_while_a_member_replies() {
+    let ((own, own_admin, proxy), (other, other_admin, _)) = (start().await, start().await);
+    run(&own_admin, "SET cluster own").await;
+    run(&other_admin, "SET cluster other").await;
+    let client = proxy.builder().seed(own.address()).build().await.unwrap();
+    *proxy.target.lock() = other.address();
+    for _ in 0..20 {
+        run(&own_admin, "CLIENT KILL USER app").await;
+        let cluster = client.get::<String>("cluster").await;
+        assert!(!cluster.is_ok_and(|cluster| cluster == "other"));
+    }
+    own.stop();
+    until("the seed's cluster is used", async || {
+        client.get::<String>("cluster").await.is_ok_and(|name| name == "other")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn new_connections_use_rotated_credentials() {
+    let (_node, admin, proxy) = start().await;
+    let password = Arc::new(Mutex::new(Err("the vault is sealed")));
+    let vault = password.clone();
+    let builder = proxy
+        .builder()
+        .credentials(move || std::future::ready(vault.lock().map(|word: &str| ("app".into(), word.into()))));
+    assert!(builder.clone().build().await.unwrap_err().to_string().contains("the vault is sealed"));
+    *password.lock() = Ok("secret");
+    let client = builder.build().await.unwrap();
+    run(&admin, "ACL SETUSER app resetpass >rotated").await;
+    *password.lock() = Ok("rotated");
+    run(&admin, "CLIENT KILL USER app").await;
+    assert_eq!(client.get::<Option<u32>>("k").await.unwrap(), None);
+}

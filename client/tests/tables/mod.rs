@@ -1,0 +1,207 @@
+//! Tables on a real node, and the faults between the two. A process is a `Cache` with its own `Client`.
+
+mod connections;
+mod proxy;
+mod races;
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+    time::{Duration, Instant},
+};
+
+use rondache_client::{
+    Client, ClientBuilder, Cmd,
+    cache::{Cache, Table, TableBuilder},
+};
+use tokio::task::JoinSet;
+
+use crate::client::support::TestNode;
+use proxy::{Fate, Proxy};
+
+/// A time limit that only a test that hangs exceeds.
+const PATIENCE: Duration = Duration::from_secs(20);
+const TTL: Duration = Duration::from_secs(600);
+
+/// Starts a node with the user of [`Proxy::builder`]. Returns a client with all permissions, too.
+async fn start() -> (TestNode, Client, Proxy) {
+    let node = TestNode::start();
+    let (admin, proxy) = (node.client().await, Proxy::start(node.address()).await);
+    run(&admin, "ACL SETUSER app on >secret ~* +@read +@write +client|tracking").await;
+    (node, admin, proxy)
+}
+
+async fn run(client: &Client, line: &str) {
+    let mut words = line.split(' ');
+    let cmd = Cmd::new(words.next().unwrap_or_default()).args(words);
+    client.cmd(cmd).await.unwrap_or_else(|error| panic!("{line}: {error}"));
+}
+
+/// A busy machine does not look like a failed node to this process.
+async fn process(client: ClientBuilder) -> Cache {
+    Cache::builder().read_timeout(PATIENCE).build(client.deadline(PATIENCE).build().await.expect("the node replies"))
+}
+
+/// The value of each load is its number, beginning with 1.
+pub(crate) fn counting(table: TableBuilder<u64>) -> Table<u64, u64> {
+    let loads = AtomicU64::new(1);
+    table.loader(move |_| std::future::ready(Ok(loads.fetch_add(1, SeqCst))))
+}
+
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let (began, mut looks) = (Instant::now(), tokio::time::interval(Duration::from_millis(2)));
+    while !holds().await {
+        assert!(began.elapsed() < PATIENCE, "waited in vain until {what}");
+        looks.tick().await;
+    }
+}
+
+/// Waits until the key 7 has this value in local memory.
+pub(crate) async fn until_local(table: &Table<u64, u64>, value: u64) {
+    until("the value is in local memory", async || {
+        let before = table.metrics().counts.local_hits;
+        table.get(&7).await.unwrap() == value && table.metrics().counts.local_hits > before
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_thousand_tasks_of_two_processes_make_one_load() {
+    let (node, admin, proxy) = start().await;
+    let tables =
+        [process(node.builder()).await, process(proxy.builder()).await].map(|cache| counting(cache.table("user", TTL)));
+    let calls = tables.iter().cycle().take(1000).cloned().map(|users| async move { users.get(&7).await.unwrap() });
+    assert_eq!(JoinSet::from_iter(calls).join_all().await, [1; 1000]);
+    assert_eq!(tables.iter().map(|users| users.metrics().counts.loads).sum::<u64>(), 1);
+    let ttl: u64 = admin.query(Cmd::new("TTL").arg("user:7")).await.unwrap();
+    assert!((1000..=1200).contains(&ttl), "{ttl}");
+}
+
+#[tokio::test]
+async fn versions_of_a_service_share_a_key_and_its_invalidations() {
+    let (node, admin, _) = start().await;
+    run(&admin, "SET user:7 nonsense").await;
+    let old = counting(process(node.builder()).await.table("user", TTL));
+    let new = counting(process(node.builder()).await.table("user", TTL).version(1));
+    // Its author has forgotten to change the version.
+    let text: Table<u64, String> =
+        process(node.builder()).await.table("user", TTL).loader(|_| async { Ok("Ada".into()) });
+    for (loads, writer) in [(1, &old), (2, &new), (3, &old)] {
+        for _ in 0..30 {
+            assert_eq!((old.get(&7).await.unwrap(), new.get(&7).await.unwrap()), (loads, loads));
+            assert_eq!((&*text.get(&7).await.unwrap(), text.metrics().counts.loads), ("Ada", loads));
+        }
+        writer.invalidate(&7).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
+    for fault in ["ACL SETUSER app -fill", "ACL SETUSER app -fetch", "ACL DELUSER app", "a dead node"] {
+        let (node, admin, proxy) = start().await;
+        let (users, keys) = (counting(process(proxy.builder()).await.table("user", TTL)), Vec::from_iter(0..50));
+        if fault.starts_with("ACL") {
+            run(&admin, fault).await
+        } else {
+            node.stop()
+        }
+        let began = Instant::now();
+        for _ in 0..50 {
+            users.get_many(&keys).await.unwrap();
+        }
+        let loads = users.metrics().counts.loads;
+        assert!(loads <= 50 * (1 + began.elapsed().as_secs()), "{fault}: {loads}");
+        let _ = users.invalidate(&7).await;
+        assert!(users.get(&7).await.unwrap() > loads, "{fault}");
+    }
+}
+
+#[tokio::test]
+async fn silent_node_costs_one_deadline_and_is_used_again_when_it_replies() {
+    let (_node, _, proxy) = start().await;
+    let client = proxy.builder().silence_max(Duration::from_secs(2)).build().await.unwrap();
+    let users = counting(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
+    assert_eq!(users.get(&7).await.unwrap(), 1);
+    proxy.set(|_| Fate::Delay(Duration::from_secs(4)));
+    let (hurried, began) = (users.with_deadline(Duration::from_millis(200)), Instant::now());
+    assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err());
+    assert!(began.elapsed() < Duration::from_secs(2));
+    until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
+    proxy.set(|_| Fate::Pass);
+    until("the node is used again", async || users.get(&7).await.unwrap() == 1).await;
+}
+
+#[tokio::test]
+async fn failed_invalidation_is_repeated() {
+    let (node, _, proxy) = start().await;
+    let [reader, writer] =
+        [process(node.builder()).await, process(proxy.builder()).await].map(|cache| counting(cache.table("user", TTL)));
+    reader.get(&7).await.unwrap();
+    proxy.set(|_| Fate::Cut);
+    assert!(writer.invalidate(&7).await.is_err());
+    proxy.set(|_| Fate::Pass);
+    until("the key is deleted", async || reader.get(&7).await.unwrap() == 2).await;
+}
+
+#[tokio::test]
+async fn local_memory_follows_the_node() {
+    let (_node, admin, proxy) = start().await;
+    let users = counting(process(proxy.builder()).await.table("user", TTL).local(100));
+    for (value, change) in (1..).zip(["DEL user:7", "FLUSHALL", "PEXPIRE user:7 50", "INVALIDATE user:"]) {
+        until_local(&users, value).await;
+        run(&admin, change).await;
+    }
+    until_local(&users, 5).await;
+    proxy.set(|bytes| if bytes.contains("invalidate") { Fate::Cut } else { Fate::Pass });
+    run(&admin, "DEL user:7").await;
+    until("the lost report is noticed", async || users.get(&7).await.unwrap() == 6).await;
+    proxy.set(|_| Fate::Pass);
+    until_local(&users, 6).await;
+    proxy.set(|_| Fate::Delay(2 * PATIENCE));
+    let (hurried, silent_since) = (users.with_deadline(Duration::ZERO), Instant::now());
+    until("the silence is noticed", async || {
+        let (silence, is_local) = (silent_since.elapsed(), hurried.get(&7).await.is_ok());
+        assert!(!is_local || silence <= Duration::from_secs(1));
+        !is_local
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn user_who_may_only_read_and_write_has_a_cache() {
+    let (_node, admin, proxy) = start().await;
+    run(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
+    // Another client has a lease. A GET that waited for it would stall the shared connection.
+    run(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
+    run(&admin, "GET app:user:7").await;
+    for client in [proxy.builder().build().await.unwrap(), proxy.builder().build_lazy().unwrap()] {
+        let users =
+            counting(Cache::builder().prefix("app:").read_timeout(PATIENCE).build(client).table("user", TTL).local(10));
+        assert_eq!([users.get(&7).await.unwrap(), users.get(&7).await.unwrap()], [1, 1]);
+        assert_eq!((users.metrics().counts.unstored, users.metrics().counts.read_failures), (0, 0));
+    }
+}
+
+#[tokio::test]
+async fn value_that_a_rule_finds_due_is_refreshed_in_the_background() {
+    let (node, admin, _) = start().await;
+    run(&admin, "SHIELD SET user: EARLY 100s JITTER 0").await;
+    let users = counting(process(node.builder()).await.table("user", TTL));
+    users.get(&7).await.unwrap();
+    run(&admin, "EXPIRE user:7 90").await;
+    assert_eq!(users.get(&7).await.unwrap(), 1);
+    until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
+}
+
+#[test]
+fn table_outlives_the_runtime_of_its_first_call() {
+    let node = TestNode::start();
+    let cache = Cache::builder().read_timeout(PATIENCE).build(node.builder().build_lazy().unwrap());
+    let users = counting(cache.table("user", TTL).local(10));
+    for value in 1..=3 {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            run(&node.client().await, "DEL user:7").await;
+            assert_eq!(users.get(&7).await.unwrap(), value);
+            until_local(&users, value).await;
+        });
+    }
+}

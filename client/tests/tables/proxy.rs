@@ -1,0 +1,77 @@
+//! A proxy in front of a node, which delays and loses what passes.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use rondache_client::{Client, ClientBuilder};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::sleep,
+};
+
+/// What happens to some bytes, in either direction.
+#[derive(Clone, Copy)]
+pub(super) enum Fate {
+    Pass,
+    Delay(Duration),
+    Cut,
+    /// The sender's connection is closed at once, and the bytes are delivered after this time.
+    Late(Duration),
+}
+
+type Judge = Arc<Mutex<Box<dyn FnMut(&str) -> Fate + Send>>>;
+
+pub(super) struct Proxy {
+    address: String,
+    pub(super) target: Arc<Mutex<String>>,
+    judge: Judge,
+}
+
+impl Proxy {
+    pub(super) async fn start(target: String) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it listens").to_string();
+        let proxy =
+            Self { address, target: Arc::new(target.into()), judge: Arc::new(Mutex::new(Box::new(|_| Fate::Pass))) };
+        let (target, judge, mut connections) = (proxy.target.clone(), proxy.judge.clone(), JoinSet::new());
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                connections.spawn(relay(client, target.lock().clone(), judge.clone()));
+            }
+        });
+        proxy
+    }
+
+    pub(super) fn set(&self, judge: impl FnMut(&str) -> Fate + Send + 'static) {
+        *self.judge.lock() = Box::new(judge);
+    }
+
+    /// The user cannot read the slot table, so the client stays with the proxy.
+    pub(super) fn builder(&self) -> ClientBuilder {
+        Client::builder().seed(&self.address).username("app").password("secret")
+    }
+}
+
+async fn relay(mut client: TcpStream, target: String, judge: Judge) -> std::io::Result<()> {
+    let (mut node, mut request, mut reply) = (TcpStream::connect(target).await?, [0; 4096], [0; 4096]);
+    client.set_nodelay(true).and(node.set_nodelay(true))?;
+    loop {
+        let (bytes, from, to) = tokio::select! {
+            len = client.read(&mut request) => (&request[..len?], &mut client, &mut node),
+            len = node.read(&mut reply) => (&reply[..len?], &mut node, &mut client),
+        };
+        let fate = if bytes.is_empty() { Fate::Cut } else { judge.lock()(&String::from_utf8_lossy(bytes)) };
+        match fate {
+            Fate::Pass => {}
+            Fate::Delay(delay) => sleep(delay).await,
+            Fate::Cut => return Ok(()),
+            Fate::Late(delay) => {
+                from.shutdown().await?;
+                sleep(delay).await;
+            }
+        }
+        to.write_all(bytes).await?;
+    }
+}

@@ -1,0 +1,170 @@
+//! Several processes read and change an origin at random, through connections that stall and break.
+//!
+//! Each row has a version, and a page is made from the table of rows. No call may get a version older than the last
+//! one whose invalidation had returned when the call began. The seed fixes the choices, but not the sockets' timing.
+//! `TEST_SEED` repeats one, and `TEST_SEEDS` sets their number.
+
+use std::sync::Arc;
+
+use fastrand::Rng;
+use parking_lot::Mutex;
+use rondache_client::cache::TableError;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+const KEYS: usize = 3;
+const VERSIONS: u16 = 2;
+const PROCESSES: u16 = 4;
+const TASKS: usize = 6;
+const DURATION: Duration = Duration::from_secs(4);
+/// How long local memory may lag behind the invalidations of other processes.
+const STALENESS: Duration = Duration::from_secs(1);
+
+struct Invalidation {
+    version: u64,
+    process: u16,
+    returned: Instant,
+}
+
+struct World {
+    rng: Mutex<Rng>,
+    rows: [AtomicU64; KEYS],
+    invalidations: [Mutex<Vec<Invalidation>>; KEYS],
+    cuts: AtomicU64,
+}
+
+impl World {
+    fn below(&self, end: usize) -> usize {
+        self.rng.lock().usize(..end)
+    }
+
+    fn delay(&self, ms_max: usize) -> Duration {
+        Duration::from_millis(self.below(ms_max) as u64)
+    }
+
+    fn fate(&self, bytes: &str) -> Fate {
+        // A failed login would be an outage, in which each process serves its own values.
+        let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
+        let fate = match self.below(200) {
+            _ if is_login => return Fate::Pass,
+            0 => Fate::Cut,
+            1 => Fate::Late(self.delay(200)),
+            2..20 => return Fate::Delay(self.delay(30)),
+            _ => return Fate::Pass,
+        };
+        self.cuts.fetch_add(1, SeqCst);
+        fate
+    }
+}
+
+#[derive(Clone)]
+struct Process {
+    number: u16,
+    world: Arc<World>,
+    rows: Table<usize, Option<u64>>,
+    pages: Table<usize, Option<u64>>,
+    has_local_rows: bool,
+}
+
+impl Process {
+    fn new(number: u16, cache: &Cache, world: Arc<World>) -> Self {
+        let (origin, version, has_local_rows) = (world.clone(), number % VERSIONS, number >= PROCESSES / 2);
+        let rows = cache.table("row", TTL).version(version).local(if has_local_rows { 100 } else { 0 });
+        let rows: Table<_, _> = rows.batch_loader(move |keys: Vec<usize>| {
+            let (found, delay) =
+                (Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst)))), origin.delay(80));
+            async move {
+                sleep(delay).await;
+                Ok(found)
+            }
+        });
+        let inner = rows.clone();
+        let pages = cache.table("page", TTL).version(version).loader(move |key| {
+            let rows = inner.clone();
+            async move { Ok(rows.get(&key).await?) }
+        });
+        Self { number, world, rows, pages, has_local_rows }
+    }
+
+    async fn change(&self, key: usize) {
+        let version = self.world.rows[key].fetch_add(1, SeqCst) + 1;
+        self.rows.invalidate(&key).await.expect("a lost connection is replaced");
+        self.pages.invalidate(&key).await.expect("a lost connection is replaced");
+        self.world.invalidations[key].lock().push(Invalidation {
+            version,
+            process: self.number,
+            returned: Instant::now(),
+        });
+    }
+
+    async fn read(&self) {
+        let world = &self.world;
+        let (table, is_local) =
+            if world.below(2) == 0 { (&self.rows, self.has_local_rows) } else { (&self.pages, false) };
+        let (keys, began) = (Vec::from_iter((0..=world.below(2)).map(|_| world.below(KEYS))), Instant::now());
+        let versions = match world.below(4) {
+            0 => timeout(world.delay(40), table.get_many(&keys)).await.unwrap_or(Ok(Vec::new())),
+            1 => match table.with_deadline(world.delay(40)).get_many(&keys).await {
+                Err(TableError::TimedOut(_)) => return,
+                versions => versions,
+            },
+            _ => table.get_many(&keys).await,
+        };
+        for (key, version) in keys.into_iter().zip(versions.expect("a patient caller gets its values")) {
+            for change in world.invalidations[key].lock().iter().filter(|change| Some(change.version) > version) {
+                let lag = if is_local && change.process != self.number { STALENESS } else { Duration::ZERO };
+                assert!(
+                    began <= change.returned + lag,
+                    "{table:?} {key}: {version:?} after the invalidation of {}",
+                    change.version
+                );
+            }
+        }
+    }
+
+    async fn work(self, until: Instant) {
+        while Instant::now() < until {
+            sleep(self.world.delay(20)).await;
+            if self.world.below(40) == 0 { self.change(self.world.below(KEYS)).await } else { self.read().await }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_call_after_an_invalidation_gets_the_older_value() {
+    let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let first = variable("TEST_SEED").unwrap_or_else(|| fastrand::u32(..).into());
+    for seed in first..first + variable("TEST_SEEDS").unwrap_or(2) {
+        eprintln!("TEST_SEED={seed}");
+        let (_node, admin, proxy) = start().await;
+        if seed % 2 == 0 {
+            run(&admin, "SHIELD SET row:").await;
+        }
+        let world = Arc::new(World {
+            rng: Rng::with_seed(seed).into(),
+            rows: Default::default(),
+            invalidations: Default::default(),
+            cuts: 0.into(),
+        });
+        let mut processes = Vec::new();
+        for number in 0..PROCESSES {
+            let client = proxy.builder().deadline(PATIENCE).connect_timeout(PATIENCE).build().await.unwrap();
+            let cache = Cache::builder().read_timeout(PATIENCE).loads_max(1 + world.below(4)).build(client);
+            processes.push(Process::new(number, &cache, world.clone()));
+        }
+        let (judge, until) = (world.clone(), Instant::now() + DURATION);
+        proxy.set(move |bytes| judge.fate(bytes));
+        let tasks = processes.iter().cycle().take(processes.len() * TASKS).map(|process| process.clone().work(until));
+        JoinSet::from_iter(tasks).join_all().await;
+
+        let (changes, cuts) = (world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>(), world.cuts.load(SeqCst));
+        let counts = || processes.iter().map(|process| process.rows.metrics().counts);
+        let (loads, reads) =
+            (counts().map(|c| c.loads).sum::<u64>(), counts().map(|c| c.local_hits + c.hits + c.misses).sum::<u64>());
+        eprintln!("{reads} reads, {changes} changes, {cuts} lost connections, {loads} loads");
+        // Each version loads a key once after each deletion. A lost connection may repeat a deletion, and a rule loads
+        // a value again that is in doubt.
+        assert!(loads <= u64::from(VERSIONS) * (2 * KEYS as u64 + changes + cuts));
+    }
+}
