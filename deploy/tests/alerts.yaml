@@ -97,3 +97,13 @@ tests:
       - expr: &RondacheProblems 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheProblems",alertstate="firing"})'
         eval_time: 39m
       - { expr: *RondacheProblems, eval_time: 40m, exp_samples: [{ labels: '{job="cache",severity="info"}', value: 1 }] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'rondache_cluster_takeovers_total{job="cache",instance="a",kind="cold"}', values: 0x19 5000x30 }
+      - { series: 'rondache_cluster_takeovers_total{job="cache",instance="new",kind="cold"}', values: _x20 400x30 }
+    promql_expr_test:
+      - expr: &RondacheKeysLost 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheKeysLost",alertstate="firing"})'
+        eval_time: 19m
+      - { expr: *RondacheKeysLost, eval_time: 20m, exp_samples: [{ labels: '{job="cache",severity="warning"}', value: 1 }] }
+      - { expr: *RondacheKeysLost, eval_time: 36m }

@@ -4,7 +4,10 @@ mod away;
 
 use std::ops::Range;
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{
+    resp::value::Value,
+    slot::{WholeDatabases, slot_of},
+};
 use rondache_test_kit::process::{ClusterProcess, NodeProcess, wait_agreed};
 
 const SECRET: [&str; 2] = ["--cluster-secret", "a secret of these nodes, long enough for them"];
@@ -156,4 +159,32 @@ fn rolling_restart_with_a_new_password_replaces_the_old_one() {
         node.wait_ready();
         node.wait_until("accepts only the new password", |node| accepts(node, "new") && !accepts(node, "old"));
     }
+}
+
+#[test]
+fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+    let beside = |db| {
+        (0..u32::MAX)
+            .map(|key| key.to_string())
+            .find(|key| Some(slot_of(key.as_bytes())) == WholeDatabases::ALL.database(db).whole_slot())
+    };
+    let keys: Vec<String> = (8..16).filter_map(beside).collect();
+    for (db, key) in (8..).zip(&keys) {
+        stayed.wire().call(&format!("SET {key} old|SELECT {db}|RPUSH jobs a|WAIT 1 0"), "+OK|+OK|:1|:1|");
+    }
+    frozen.freeze();
+    wait_for_live(stayed, 1);
+    assert_eq!(stayed.wire().text(&format!("DEL {}", keys.join(" "))), "8");
+    stayed.kill();
+    frozen.thaw();
+    wait_for_live(frozen, 1);
+    for (db, key) in (8..).zip(&keys) {
+        frozen.wire().call(&format!("EXISTS {key}|SELECT {db}|LLEN jobs"), ":0|+OK|:1|");
+    }
+    frozen.wait_until("reports both", |node| {
+        ["began empty", "may be old"].iter().all(|loss| node.status()["problems"].to_string().contains(loss))
+    });
 }

@@ -40,6 +40,8 @@ pub enum Start {
     Continued,
     /// The data that this node had when the owner died.
     Failover,
+    /// Only the slot's whole database. The keys of spread databases may be outdated, and are dropped.
+    WholeDatabase,
     /// Nothing. Present keys are dropped.
     Empty,
 }

@@ -116,6 +116,9 @@ impl NodeStorage {
                 Order::Own { epoch, start, .. } => {
                     has_other_content = *start != Start::Continued || control.role() == Role::Filling;
                     control.own(*epoch, *start != Start::Empty, &streams, now_ms);
+                    if *start == Start::WholeDatabase {
+                        control.drop_spread_databases();
+                    }
                 }
                 Order::Follow { epoch, is_replica, .. } => {
                     has_other_content = control.is_sealed();

@@ -127,6 +127,21 @@ groups:
             The node uses them within a second, without a restart. If its log says that it cannot use them, it still has
             the previous ones.
 
+      - alert: RondacheKeysLost
+        expr: >-
+          sum by (namespace, job) (
+            rondache_cluster_takeovers_total{kind="cold"} - (
+              rondache_cluster_takeovers_total{kind="cold"} offset 15m <= rondache_cluster_takeovers_total{kind="cold"}
+              or 0 * rondache_cluster_takeovers_total{kind="cold"}
+            )
+          ) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: slots that have lost their keys: {{ $value }} of 16384"
+          description: >-
+            The owners of these slots and all their replicas failed at the same time. Expect more loads at the database.
+            `rondache doctor` says when it happened. Raise `replicas`, or spread the nodes over more machines.
+
       - alert: RondacheProblems
         expr: max by (namespace, job) (rondache_problems) > 0
         for: 30m

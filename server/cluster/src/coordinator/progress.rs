@@ -106,6 +106,8 @@ pub struct Failovers {
     pub provisional: u64,
     /// Slots of both kinds that started empty: their keys are lost.
     pub cold: u64,
+    /// Whole databases that went on with data that may be old.
+    pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,
 }
@@ -115,6 +117,7 @@ impl Failovers {
         let count = if has_quorum { &mut self.firm } else { &mut self.provisional };
         *count += u64::from(start != Start::Continued);
         self.cold += u64::from(start == Start::Empty);
+        self.unproven += u64::from(start == Start::WholeDatabase);
     }
 }
 

@@ -79,7 +79,7 @@ impl Coordinator {
         self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
         self.slots.known_before.clone_from(&self.members.others);
         self.fence(io);
-        for slot in (0..self.settings.slots).filter(|slot| !self.settings.whole_slots.contains(slot)) {
+        for slot in 0..self.settings.slots {
             if io.storage.held(slot).is_none_or(|held| held.data != Data::Nothing) {
                 self.slots.thawed.insert(slot);
             }

@@ -82,8 +82,9 @@ impl Step<'_> {
         let row = Row { epoch, version: 1, claim, ..self.row.clone() };
         self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
         if self.may_have_been_replaced() && (rival.owner == row.owner || !self.context.is_alive(&rival.owner)) {
-            let claim = Claim { is_empty: true, ..claim };
-            self.own(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, Start::Empty);
+            let start = self.context.start_without_proof();
+            let claim = Claim { is_empty: claim.is_empty || start == Start::Empty, ..claim };
+            self.own(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, start);
         } else {
             self.own(row, Start::Continued);
         }

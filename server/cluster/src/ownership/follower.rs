@@ -25,8 +25,8 @@ impl Step<'_> {
     pub(super) fn has_more_than(&self, row: &Row) -> bool {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
-        let has_data = self.data.is_some_and(|data| self.is_candidate(&me, data)) && !self.context.has_thawed;
-        begins_empty && has_data && self.may_fail_over()
+        let has_data = self.data.is_some_and(|data| self.is_candidate(&me, data));
+        begins_empty && has_data && (self.context.is_whole_database || !self.context.has_thawed) && self.may_fail_over()
     }
 
     /// Follows a better row.
@@ -131,7 +131,9 @@ impl Step<'_> {
         let is_outdated = self.context.has_thawed && !(is_in_sync(&me, &mine) && self.context.has_witnesses());
         match best {
             // The owner has gone on while this node was frozen, and cannot say any more which keys it has changed.
-            Some((best, _)) if best == me && may_go_on && is_outdated => self.fail_over(Vec::new(), Start::Empty),
+            Some((best, _)) if best == me && may_go_on && is_outdated => {
+                self.fail_over(Vec::new(), self.context.start_without_proof())
+            }
             Some((best, _)) if best == me && may_go_on => {
                 let is_same = |node: &Identity| is_in_sync(&me, &mine) && self.agreeing().contains(&(*node, mine));
                 self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), Start::Failover);
@@ -158,7 +160,7 @@ impl Step<'_> {
     /// The claim is provisional, even with a quorum: a node that is being cut off loses the members one by one.
     pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: Start) {
         let (me, before) = (self.context.me, &*self.row);
-        let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start != Start::Empty;
+        let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == Start::Failover;
         let learners = before.holders().skip(1).copied().filter(is_learner).collect();
         let is_empty = before.claim.is_empty || start == Start::Empty;
         let claim = Claim { is_empty, ..before.claim.raised() };

@@ -79,8 +79,8 @@ pub struct Context<'a> {
     pub policy: PartitionPolicy,
     /// Whether this node has announced its end, and so accepts no slot.
     pub has_departed: bool,
-    /// Whether this node was frozen for so long that others may have gone on without it, and its data of a spread
-    /// database has not been compared with theirs since.
+    /// Whether this node was frozen for so long that others may have gone on without it, and its data
+    /// has not been compared with theirs since.
     pub has_thawed: bool,
     /// The other members that were alive before that freeze.
     pub known_before: &'a [Identity],
@@ -105,6 +105,11 @@ impl Context<'_> {
     /// Whether there were other members before this node's freeze, and all of them are dead now.
     fn has_outlived_all(&self) -> bool {
         !self.known_before.is_empty() && !self.others.iter().any(|node| self.known_before.contains(node))
+    }
+
+    /// What is left of data that may be outdated. A whole database holds jobs, which are nowhere else.
+    fn start_without_proof(&self) -> Start {
+        if self.is_whole_database { Start::WholeDatabase } else { Start::Empty }
     }
 
     fn is_alive(&self, node: &Identity) -> bool {
@@ -383,7 +388,10 @@ impl Step<'_> {
             self.learn_as_owner(row);
         } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {
             if self.has_more_than(&row) {
-                self.fail_over(Vec::new(), Start::Failover);
+                self.fail_over(
+                    Vec::new(),
+                    if self.context.has_thawed { Start::WholeDatabase } else { Start::Failover },
+                );
                 self.learn_as_owner(row);
             } else {
                 self.follow(row);

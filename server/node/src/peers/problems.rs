@@ -53,6 +53,16 @@ impl Problems {
         all.insert(what, (remedy, now + lasts));
     }
 
+    /// Records that keys are lost now. That is shown for an hour, so that it can still be found after an alert.
+    pub fn raise_loss(&self, what: &str, remedy: &'static str) {
+        let minute = rondache_system::clock::unix_ms() / 60_000;
+        self.raise(
+            Duration::from_hours(1),
+            format!("at {:02}:{:02} UTC {what}", minute / 60 % 24, minute % 60),
+            remedy,
+        );
+    }
+
     /// The problems that have not ended.
     #[must_use]
     pub fn list(&self) -> Vec<Problem> {

@@ -42,8 +42,8 @@ pub(super) struct Statuses {
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
     /// The counts of [`Statuses::log_trouble`] at the last status, and when they were last logged.
-    trouble_seen: [u64; 5],
-    trouble_logged: [u64; 5],
+    trouble_seen: [u64; 6],
+    trouble_logged: [u64; 6],
 }
 
 /// A running rebalancing.
@@ -99,7 +99,7 @@ impl Statuses {
         if !is_known {
             self.slots = Slots::walk(view, coordinator);
         }
-        self.log_trouble(replication.stats.outdated_keys.load(Relaxed));
+        self.log_trouble(node, replication.stats.outdated_keys.load(Relaxed));
         let status = self.make(node, view, (replication, reports), cluster_id);
         // Limits that apply to the whole cluster are shared by the owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
@@ -107,18 +107,37 @@ impl Statuses {
     }
 
     /// Logs what faults have done to the slots, once the counts have stopped changing.
-    fn log_trouble(&mut self, outdated_keys: u64) {
+    fn log_trouble(&mut self, node: &Node, outdated_keys: u64) {
         let Progress { failovers, orphans, .. } = self.slots.progress;
-        let counts =
-            [failovers.firm + failovers.provisional, failovers.cold, failovers.lost, outdated_keys, orphans as u64];
+        let counts = [
+            failovers.firm + failovers.provisional,
+            failovers.cold,
+            failovers.lost,
+            outdated_keys,
+            orphans as u64,
+            failovers.unproven,
+        ];
         if std::mem::replace(&mut self.trouble_seen, counts) != counts {
             return;
         }
         let logged = std::mem::replace(&mut self.trouble_logged, counts);
-        let [slots, begun_empty, given_up, deleted_keys, more_orphans] =
+        let [slots, begun_empty, given_up, deleted_keys, more_orphans, unproven] =
             std::array::from_fn(|at| counts[at].saturating_sub(logged[at]));
         if slots > 0 {
             tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
+        }
+        let problems = &node.cluster.problems;
+        if begun_empty > 0 {
+            problems.raise_loss(
+                &format!("{begun_empty} of 16384 slots began empty, because no node with their latest keys was left"),
+                "their keys are lost, so expect more loads; raise 'replicas', or spread the nodes over more machines",
+            );
+        }
+        if unproven > 0 {
+            problems.raise_loss(
+                &format!("{unproven} whole databases went on with data that may be old, after a freeze of this node"),
+                "jobs of that time may be lost or run again; check your queues",
+            );
         }
         if given_up + deleted_keys > 0 {
             tracing::warn!(

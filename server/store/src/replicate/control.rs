@@ -18,7 +18,7 @@ use super::{
     outgoing::{Outgoing, StreamEvent},
 };
 use crate::{
-    SHARDS, Store,
+    DATABASES, SHARDS, Store,
     shard::{Shard, ShardGuard},
     shield::load::Moment,
 };
@@ -110,6 +110,23 @@ impl SlotControl<'_> {
         self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.len - before);
     }
 
+    /// Deletes the slot's keys outside of its whole database. The slot must have no replicas.
+    pub fn drop_spread_databases(&mut self) {
+        for db in 0..DATABASES {
+            if self.shard.database(db).whole_slot().is_none() {
+                self.drop_databases(Some(db));
+            }
+        }
+        self.count_missing_keys();
+    }
+
+    /// The keys that are missing count as one effect, which no list shows.
+    fn count_missing_keys(&mut self) {
+        let state = self.state();
+        state.at.seq += 1;
+        state.listed_from = state.at.seq;
+    }
+
     /// Sets whether this node's ownership is provisional. Its replicas count for nothing then.
     pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
         self.state().is_in_doubt = is_in_doubt;
@@ -133,11 +150,9 @@ impl SlotControl<'_> {
         state.begin_epoch(epoch);
         state.epoch_min = epoch;
         if role == Role::Filling || !is_warm {
-            // The keys that are missing count as one effect, which no list shows.
-            state.at.seq += 1;
-            state.listed_from = state.at.seq;
+            self.count_missing_keys();
         }
-        let mut unwanted = std::mem::take(&mut state.replicas);
+        let mut unwanted = std::mem::take(&mut self.state().replicas);
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.to()));
         self.let_go(unwanted, before.epoch, now_ms);
         self.set_role(Role::Owner);
