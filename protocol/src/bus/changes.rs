@@ -24,6 +24,10 @@ pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 /// Stands for all databases in a [`Kind::Flush`].
 pub const ALL_DATABASES: u8 = u8::MAX;
 
+/// The hash of a [`Kind::Flush`] that has deleted every key. With any other hash it stands for changes that are not
+/// known, and spares lists, sets, sorted sets and streams, because these may be queues.
+pub const EVERY_KEY: u64 = 1;
+
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
 ///
 /// No two owners use the same epoch. So data with an epoch in common was the same up to the end of that epoch.
@@ -49,9 +53,10 @@ impl History {
 pub enum Kind {
     /// It expired or was evicted.
     Lapse,
-    /// A client changed it in a way that makes no other value wrong: an increment, a push, a TTL.
+    /// A client changed it in a way that makes no other value wrong: an increment, a push, a longer TTL.
     Touch,
-    /// A client deleted it, or a field, and nothing was there. The data has not changed.
+    /// A client wanted its value gone, and stored no other: it shortened the TTL, or deleted or changed a missing key.
+    /// This entry alone does not mean that the data has changed.
     Absent,
     /// A client replaced or deleted a part of it, such as a field.
     Edit,
@@ -137,6 +142,12 @@ impl ChangeList {
             .beyond(self)
             .filter(|change| change.kind.outdates())
             .for_each(|change| note(&mut outdated.theirs, change));
+        loser
+            .beyond(self)
+            .filter(|change| {
+                matches!((change.kind, change.hash), (Kind::Absent | Kind::Replace, _) | (Kind::Flush, EVERY_KEY))
+            })
+            .for_each(|change| note(&mut outdated.of_any_type, change));
         self.beyond(loser)
             .filter(|change| change.kind == Kind::Replace)
             .for_each(|change| note(&mut outdated.mine, change));
@@ -149,6 +160,8 @@ impl ChangeList {
 pub struct Outdated {
     /// The age of the loser's latest change, by database and hash. No hash: a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
+    /// The same for the changes that outdate a key of any type.
+    of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// The age of the winner's latest replacement.
     mine: HashMap<(u8, Option<u64>), u32>,
 }
@@ -157,8 +170,18 @@ impl Outdated {
     /// Whether the loser has replaced or deleted the key, and the winner has not replaced it later.
     #[must_use]
     pub fn contains(&self, db: u8, hash: u64) -> bool {
+        self.is_later(&self.theirs, db, hash)
+    }
+
+    /// As [`Self::contains`], for a list, set, sorted set or stream.
+    #[must_use]
+    pub fn contains_collection(&self, db: u8, hash: u64) -> bool {
+        self.is_later(&self.of_any_type, db, hash)
+    }
+
+    fn is_later(&self, ages: &HashMap<(u8, Option<u64>), u32>, db: u8, hash: u64) -> bool {
         let causes = [(db, Some(hash)), (db, None), (ALL_DATABASES, None)];
-        let theirs = causes.iter().filter_map(|cause| self.theirs.get(cause)).min();
+        let theirs = causes.iter().filter_map(|cause| ages.get(cause)).min();
         theirs.is_some_and(|theirs| self.mine.get(&(db, Some(hash))).is_none_or(|mine| mine >= theirs))
     }
 

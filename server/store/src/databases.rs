@@ -1,6 +1,6 @@
 //! Operations on all keys of a database: sizes, FLUSHALL, SWAPDB.
 
-use rondache_protocol::bus::changes::{ALL_DATABASES, Kind};
+use rondache_protocol::bus::changes::{ALL_DATABASES, EVERY_KEY, Kind};
 
 use super::{
     DATABASES, SHARDS,
@@ -197,7 +197,7 @@ impl Keyspace<'_> {
             for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
                 if is_listed && only.is_none_or(|only| only == slot) {
                     let (seq, db) = (shard.position(slot).seq + 1, db.map_or(ALL_DATABASES, |db| db as u8));
-                    shard.list_change(Listed { hash: 0, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
+                    shard.list_change(Listed { hash: EVERY_KEY, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
                 }
             }
             if !is_whole {

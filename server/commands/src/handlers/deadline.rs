@@ -65,17 +65,13 @@ impl Ctx<'_, '_> {
             return;
         }
         let deadline_ms = self.ks.admitted_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
+        if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
+            self.ks.note_shortened(key);
+        }
         self.ks.set_deadline(key, Some(deadline_ms));
         self.changed(key, EventClass::GENERIC, "expire");
         if self.ks.records_effects() {
             self.ks.effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
-        }
-    }
-
-    /// For a key or field that is missing: a deadline in the past would have deleted it.
-    pub(super) fn note_if_past(&mut self, key: &Key<'_>, expiry: Expiry) {
-        if self.deadline_ms(expiry) <= self.now_ms() {
-            self.ks.note_absent(key);
         }
     }
 
@@ -89,37 +85,5 @@ impl Ctx<'_, '_> {
             self.ks.effect(key, &[b"DEL", key.bytes]);
         }
         was_there
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rondache_protocol::slot::slot_of;
-
-    use crate::executor::harness::Harness;
-
-    #[test]
-    fn every_way_to_delete_outdates_the_values_of_other_nodes_even_if_the_key_is_missing() {
-        let strings =
-            ["DEL k", "UNLINK k", "GETDEL k", "EXPIRE k 0", "PEXPIREAT k 1", "GETEX k EXAT 1", "SET k v EXAT 1"];
-        let hashes = [
-            "HDEL k f",
-            "HGETDEL k FIELDS 1 f",
-            "HEXPIRE k 0 FIELDS 1 f",
-            "HGETEX k EXAT 1 FIELDS 1 f",
-            "HSETEX k EXAT 1 FIELDS 1 f v",
-        ];
-        let cases = strings.map(|line| ("INCR k", line)).into_iter().chain(hashes.map(|line| ("HINCRBY k f 1", line)));
-        for (first, line) in cases.flat_map(|(create, line)| [(create, line), ("PING", line)]) {
-            let mut harness = Harness::unjittered();
-            let outdates = |harness: &Harness| {
-                let list = harness.node().store.control(slot_of(b"k"), |control| control.changes(usize::MAX, 0));
-                list.changes.iter().any(|change| change.kind.outdates())
-            };
-            harness.run(first);
-            assert!(!outdates(&harness), "{first}");
-            harness.run(line);
-            assert!(outdates(&harness), "{line} after {first}");
-        }
     }
 }

@@ -51,6 +51,9 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let Some(entry) = ctx.ks.look(&key, true) else {
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_past(&key);
+        } else if condition.admits(Some(u64::MAX), 0) {
+            // It could have shortened a TTL.
+            ctx.ks.note_absent(&key);
         }
         ctx.reply.integer(0);
         return Ok(());

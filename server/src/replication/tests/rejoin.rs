@@ -1,6 +1,7 @@
 //! Two nodes that have both served a slot become one again, by their change lists.
 
 use rondache_cluster::table::{Claim, Row};
+use rondache_protocol::command::{self, Flags};
 
 use super::*;
 
@@ -35,19 +36,89 @@ fn heal(world: &mut World) -> usize {
     bytes
 }
 
+/// For each type: commands that create the key `K`; the loser's writes that outdate it, and those that do not. Writes
+/// with a `!` do the same if the loser lacks the key. `O` is another key of the same type.
+const RESULTS: [(&str, &str, &str); 8] = [
+    (
+        "set K 1",
+        "!set K 2, !set K 2 xx, !set K 2 ifeq 1, !set K 2 exat 1, !setex K 9 2, !psetex K 9 2, !getset K 2, !mset K 2, \
+         !msetex 1 K 2 xx, !getdel K, !delifeq K 1, !delex K ifeq 1, !getex K ex 9, !getex K exat 1, !append K 2, \
+         !setrange K 0 2, !setbit K 0 1, !bitfield K set u4 0 9, !bitop not K O, increx K ex 9",
+        "set K 2 nx, setnx K 2, msetnx K 2, delifeq K 2, !getex K persist, !incr K, !decr K, !incrby K 2, !decrby K 2, \
+         !incrbyfloat K 2, !increx K, !fill K token 2, !release K token",
+    ),
+    ("pfadd K a", "", "!pfadd K b, !pfmerge K O, pfdebug todense K"),
+    (
+        "hsetex K ex 99 fields 1 f 1",
+        "!hset K f 2, !hmset K f 2, !hsetex K fxx fields 1 f 2, !hsetex K exat 1 fields 1 f 2, !hdel K f, \
+         !hgetdel K fields 1 f, !hexpire K 9 fields 1 f, !hpexpire K 0 fields 1 f, !hexpireat K 1 fields 1 f, \
+         !hpexpireat K 1 fields 1 f, !hgetex K ex 9 fields 1 f",
+        "hsetnx K f 2, !hincrby K f 1, !hincrbyfloat K f 1, hexpire K 999 fields 1 f, !hpersist K fields 1 f",
+    ),
+    (
+        "rpush K 1",
+        "!sort O store K",
+        "!lpush K 2, !rpush K 2, !lpushx K 2, !rpushx K 2, !lpop K, !rpop K, !lmpop 1 K left, blpop K 0, brpop K 0, \
+         blmpop 0 1 K left, !lmove K O left left, blmove K O left left 0, !rpoplpush K O, brpoplpush K O 0, \
+         !ltrim K 1 0, !lrem K 0 1, lset K 0 2, !linsert K before 1 2",
+    ),
+    (
+        "sadd K 1",
+        "!sunionstore K O, !sinterstore K O, !sdiffstore K O O",
+        "!sadd K 2, !srem K 1, !spop K, !spop K 9, !smove K O 1",
+    ),
+    (
+        "geoadd K 0 0 m",
+        "!zunionstore K 1 O, !zinterstore K 1 O, !zdiffstore K 2 O O, !zrangestore K O 0 9, \
+         !geosearchstore K O fromlonlat 0 0 byradius 9 km, !georadius O 0 0 9 km store K, !georadiusbymember O m 9 km store K",
+        "!zadd K 2 m, !zadd K xx 2 m, !geoadd K 1 1 m, !zincrby K 1 m, !zrem K m, !zpopmin K, !zpopmax K, !zmpop 1 K min, bzpopmin K 0, \
+         bzpopmax K 0, bzmpop 0 1 K min, !zremrangebyrank K 0 9, !zremrangebyscore K 0 inf, !zremrangebylex K - +",
+    ),
+    (
+        "xadd K 1-1 f v, xgroup create K g 0",
+        "",
+        "!xadd K * f v, !xtrim K maxlen 0, !xdel K 1-1, xdelex K ids 1 1-1, xsetid K 2-2, xgroup destroy K g, \
+         xreadgroup group g c streams K >, xack K g 1-1, xackdel K g ids 1 1-1, xclaim K g c 0 1-1 force, xautoclaim K g c 0 0",
+    ),
+    ("set K 1 ex 99", "", "expire K 999, expire K 9 nx, getex K ex 999"),
+];
+const OUTDATE_ANY_TYPE: &str = "!del K, !unlink K, !release K all, !set K 2, !expire K 9, !pexpire K 0, !expireat K 1, \
+                                !pexpireat K 1, rename K O, !rename O K, renamenx K O2, !copy O K replace, !flushdb, !flushall";
+const SPARE_ANY_TYPE: &str = "!persist K, !expire K 999 gt, copy O K";
+/// Writes that need a payload, another database or several steps.
+const LEFT_OUT: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
+
 #[test]
-fn winner_deletes_only_the_strings_and_hashes_that_the_loser_has_replaced_or_deleted() {
-    let mut world =
-        parted(&["MSET {t}old 1 {t}set 1 {t}del 1 {t}incr 1 {t}ttl 1", "HSET {t}hash f 1", "RPUSH {t}list 1"]);
-    world.0[1].run("SET {t}new 2");
-    for line in ["SET {t}set 3", "DEL {t}del {t}new {t}list", "INCR {t}incr", "EXPIRE {t}ttl 99", "HDEL {t}hash f"] {
-        world.0[0].run(line);
+fn every_write_has_its_result_after_a_partition() {
+    let lines = |text: &'static str| text.split(", ").filter(|line| !line.is_empty());
+    let (mut tried, mut wrong) = (LEFT_OUT.to_vec(), Vec::new());
+    for (create, outdating, sparing) in RESULTS {
+        let outdating = lines(outdating).chain(lines(OUTDATE_ANY_TYPE)).map(|line| (line, ":0|"));
+        for (marked, exists) in outdating.chain(lines(sparing).chain(lines(SPARE_ANY_TYPE)).map(|line| (line, ":1|"))) {
+            let line = marked.trim_start_matches('!');
+            tried.extend(line.split(' ').next());
+            for loser_lacks_key in [false, true].into_iter().filter(|lacks| !lacks || marked != line) {
+                let common: &[&str] = if loser_lacks_key { &["{t}o"] } else { &["{t}o", "{t}k"] };
+                let common =
+                    Vec::from_iter(common.iter().flat_map(|key| lines(create).map(|line| line.replace('K', key))));
+                let mut world = parted(&Vec::from_iter(common.iter().map(String::as_str)));
+                lines(create)
+                    .filter(|_| loser_lacks_key)
+                    .for_each(|line| drop(world.0[1].run(&line.replace('K', "{t}k"))));
+                let reply = world.0[0].run(&line.replace('K', "{t}k").replace('O', "{t}o"));
+                heal(&mut world);
+                if reply.starts_with('-') || world.0[1].run("EXISTS {t}k") != exists {
+                    wrong.push(format!("{line} after {create}, missing: {loser_lacks_key}: {reply}"));
+                } else if !line.starts_with("flush") {
+                    world.assert_same(slot(), 1, 0, line);
+                }
+            }
+        }
     }
-    heal(&mut world);
-    let keys = Vec::from_iter(world.0[1].content(slot()).into_keys().map(|(_, key)| String::from_utf8(key).unwrap()));
-    assert_eq!(keys, ["{t}incr", "{t}list", "{t}old", "{t}ttl"]);
-    world.assert_same(slot(), 1, 0, "after the heal");
-    assert!(world.0[1].events().iter().any(|(_, event)| matches!(event, Event::Synced { .. })));
+    let writes =
+        command::all().filter(|spec| spec.flags.contains(Flags::WRITE) && !spec.flags.contains(Flags::RUNS_COMMANDS));
+    wrong.extend(writes.filter(|spec| !tried.contains(&spec.name)).map(|spec| format!("{} has no result", spec.name)));
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]

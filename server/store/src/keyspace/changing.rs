@@ -196,7 +196,10 @@ impl<'s> Keyspace<'s> {
             _ => false,
         };
         if is_empty && self.remove(key) {
-            self.changed(key, EventClass::GENERIC, "del");
+            // For the change list this is no deletion. Another side of a partition may have added elements.
+            self.touched(key);
+            self.sample_change(key, EventClass::GENERIC, "del");
+            self.event(key, EventClass::GENERIC, "del");
         }
         is_empty
     }

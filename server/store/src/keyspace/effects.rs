@@ -65,12 +65,18 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Records that a client has deleted a key or a field that is not there. A node that this one is cut off from may
+    /// Records that a client has deleted or changed a key or a field that is not there. A node that this one is cut off from may
     /// still have it.
     pub fn note_absent(&mut self, key: &Key<'_>) {
         if self.circumstances.role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
             self.list_change(key, ChangeKind::Absent);
         }
+    }
+
+    /// Records that a client has shortened the TTL of a key or a field. A node that this one is cut off from would keep
+    /// the value for too long.
+    pub fn note_shortened(&mut self, key: &Key<'_>) {
+        self.list_change(key, ChangeKind::Absent);
     }
 
     /// Counts changes of a key that no client can watch, wait for or cache.

@@ -392,7 +392,7 @@ impl SlotControl<'_> {
         }
     }
 
-    /// Deletes the strings and hashes that the changes of another node have outdated, here and at the replicas. These
+    /// Deletes the keys that the changes of another node have outdated, here and at the replicas. These
     /// changes are this node's from now on, because it may lose the slot to a third. Returns the number of keys.
     pub fn merge(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
         if self.role() != Role::Owner {
@@ -414,9 +414,11 @@ impl SlotControl<'_> {
             let Some(content) = self.shard.db(db.into()) else { continue };
             let is_wrong = |entry: &EntryRef<'_>| {
                 use crate::object::Kind::{Hash, String};
-                matches!(entry.value().kind(), String | Hash)
-                    && outdated.contains(db, content.table.hash(entry.key()))
-                    && content.database.slot_of(entry.key()) == slot
+                let is_outdated = match entry.value().kind() {
+                    String | Hash => outdated.contains(db, content.table.hash(entry.key())),
+                    _ => outdated.contains_collection(db, content.table.hash(entry.key())),
+                };
+                is_outdated && content.database.slot_of(entry.key()) == slot
             };
             let keys: Vec<Box<[u8]>> = content.entries().filter(is_wrong).map(|entry| entry.key().into()).collect();
             for key in &keys {

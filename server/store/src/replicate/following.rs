@@ -1,7 +1,7 @@
 //! The replica's side: how the records of the owner's stream change a slot's state.
 
 use rondache_protocol::bus::{
-    changes::{ALL_DATABASES, Kind},
+    changes::{ALL_DATABASES, EVERY_KEY, Kind},
     replicate::{Fill, Refusal, SlotPosition, Write},
 };
 
@@ -123,8 +123,10 @@ impl SlotControl<'_> {
             self.store.compaction.note_flush();
         }
         let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
-        self.shard
-            .list_change(Listed { hash: 0, seq: at.seq, at_ms, slot, db, kind: Kind::Flush }, &self.store.changes);
+        self.shard.list_change(
+            Listed { hash: EVERY_KEY, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
+            &self.store.changes,
+        );
         Ok(())
     }
 

@@ -49,7 +49,7 @@ fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandRe
     let outcomes = if is_there {
         expire_fields(ctx, &key, &names, expiry, condition)?
     } else {
-        ctx.note_if_past(&key, expiry);
+        ctx.ks.note_absent(&key);
         vec![Outcome::Missing; names.len()]
     };
     ctx.reply.array(outcomes.len());
@@ -92,7 +92,8 @@ fn expire_fields(
     let now_ms = ctx.now_ms();
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
     let is_past = deadline_ms <= now_ms && ctx.ks.circumstances().role == ExpiryRole::Owner;
-    let expire_field = |hash: &mut Hash, field: &[u8]| {
+    let mut is_shortened = false;
+    let mut expire_field = |hash: &mut Hash, field: &[u8]| {
         let old_ms = match hash.deadline(field, now_ms) {
             FieldDeadline::Missing => return Outcome::Missing,
             FieldDeadline::Unset => None,
@@ -105,14 +106,17 @@ fn expire_fields(
             hash.remove(field, now_ms);
             return Outcome::Deleted;
         }
+        is_shortened |= old_ms.is_none_or(|old_ms| deadline_ms < old_ms);
         hash.set_deadline(field, deadline_ms, now_ms);
         Outcome::Set
     };
     let outcomes =
         edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>())?;
     let outcomes = outcomes.unwrap_or_default();
-    if outcomes.iter().all(|outcome| *outcome == Outcome::Missing) {
-        ctx.note_if_past(key, expiry);
+    if is_shortened {
+        ctx.ks.note_shortened(key);
+    } else if outcomes.contains(&Outcome::Missing) {
+        ctx.ks.note_absent(key);
     }
     report(ctx, key, fields, &outcomes, deadline_ms);
     Ok(outcomes)
@@ -248,8 +252,8 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
     })?;
     if is_there.is_none() {
-        if let DeadlineChange::Expire(expiry) = change {
-            ctx.note_if_past(&key, expiry);
+        if let DeadlineChange::Expire(_) = change {
+            ctx.ks.note_absent(&key);
         }
         names.iter().for_each(|_| ctx.reply.null());
         return Ok(());
@@ -309,6 +313,9 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let request = SetRequest::parse(ctx, args)?;
     let key = ctx.key(args, 1);
     if !request.is_admitted(ctx, &key)? {
+        if !ctx.ks.exists(&key) || request.on_fields == Some(SetCondition::AllFields) {
+            ctx.ks.note_absent(&key);
+        }
         ctx.reply.integer(0);
         return Ok(());
     }

@@ -194,7 +194,8 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         ctx.reply.set(set.len());
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
         ctx.ks.remove(key);
-        ctx.ks.effect(key, &[b"DEL", key.bytes]);
+        // A DEL would make the replicas list a deletion, which outdates the set on another side of a partition.
+        ctx.ks.effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
         ctx.changed(key, EventClass::SET, "spop");
         ctx.ks.event(key, EventClass::GENERIC, "del");
         return Ok(());

@@ -142,6 +142,9 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let has_value = reply_string(ctx, &key)?;
+    if expiry.is_some() && !has_value {
+        ctx.ks.note_absent(&key);
+    }
     let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
     if let Some(expiry) = expiry {
         let deadline_ms = ctx.deadline_ms(expiry);

@@ -152,9 +152,12 @@ fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
 
 /// Whether the key fulfils SET's condition.
 pub(super) fn holds(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, condition: Condition<'_>) -> Result<bool, CommandError> {
-    if matches!(condition, Condition::Present | Condition::Equals(_)) && ctx.ks.is_shielding() && !ctx.ks.exists(key) {
-        // The writer has changed the origin, and another client may be loading the old value.
-        ctx.ks.note_removal(key);
+    if matches!(condition, Condition::Present | Condition::Equals(_)) && !ctx.ks.exists(key) {
+        ctx.ks.note_absent(key);
+        if ctx.ks.is_shielding() {
+            // The writer has changed the origin, and another client may be loading the old value.
+            ctx.ks.note_removal(key);
+        }
     }
     Ok(match condition {
         Condition::None => true,
