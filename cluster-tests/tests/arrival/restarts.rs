@@ -345,3 +345,31 @@ fn members_that_share_a_dir_refuse_to_save() {
     let refusal = cluster.nodes[0].wire().text("SAVE");
     assert!(refusal.contains("give each node its own 'dir'") && !own.with_file_name("dump.rdb").exists(), "{refusal}");
 }
+
+#[test]
+fn node_with_the_keys_is_awaited_although_a_former_member_has_its_address() {
+    let mut cluster = filled(3, &[]);
+    (0..3).for_each(|at| stop(&mut cluster, &[at]));
+    let addrs = cluster.addrs(&[2, 1, 0]);
+    let seeds = ["--join".to_owned(), format!("{},{},{}", addrs[0], addrs[1], addrs[2])];
+    (0..2).for_each(|at| cluster.nodes[at].start_again_at(addrs[at], &seeds));
+    cluster.nodes[1].wait_until("waits for the last node", |node| node.log().contains("requests wait for 1 more"));
+    cluster.nodes[2].start_again_at(addrs[2], &seeds);
+    cluster.wait_settled(3);
+    assert_keys(&cluster.nodes[0], KEYS);
+}
+
+#[test]
+fn stop_while_one_node_has_loaded_and_another_has_not_keeps_all_keys() {
+    let mut cluster = filled(2, &[]);
+    let mut wire = cluster.nodes[0].wire();
+    wire.call("SELECT 8", "+OK|");
+    (0..30).for_each(|part| fill(&mut wire, part * 10_000..(part + 1) * 10_000));
+    stop(&mut cluster, &[0, 1]);
+    (0..2).for_each(|at| cluster.restart(at));
+    until("one node serves", || cluster.nodes.iter().any(|node| !node.saved_cluster().with_extension("rdb").exists()));
+    stop(&mut cluster, &[0, 1]);
+    start(&mut cluster, &[0, 1]);
+    assert_keys(&cluster.nodes[0], KEYS);
+    cluster.nodes[0].wire().call("SELECT 8|DBSIZE", "+OK|:300000|");
+}

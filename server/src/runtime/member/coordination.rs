@@ -385,9 +385,7 @@ impl Coordination {
             self.net.forget(member).await;
         }
         self.apply_settings().await;
-        if self.node.cluster.control.is_leaving() {
-            self.begin_departure().await;
-        }
+        self.begin_departure().await;
     }
 
     async fn apply_settings(&mut self) {
@@ -450,6 +448,7 @@ impl Coordination {
             self.choose_reads();
         }
         self.tick_restart();
+        self.begin_departure().await;
         self.tick_departure().await;
         self.publish();
     }

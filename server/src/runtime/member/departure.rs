@@ -53,9 +53,9 @@ pub(super) struct Departure {
 }
 
 impl Coordination {
-    /// Begins to leave: notifies the others and hands slots over to replicas in sync.
+    /// Begins to leave if the node was told to: notifies the others and hands slots over to replicas in sync.
     pub(super) async fn begin_departure(&mut self) {
-        if self.departure.is_some() {
+        if self.departure.is_some() || !self.node.cluster.control.is_leaving() || self.must_finish_restart() {
             return;
         }
         let (held, began) = (self.coordinator.slots_held(), Instant::now());

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::{coordinator::Founding, member::Standing};
+use rondache_cluster::{
+    coordinator::Founding,
+    member::{MemberInfo, Standing},
+};
 use rondache_node::{
     Node,
     peers::{
@@ -132,6 +135,14 @@ impl Coordination {
         }
     }
 
+    /// Whether a stop has to wait for the end of the restart. A member that serves outdates all files, so the keys
+    /// must be loaded and saved anew.
+    pub(super) fn must_finish_restart(&self) -> bool {
+        let restart = &self.restart;
+        let has_begun = restart.loading.is_some() || !self.coordinator.table().nodes().is_empty();
+        restart.phase == Phase::Vacant && has_begun && restart.offers.len() > 1
+    }
+
     pub(super) fn on_offer(&mut self, from: Identity, offer: Offer) {
         self.check_late_run(&offer);
         if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
@@ -208,10 +219,16 @@ impl Coordination {
             return false;
         }
         let mut awaited = Sources::of(&restart.offers).awaited();
+        // Former members may have swapped their addresses. A member is known by its `dir`.
+        let has_served =
+            |info: &MemberInfo| restart.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
+        let is_of_former_member =
+            |bus| self.view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
         for (member, standing) in self.view.standings() {
             let is_meant = |run: &Run| match standing {
                 Standing::Alive => member.info.dir_id == Some(run.dir_id),
-                // It was forgotten, or replaced by a node with another `dir`.
+                _ if is_of_former_member(member.info.addrs.bus) => false,
+                // It was forgotten, or replaced by a node with a new `dir`.
                 _ => standing == Standing::Gone && Run::of(&member.info) == Some(*run),
             };
             awaited.retain(|run| !is_meant(run));
