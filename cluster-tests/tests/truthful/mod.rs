@@ -188,3 +188,44 @@ fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
         ["began empty", "may be old"].iter().all(|loss| node.status()["problems"].to_string().contains(loss))
     });
 }
+
+#[test]
+fn user_stays_deleted_when_a_node_returns_after_many_more_deletions() {
+    let mut cluster = ClusterProcess::start(2, &SECRET);
+    let mut wire = cluster.nodes[0].wire();
+    wire.call("ACL SETUSER app on >word +@all", "+OK|");
+    cluster.nodes[1].wait_until("has the user", |node| node.wire().text("AUTH app word") == "OK");
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].wait();
+    cluster.wait_settled(1);
+    wire.call("ACL DELUSER app", ":1|");
+    (0..1_100).for_each(|user| wire.call(&format!("ACL SETUSER u{user}|ACL DELUSER u{user}"), "+OK|:1|"));
+    cluster.restart(1);
+    cluster.wait_settled(2);
+    assert!(cluster.nodes.iter().all(|node| node.wire().text("AUTH app word").starts_with("WRONGPASS")));
+}
+
+#[test]
+fn logins_are_as_configured_after_each_rolling_restart() {
+    let mut nodes = ClusterProcess::start(2, &SECRET);
+    let (password, users) = (["--requirepass", "word"], ["--user", "default off", "--user", "app on >word +@all"]);
+    let logins = ["PING", "AUTH word", "AUTH app word"];
+    for (flags, works) in [(&password[..], 1), (&users, 2), (&password, 1), (&[], 0)] {
+        for at in 0..2 {
+            let seed = nodes.nodes[1 - at].addr().to_string();
+            let node = &mut nodes.nodes[at];
+            node.terminate();
+            node.wait();
+            node.start_again(&Vec::from_iter(
+                [&SECRET[..], &["--join", &seed], flags].concat().into_iter().map(str::to_owned),
+            ));
+            node.wait_ready();
+        }
+        for node in &mut nodes.nodes {
+            let accepts = |node: &NodeProcess, at: usize| {
+                node.wire().try_ask(logins[at]).is_ok_and(|reply| reply.starts_with('+'))
+            };
+            node.wait_until(&format!("follows {flags:?}"), |node| (0..3).all(|at| accepts(node, at) == (at == works)));
+        }
+    }
+}

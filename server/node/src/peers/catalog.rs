@@ -2,13 +2,19 @@
 //! user, shield rule, library and loaded script.
 //!
 //! - Of two changes of an item the later one wins, by a hybrid logical clock (Kulkarni et al., OPODIS 2014). A deletion
-//!   leaves a tombstone.
+//!   leaves a tombstone. For users and rules a *mark* keeps the version of the newest tombstone that was dropped: an
+//!   older item that the catalog lacks was deleted.
 //! - A node's configuration fills the catalog when that node starts a cluster. Later it counts only if all members have
-//!   the same value for an item, and that is not the one which was configured before.
+//!   the same value for an item, and that is not the one which was configured before. An item that was removed
+//!   from a configuration returns to its default when no member names it any more.
 //!
 //! This module has no I/O. The caller sends the changes, and applies them.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use rondache_acl::{
     rules,
@@ -24,7 +30,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 const ENTRIES_MAX: usize = USERS_MAX + 64 * 1024;
 /// The longest value, and about the longest message.
 const VALUE_LEN_MAX: usize = 4 * 1024 * 1024;
-/// The number of tombstones that are kept of each kind. A node that was away for more deletions brings some items back.
+/// The number of tombstones that are kept of each kind. A node that was away for more deletions brings some code back.
 const TOMBSTONES_MAX: usize = 1024;
 
 /// The parameter whose parts are items of their own.
@@ -112,6 +118,8 @@ pub struct Catalog {
     /// The node's own values at its start, and which of them its configuration names.
     own: BTreeMap<Item, String>,
     configured: Configured,
+    /// Items that its configuration named before its start or a reload.
+    formerly_named: BTreeSet<Item>,
     started_ms: u64,
     /// The cluster versions that this program speaks.
     versions: (u16, u16),
@@ -150,6 +158,10 @@ pub fn configured_in(settings: &Settings) -> Configured {
     values.map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
 }
 
+fn names(configured: &Configured, item: &Item) -> bool {
+    configured.iter().any(|(named, _)| named == item)
+}
+
 /// A user's rules about its passwords, and its other rules.
 fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
     rules.split(' ').partition(|rule| rule.starts_with('#') || *rule == "nopass")
@@ -158,6 +170,11 @@ fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
 /// The entry that has what was configured for an item.
 fn marker_of((kind, name): &Item) -> Item {
     (Kind::Configured, format!("{kind:?} {name}"))
+}
+
+/// The entry with the mark of a kind. Only messages with all users and rules contain it. Version 0.1 passes it on.
+fn mark_of(kind: Kind) -> Item {
+    (Kind::Configured, format!("dropped {kind:?}"))
 }
 
 /// The entry with a cluster version. The number is also its time, so the highest one wins, and all nodes make the same.
@@ -186,6 +203,7 @@ impl Catalog {
             entries: BTreeMap::new(),
             own,
             configured,
+            formerly_named: BTreeSet::new(),
             started_ms,
             versions: settings.cluster.versions,
             remembered: None,
@@ -197,6 +215,7 @@ impl Catalog {
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
         let own = items_of(settings);
         let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
+        self.formerly_named.extend(self.configured.drain(..).map(|(item, _)| item));
         (self.own, self.configured) = (own, configured_in(settings));
         if has_other_password {
             self.started_ms = now_ms;
@@ -247,6 +266,7 @@ impl Catalog {
     /// Notes that the node has joined or started a cluster. Returns the items that have to be applied.
     pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
+        self.formerly_named.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
         let Some(Remembered { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
             if !is_founder {
                 return Vec::new();
@@ -311,12 +331,13 @@ impl Catalog {
         values.into_iter().chain([(marker_of(item), hash)]).map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
-    /// A configuration that only gives the default user a password leaves its permissions as they are.
+    /// A configuration that only gives the default user a password leaves the permissions that a command has given it.
     fn configured_value(&self, item: &Item) -> Option<String> {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
         let is_only_password = || permissions == split_passwords(&rules::describe(&User::unrestricted(DEFAULT_USER))).1;
-        Some(match self.get(item).map(|rules| split_passwords(rules).1) {
+        let is_by_command = |rules: &&str| self.get(&marker_of(item)) != Some(&xxh3_64(rules.as_bytes()).to_string());
+        Some(match self.get(item).filter(is_by_command).map(|rules| split_passwords(rules).1) {
             Some(present) if *item == default_user() && present != permissions && is_only_password() => {
                 [present, passwords].concat().join(" ")
             }
@@ -329,10 +350,16 @@ impl Catalog {
         self.configured.iter().filter(|(item, hash)| self.get(&marker_of(item)) != Some(&hash.to_string()))
     }
 
-    /// Changes the items for which all `others` have the same new value in their configuration as this node.
+    /// The items that were removed from this node's configuration, and still have a configured value.
+    pub fn removed(&self) -> impl Iterator<Item = &Item> {
+        self.formerly_named.iter().filter(|item| !names(&self.configured, item) && self.get(&marker_of(item)).is_some())
+    }
+
+    /// Changes the items for which all `others` have the same new value in their configuration as this node, or none.
     pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
         let agreed = self.pending().filter(|mine| self.is_known() && others.iter().all(|theirs| theirs.contains(mine)));
-        let agreed: Vec<Item> = agreed.map(|(item, _)| item.clone()).collect();
+        let removed = self.removed().filter(|item| !others.iter().any(|theirs| names(theirs, item)));
+        let agreed: Vec<Item> = agreed.map(|(item, _)| item).chain(removed).cloned().collect();
         agreed.iter().flat_map(|item| self.configure(item, now_ms)).collect()
     }
 
@@ -342,8 +369,9 @@ impl Catalog {
     }
 
     /// Merges the changes of another node. Returns the items that have to be applied.
-    pub(crate) fn merge(&mut self, changes: Vec<Change>) -> Vec<Item> {
-        let (was_known, mut items) = (self.is_known(), Vec::new());
+    pub(crate) fn merge(&mut self, mut changes: Vec<Change>) -> Vec<Item> {
+        let was_known = self.is_known();
+        let mut items = Vec::from_iter(LISTS.iter().flat_map(|(kind, _)| self.drop_deleted(*kind, &mut changes)));
         for change in changes {
             let known = self.entries.get(&change.item);
             if known.is_none_or(|known| change.version > known.version) && self.fits(&change) {
@@ -363,6 +391,23 @@ impl Catalog {
         items
     }
 
+    /// Drops on each side the items that the other side lacks, and that are older than its mark. Returns them.
+    fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<Item> {
+        let (mark, mut dropped) = (mark_of(kind), Vec::new());
+        let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
+            let stays = change.item.0 != kind || is_known || mark < Some(change.version);
+            dropped.extend((!stays && change.value.is_some()).then(|| change.item.clone()));
+            stays
+        };
+        let own_mark = self.entries.get(&mark).map(|mark| mark.version);
+        theirs.retain(|change| stays(change, self.entries.contains_key(&change.item), own_mark));
+        if let Some(mark) = theirs.iter().find(|change| change.item == mark) {
+            let known: BTreeSet<&Item> = theirs.iter().map(|change| &change.item).collect();
+            self.entries.retain(|item, change| stays(change, known.contains(item), Some(mark.version)));
+        }
+        dropped
+    }
+
     /// The changes that the node remembers, once it knows the present catalog. The cluster may have missed some.
     /// A cluster version above `version_max` is not among them.
     pub(super) fn take_remembered(&mut self, version_max: u16) -> Vec<Change> {
@@ -378,8 +423,13 @@ impl Catalog {
             tombstones.map(|change| (change.item.0, change.version, change.item.1.clone())).collect();
         tombstones.sort_unstable();
         for of_kind in tombstones.chunk_by(|one, other| one.0 == other.0) {
-            for (kind, _, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
+            for (kind, version, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
                 self.entries.remove(&(*kind, name.clone()));
+                if LISTS.iter().any(|(listed, _)| listed == kind) {
+                    let new = Change { item: mark_of(*kind), value: Some(String::new()), version: *version };
+                    let mark = self.entries.entry(mark_of(*kind)).or_insert(new);
+                    mark.version = mark.version.max(*version);
+                }
             }
         }
     }
@@ -594,6 +644,23 @@ mod tests {
         one.learn(&other);
         assert_eq!(one.0.digest(), other.0.digest());
         assert_eq!(one.0.changes().filter(|change| change.value.is_none()).count(), TOMBSTONES_MAX);
+    }
+
+    #[test]
+    fn deleted_user_stays_deleted_without_its_tombstone_whichever_node_learns_first() {
+        for is_away_first in [false, true] {
+            let (mut stayed, mut away) = (Member::founder(&[("user", "kept on")]), Member::new(2, &[]));
+            stayed.0.set(user("0"), Some("on nopass".to_owned()), 200);
+            away.learn(&stayed);
+            (0..TOMBSTONES_MAX + 10).for_each(|number| drop(stayed.0.set(user(&number.to_string()), None, 300)));
+            stayed.0.limit_tombstones();
+            away.0.set(user("later"), Some("on".to_owned()), 9_000);
+            let (first, second) = if is_away_first { (&mut away, &mut stayed) } else { (&mut stayed, &mut away) };
+            first.learn(second);
+            second.learn(first);
+            assert_eq!(Vec::from_iter(away.0.names(Kind::User).map(|item| &item.1)), ["default", "kept", "later"]);
+            assert!(away.0.digest() == stayed.0.digest() && away.1.users.get("0").is_none());
+        }
     }
 
     #[test]

@@ -123,10 +123,9 @@ impl CatalogFile {
         if !is_known || is_default && self.written.is_none() {
             return Ok(());
         }
-        let unapplied = self
-            .written
-            .as_ref()
-            .filter(|_| !shared.is_founder() && shared.read(|catalog| catalog.pending().count() > 0));
+        let unapplied = self.written.as_ref().filter(|_| {
+            !shared.is_founder() && shared.read(|catalog| catalog.pending().count() + catalog.removed().count() > 0)
+        });
         let configured = unapplied.map_or(configured, |old| old.configured.clone());
         let cluster_version = version_in(changes.iter()).unwrap_or(version::FIRST);
         let content = Content { cluster_version, configured, changes };
