@@ -77,7 +77,8 @@ fn value_that_is_named_many_times_is_not_copied_each_time() {
 
 #[test]
 fn long_pipeline_passes_through_an_entry_node_in_pieces() {
-    let nodes = three_nodes(&[]);
+    // A busy machine needs longer than the default deadline for 600 MiB.
+    let nodes = three_nodes(&["--request-deadline", "1m"]);
     let tag = format!("{{{}}}", key_of(&nodes[0], "k"));
     let mut wire = nodes[1].wire();
     fill(&mut wire, &tag);

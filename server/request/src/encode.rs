@@ -25,7 +25,7 @@ fn write_word(word: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Encodes the part of a command for one slot, whose keys are `of_slot`: see [`keys_by_slot`].
+/// Encodes the part of a command for one slot, whose keys are `of_slot`: see `keys_by_slot`.
 pub fn write_split(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
     let keys = split.key_args(args);
     write_header(b'*', args.len() - keys.len() + of_slot.len() * split.step, out);

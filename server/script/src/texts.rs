@@ -108,7 +108,7 @@ impl Script {
 
 /// The scripts that a node knows.
 ///
-/// Bound: [`EVALUATED_MAX`] scripts from EVAL. Scripts from SCRIPT LOAD have no limit.
+/// Bound: `EVALUATED_MAX` scripts from EVAL. Scripts from SCRIPT LOAD have no limit.
 #[derive(Debug)]
 pub struct Texts {
     /// Unique in the process.

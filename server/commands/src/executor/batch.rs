@@ -1,7 +1,7 @@
 //! Batches: parses all complete requests of a read, hashes and prefetches their keys, and then executes them in order.
 //!
 //! A cache spends most of its time waiting for memory. If requests run one at a time, each lookup waits for its bucket
-//! and then for its entry. In a batch, the loads of up to [`BATCH_LEN_MAX`] requests overlap.
+//! and then for its entry. In a batch, the loads of up to `BATCH_LEN_MAX` requests overlap.
 //!
 //! A bug in a command does not stop the node: a batch runs under `catch_unwind`, so a panic only closes the client's
 //! connection.

@@ -162,7 +162,7 @@ pub struct Planned<'a> {
 }
 
 impl<'e, 's> Executor<'e, 's> {
-    /// An executor that runs every command here, and does not wait for replicas. Its [`Terms`] may be changed before the
+    /// An executor that runs every command here, and does not wait for replicas. Its `Terms` may be changed before the
     /// first command.
     pub fn new(node: &'s Node, settings: &'e Settings, ks: &'e mut Keyspace<'s>, tools: &'e mut Tools) -> Self {
         let logged_bytes_min = settings.request_log.amount_min().min(settings.reply_log.amount_min());

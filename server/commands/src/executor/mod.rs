@@ -8,7 +8,7 @@
 //! | `place` | which node executes a command |
 //! | `redirect` | the rules of Redis Cluster, at the redirect port |
 //! | `acks` | conditions for a write: a quorum, and replicas |
-//! | [`transaction`] | EXEC |
+//! | `transaction` | EXEC |
 //! | [`blocking`] | serves commands that wait for keys |
 //! | `foreign` | requests in other protocols |
 //!

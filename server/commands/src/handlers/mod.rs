@@ -19,7 +19,7 @@
 //! - *Effects.* Replicas execute the command itself. If that is not deterministic (relative TTLs, random choices,
 //!   floating point), or if it writes to several slots, record the result instead: `ctx.ks.effect(&key, &[b"SREM", …])`,
 //!   once per slot, with absolute deadlines. `executor/harness.rs` tests effects without a socket.
-//! - *Deadlines.* Read a TTL with `Expiry::parse` ([`expire_args`]), convert it with `ctx.deadline_ms`, and record
+//! - *Deadlines.* Read a TTL with `Expiry::parse` (`expire_args`), convert it with `ctx.deadline_ms`, and record
 //!   that deadline in the effect. If the deadline has passed, call `ctx.delete_as_past`.
 //! - *Blocking.* If there is nothing to return, call `ctx.block(keys, timeout_ms, …)` and return `Ok(())`. The command
 //!   runs again from its start when one of the keys changes. Before a blocking command takes an element, it calls

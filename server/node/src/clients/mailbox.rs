@@ -212,7 +212,7 @@ impl Mailbox {
         self.filled.load(Ordering::Acquire)
     }
 
-    /// Moves messages to the end of `out`, at most about [`TAKE_BYTES_MAX`]. Returns the reason if the connection must
+    /// Moves messages to the end of `out`, at most about `TAKE_BYTES_MAX`. Returns the reason if the connection must
     /// close.
     pub fn take(&self, out: &mut Vec<u8>) -> Option<CloseReason> {
         if !self.is_filled() {

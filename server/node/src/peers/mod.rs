@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`bus`] | connections between nodes |
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
-//! | [`control_requests`] | requests of operators to the cluster layer |
+//! | `control_requests` | requests of operators to the cluster layer |
 //! | [`problems`] | what is wrong with this node, and the remedies |
 //! | [`restart`] | which snapshots a cluster uses when all its nodes start again |
 //! | [`routing`] | the node that executes each slot's commands, as the workers look it up |

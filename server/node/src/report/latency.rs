@@ -29,7 +29,7 @@ pub struct Event {
     pub count: u64,
 }
 
-/// Slow events by kind. Bound: there is a fixed set of kinds, and [`SAMPLES_MAX`] samples for each.
+/// Slow events by kind. Bound: there is a fixed set of kinds, and `SAMPLES_MAX` samples for each.
 #[derive(Debug, Default)]
 pub struct LatencyMonitor {
     /// Locked only after something was slow.

@@ -8,7 +8,7 @@ const POSITIONS_MAX: usize = 1024;
 
 /// The slots that a connection has written to, with the position of the last write in each.
 ///
-/// Bound: [`POSITIONS_MAX`] positions, then one bit per slot. Without positions, writes that a failover has lost are
+/// Bound: `POSITIONS_MAX` positions, then one bit per slot. Without positions, writes that a failover has lost are
 /// not noticed. But WAIT still counts only replicas that have all present writes of these slots.
 #[derive(Debug, Default)]
 pub struct WrittenSlots {
@@ -103,7 +103,7 @@ pub fn parse(words: &[u8]) -> Option<Vec<(u16, Option<SlotPosition>)>> {
     words.split(',').filter(|word| !word.is_empty()).map(entry).collect()
 }
 
-/// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`written::describe`].
+/// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`describe`].
 pub const COUNTED_SLOTS: &str = "slots:";
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ impl Node {
     /// so their memory needs a bound of its own.
     ///
     /// # Errors
-    /// The command would write, and the earlier ones have used up [`UNIT_BYTES_MAX`].
+    /// The command would write, and the earlier ones have used up `UNIT_BYTES_MAX`.
     #[inline]
     pub fn check_growth(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
         let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_bytes() > UNIT_BYTES_MAX

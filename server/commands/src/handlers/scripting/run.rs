@@ -8,7 +8,7 @@
 //! - If a script uses an undeclared key for the first time and has not written anything yet, it starts again with all
 //!   shards locked.
 //! - If it has already written, it waits for the missing shard. Commands that hold several shards wait only briefly for
-//!   another one (`store/keyspace/locks.rs`). So a deadlock needs two such scripts. It ends after [`LATE_WAIT`], when
+//!   another one (`store/keyspace/locks.rs`). So a deadlock needs two such scripts. It ends after `LATE_WAIT`, when
 //!   one of them fails.
 
 use std::{

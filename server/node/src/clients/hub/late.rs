@@ -14,7 +14,7 @@ const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Frames for a link's socket from other tasks than the one that serves it.
 ///
-/// Bound: one reply per waiting client, one frame per waiting batch of the other node, and [`INVALIDATIONS_BYTES_MAX`].
+/// Bound: one reply per waiting client, one frame per waiting batch of the other node, and `INVALIDATIONS_BYTES_MAX`.
 /// No other lock is taken while this one is held; shards may be locked already.
 #[derive(Debug, Default)]
 pub struct Late(Mutex<Queue>);

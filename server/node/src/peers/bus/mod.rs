@@ -6,12 +6,12 @@
 //! | [`credentials`] | this node's identity and secret |
 //! | [`dial`] | the connecting side of the handshake |
 //! | [`handshakes`] | the limit of running handshakes |
-//! | [`links`] | sending control messages to members |
+//! | `links` | sending control messages to members |
 //! | [`listener`] | accepting connections and passing them on |
-//! | [`paths`] | what attempts to connect have shown about the other members |
+//! | `paths` | what attempts to connect have shown about the other members |
 //! | [`relay`] | connections through a third node |
 //! | [`stream`] | a connection after its handshake |
-//! | [`traffic`] | the bytes that are sent to each node |
+//! | `traffic` | the bytes that are sent to each node |
 //!
 //! **Trust.** `Settings::admits_node` decides with which addresses a node communicates at all. It is checked before
 //! anything is sent, and for everything that arrives. Every connection begins with the handshake of

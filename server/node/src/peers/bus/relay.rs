@@ -41,10 +41,10 @@ const PASSED_ON_MAX: Duration = Duration::from_secs(60);
 const BUFFER_LEN: usize = 16 * 1024;
 
 /// Connects to a member, directly or through one of `others`, which are the bus addresses of other members. The
-/// result is also reported to [`Credentials::paths`].
+/// result is also reported to `Credentials::paths`.
 ///
 /// # Errors
-/// The error of the direct connection, as for [`dial`].
+/// The error of the direct connection, as for `dial`.
 pub async fn dial_member(
     addr: SocketAddr,
     credentials: &Credentials,

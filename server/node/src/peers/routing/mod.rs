@@ -153,7 +153,7 @@ impl Routing {
         self.refuses.load(Ordering::Relaxed)
     }
 
-    /// Sets [`Routing::refuses`], and wakes requests that wait for dead owners if it has changed.
+    /// Sets `Routing::refuses`, and wakes requests that wait for dead owners if it has changed.
     pub fn set_refuses(&self, refuses: bool) {
         if self.refuses.swap(refuses, Ordering::Relaxed) != refuses {
             self.publish();
