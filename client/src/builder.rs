@@ -258,7 +258,7 @@ impl ClientBuilder {
     /// of the last seed, if no seed could be reached or all refused the login.
     pub async fn build(self) -> Result<Client, ClientError> {
         let client = self.unconnected()?;
-        client.inner.learnt(learn(&client.inner).await?);
+        client.inner.learnt(learn(&client.inner, Duration::ZERO).await?);
         client.inner.start_refreshing()?;
         Ok(client)
     }

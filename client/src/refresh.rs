@@ -19,7 +19,7 @@ use crate::{
     Cmd,
     config::{LinkConfig, seed::Seed},
     conn::{
-        Conn, Outcome, Payload,
+        Conn, Outcome, Payload, Refusal,
         connect::{cluster_id_in, introduction},
         refusal_error, request_error,
     },
@@ -34,6 +34,9 @@ use crate::{
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
 const IMPATIENCE: Duration = Duration::from_millis(150);
+
+/// Members that neither reply nor refuse may only be frozen. After this time a seed of another cluster is accepted.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
 enum Learnt {
@@ -97,16 +100,16 @@ impl RefreshTask {
         let (refresher, interval) = (inner.refresher.clone(), inner.config.refresh_interval);
         let mut pause = if inner.is_ready() { interval } else { Duration::ZERO };
         drop(inner);
-        let mut failures = 0;
+        let (mut failures, mut failing_since) = (0, None);
         loop {
             refresher.requested(pause).await;
             let Some(inner) = self.0.upgrade().filter(|inner| !inner.is_closed()) else {
                 return;
             };
-            match learn(&inner).await {
+            match learn(&inner, failing_since.get_or_insert_with(Instant::now).elapsed()).await {
                 Ok(topology) => {
                     inner.learnt(topology);
-                    failures = 0;
+                    (failures, failing_since) = (0, None);
                     // The interval varies by a quarter, so that clients which started together do not refresh together.
                     pause = interval.mul_f64(0.75 + fastrand::f64() / 2.0);
                     drop(inner);
@@ -134,12 +137,19 @@ impl Drop for RefreshTask {
 }
 
 /// Reads the topology from a member, or else from a seed that belongs to another cluster by now.
-pub(crate) async fn learn(inner: &Arc<Inner>) -> Result<Topology, ClientError> {
+pub(crate) async fn learn(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
     let mut failures = match ask_members(inner).await {
         Ok(topology) => return Ok(topology),
         Err(failures) => failures,
     };
-    for (link, error) in &failures {
+    let is_silent = |(_, error): &(_, ClientError)| match error {
+        ClientError::NotSent { reason: LinkError::Io { kind, .. }, .. } => {
+            *kind != std::io::ErrorKind::ConnectionRefused
+        }
+        error => !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. }),
+    };
+    let may_change = failing_for >= SILENCE_MAX || !failures.iter().any(is_silent);
+    for (link, error) in failures.iter().filter(|_| may_change) {
         if !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. })
             || !inner.config.seeds.contains(&link.addr)
         {
@@ -147,9 +157,12 @@ pub(crate) async fn learn(inner: &Arc<Inner>) -> Result<Topology, ClientError> {
         }
         let unpinned = LinkConfig { cluster_id: Arc::default(), observers: Vec::new(), ..inner.config.link.clone() };
         let conn = Conn::new(link.addr.clone(), Arc::new(unpinned), inner.runtime.clone());
-        if let Ok((id, learnt)) = ask(&conn, inner.config.link.connect_timeout * 2).await {
+        if let Ok((id, learnt)) = ask(&conn, inner.config.link.connect_timeout * 2).await
+ // An empty id means that the seed is still looking for its cluster.
+ && id.as_deref() != Some("")
+        {
             tracing::warn!(seed = %link.addr, cluster = id, "no member replies, so the client uses the seed's new cluster");
-            *inner.config.link.cluster_id.lock() = id;
+            *inner.config.link.cluster_id.lock() = id.unwrap_or_default();
             inner.registry.clear();
             inner.blocking.close();
             return Ok(assemble(inner, learnt, inner.registry.link(&link.addr)));
@@ -168,7 +181,7 @@ async fn ask_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<Link>, Cli
         }
         match timeout(IMPATIENCE, asked.join_next()).await {
             Ok(Some(Ok((Ok((id, learnt)), node)))) => {
-                if !id.is_empty() {
+                if let Some(id) = id.filter(|id| !id.is_empty()) {
                     *inner.config.link.cluster_id.lock() = id;
                 }
                 return Ok(assemble(inner, learnt, node));
@@ -199,17 +212,18 @@ fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
 
 /// Returns a node's cluster id and its slot table. A Rondache node is asked by its own command, which works at every
 /// port, and any other server by CLUSTER SLOTS.
-async fn ask(conn: &Conn, limit: Duration) -> Result<(String, Learnt), ClientError> {
+async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, Learnt), ClientError> {
     let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
     let request = |cmd: Cmd| async move {
         match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
             Ok(Outcome::One(reply)) => Ok(reply),
             Ok(Outcome::Failed(failure)) => Err(request_error(conn.name(), &failure, limit)),
             Ok(Outcome::Many(_)) => Err(unreadable()),
+            Err(Refusal::Down(reason)) => Err(ClientError::NotSent { node: conn.name().clone(), reason }),
             Err(refusal) => Err(refusal_error(conn.name(), refusal)),
         }
     };
-    let id = cluster_id_in(&request(introduction()).await?).unwrap_or_default();
+    let id = cluster_id_in(&request(introduction()).await?);
     let mut learnt = Learnt::NoCluster;
     for command in ["RONDACHE", "CLUSTER"] {
         let reply = request(Cmd::new(command).arg("SLOTS")).await?;

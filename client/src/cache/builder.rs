@@ -3,9 +3,9 @@
 use std::{collections::HashMap, fmt::Display, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
-    codec::{Codec, MessagePack},
+    codec::{Codec, MessagePack, Optional},
     envelope::finite,
-    load::{Core, Loader, Settings},
+    load::{Core, Settings},
     shared::Shared,
     table::Table,
 };
@@ -95,21 +95,18 @@ impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
         E: Send + Sync + 'static,
         F: Future<Output = Result<V, E>> + Send + 'static,
     {
-        self.build(Box::new(move |mut keys| {
-            let value = load(keys.remove(0));
-            Box::pin(async { Ok(vec![value.await?]) })
-        }))
-    }
-
-    fn build<K: Display + Clone + Send + Sync + 'static, E: Send + Sync + 'static>(
-        self,
-        loader: Loader<K, V, E>,
-    ) -> Table<K, V, E> {
-        Table::new(Core::new::<C>(self.cache, self.settings, loader))
+        Table::new(Core::new::<C>(
+            self.cache,
+            self.settings,
+            Box::new(move |mut keys: Vec<K>| {
+                let value = load(keys.remove(0));
+                Box::pin(async { Ok(vec![value.await?]) })
+            }),
+        ))
     }
 }
 
-impl<T: Clone + Send + Sync + 'static, C: Codec<Option<T>>> TableBuilder<Option<T>, C> {
+impl<T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<Option<T>, C> {
     /// Completes the table with a function that loads many values at once. It returns keys with their values, in any
     /// order. A key that it leaves out has the value `None`. Each call counts as one load towards the cache's limit.
     pub fn batch_loader<K, E, F, Rows>(
@@ -123,12 +120,16 @@ impl<T: Clone + Send + Sync + 'static, C: Codec<Option<T>>> TableBuilder<Option<
         Rows: IntoIterator<Item = (K, T)>,
     {
         self.settings.loads_batches = true;
-        self.build(Box::new(move |keys: Vec<K>| {
-            let rows = load(keys.clone());
-            Box::pin(async move {
-                let rows: HashMap<K, T> = rows.await?.into_iter().collect();
-                Ok(keys.iter().map(|key| rows.get(key).cloned()).collect())
-            })
-        }))
+        Table::new(Core::new::<Optional<C>>(
+            self.cache,
+            self.settings,
+            Box::new(move |keys: Vec<K>| {
+                let rows = load(keys.clone());
+                Box::pin(async move {
+                    let rows: HashMap<K, T> = rows.await?.into_iter().collect();
+                    Ok(keys.iter().map(|key| rows.get(key).cloned()).collect())
+                })
+            }),
+        ))
     }
 }

@@ -26,8 +26,8 @@ impl CodecError {
 
 /// An encoding of values of type `T`.
 pub trait Codec<T>: Send + Sync + 'static {
-    /// The codec's number, which is stored with each value. A value with another number counts as missing. Numbers
-    /// below 128 are reserved for this crate.
+    /// The codec's number, which is stored with each value. A value with another number counts as missing. Choose
+    /// one from 128 to 191.
     const ID: u8;
 
     /// Encodes a value.
@@ -46,8 +46,8 @@ pub trait Codec<T>: Send + Sync + 'static {
 /// MessagePack with field names, the default codec. Its values have about two thirds of the length of JSON.
 ///
 /// It supports all types that JSON supports. Fields are found by name, so they may be reordered, omitted
-/// (`skip_serializing_if`) or flattened, and new fields with a `default` may be added. As in JSON, `Some(None)` is
-/// decoded as `None`.
+/// (`skip_serializing_if`) or flattened, and new fields with a `default` may be added. As in JSON, `Some(None)` and
+/// `Some(())` are decoded as `None`.
 #[derive(Debug)]
 pub struct MessagePack;
 
@@ -128,6 +128,23 @@ impl Codec<String> for Raw {
 
     fn decode(bytes: &[u8]) -> Result<String, CodecError> {
         String::from_utf8(bytes.to_vec()).map_err(|reason| CodecError::new("raw", reason))
+    }
+}
+
+/// Encodes the `Option` of a batch loader in a byte of its own. Most codecs would decode `Some(())` as `None`.
+pub(super) struct Optional<C>(std::marker::PhantomData<C>);
+
+impl<T, C: Codec<T>> Codec<Option<T>> for Optional<C> {
+    const ID: u8 = C::ID ^ 64;
+
+    fn encode(value: &Option<T>) -> Result<Vec<u8>, CodecError> {
+        let mut bytes = value.as_ref().map(C::encode).transpose()?.unwrap_or_default();
+        bytes.extend(value.as_ref().map(|_| 1));
+        Ok(bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Option<T>, CodecError> {
+        bytes.split_last().map(|(_, value)| C::decode(value)).transpose()
     }
 }
 

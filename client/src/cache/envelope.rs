@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key       0xc7 'T'   envelope …   checksum (4 bytes, of all before it)
-//! envelope  codec (1)  version (2)  load_ms (4)  life (3 × 8)  length (4)  payload …
+//! envelope  codec (1)  version (2)  load_ms (4)  loaded_at_ms (8)  life (3 × 8)  length (4)  payload …
 //! ```
 //! Numbers are little-endian. All versions share the key, so one deletion reaches all of them.
 
@@ -31,6 +31,16 @@ impl Life {
         Self { fresh_until_ms: end_ms, stale_until_ms: end_ms, kept_until_ms: end_ms }
     }
 
+    /// Whether this reader should refresh the value: `now + load time × −ln(random) ≥ end of the TTL`.
+    ///
+    /// This is XFetch, from A. Vattani, F. Chierichetti, K. Lowenstein: *Optimal Probabilistic Cache Stampede Prevention*,
+    /// PVLDB 8(8), 2015. Each reader chooses at random how early it treats the value as expired. The times have an
+    /// exponential distribution whose scale is the duration of a load. So about one reader refreshes a hot value shortly
+    /// before it expires, without any communication between the readers.
+    pub(super) fn is_due(self, load_ms: u32, now_ms: u64) -> bool {
+        f64::from(load_ms) * -(1.0 - fastrand::f64()).ln() >= self.fresh_until_ms.saturating_sub(now_ms) as f64
+    }
+
     pub(super) fn capped(self, cap: Self) -> Self {
         Self {
             fresh_until_ms: self.fresh_until_ms.min(cap.fresh_until_ms),
@@ -55,29 +65,19 @@ pub(super) struct Envelope {
     pub(super) codec: u8,
     pub(super) version: u16,
     pub(super) load_ms: u32,
+    pub(super) loaded_at_ms: u64,
     pub(super) life: Life,
     pub(super) payload: Bytes,
 }
 
 impl Envelope {
-    /// Whether this reader should refresh the value: `now + load time × −ln(random) ≥ end of the TTL`.
-    ///
-    /// This is XFetch, from A. Vattani, F. Chierichetti, K. Lowenstein: *Optimal Probabilistic Cache Stampede Prevention*,
-    /// PVLDB 8(8), 2015. Each reader chooses at random how early it treats the value as expired. The times have an
-    /// exponential distribution whose scale is the duration of a load. So about one reader refreshes a hot value shortly
-    /// before it expires, without any communication between the readers.
-    pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        f64::from(self.load_ms) * -(1.0 - fastrand::f64()).ln()
-            >= self.life.fresh_until_ms.saturating_sub(now_ms) as f64
-    }
-
     pub(super) fn encode_all(envelopes: &[Self]) -> Bytes {
         let mut bytes = MAGIC.to_vec();
-        for Self { codec, version, load_ms, life, payload } in envelopes {
+        for Self { codec, version, load_ms, loaded_at_ms, life, payload } in envelopes {
             bytes.put_u8(*codec);
             bytes.put_u16_le(*version);
             bytes.put_u32_le(*load_ms);
-            [life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
+            [*loaded_at_ms, life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
                 .into_iter()
                 .for_each(|ms| bytes.put_u64_le(ms));
             bytes.put_u32_le(payload.len() as u32);
@@ -99,9 +99,17 @@ impl Envelope {
             let (codec, version, load_ms) =
                 (rest.try_get_u8().ok()?, rest.try_get_u16_le().ok()?, rest.try_get_u32_le().ok()?);
             let mut time = || rest.try_get_u64_le().ok();
+            let loaded_at_ms = time()?;
             let life = Life { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
             let len = rest.try_get_u32_le().ok()? as usize;
-            (len <= rest.len()).then(|| Self { codec, version, load_ms, life, payload: rest.split_to(len) })
+            (len <= rest.len()).then(|| Self {
+                codec,
+                version,
+                load_ms,
+                loaded_at_ms,
+                life,
+                payload: rest.split_to(len),
+            })
         })
     }
 }
@@ -118,7 +126,7 @@ mod tests {
         ) {
             let envelope = |(codec, version, load_ms, times, payload): (_, _, _, [u64; 3], Vec<u8>)| {
                 let life = Life { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
-                Envelope { codec, version, load_ms, life, payload: payload.into() }
+                Envelope { codec, version, load_ms, loaded_at_ms: !times[0], life, payload: payload.into() }
             };
             let envelopes: Vec<_> = fields.into_iter().map(envelope).collect();
             let stored = Envelope::encode_all(&envelopes);

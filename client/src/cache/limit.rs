@@ -22,6 +22,8 @@ pub(super) struct Permit {
     limit: Arc<Semaphore>,
     /// Lends this permit to one inner load at a time.
     loan: Arc<Semaphore>,
+    /// Identifies the table.
+    table: usize,
     outer: Option<Arc<Self>>,
     /// The loaded value must not outlive the values that it was made from.
     pub(super) life_max: Mutex<Life>,
@@ -36,6 +38,13 @@ impl Permit {
 
     pub(super) fn around<F: Future>(self: Arc<Self>, loader: F) -> impl Future<Output = F::Output> {
         OUTER.scope(self, loader)
+    }
+
+    /// Counts the loaders of a table among this one and those around it.
+    pub(super) fn depth_in(&self, table: usize) -> usize {
+        std::iter::successors(Some(self), |permit| permit.outer.as_deref())
+            .filter(|permit| permit.table == table)
+            .count()
     }
 
     pub(super) fn cap_life(&self, cap: Life) {
@@ -64,7 +73,7 @@ impl LoadLimit {
     }
 
     /// Waits for a permit. Loads get permits in the order of their arrival.
-    pub(super) async fn permit(&self, outer: Option<&Arc<Permit>>) -> Arc<Permit> {
+    pub(super) async fn permit(&self, table: usize, outer: Option<&Arc<Permit>>) -> Arc<Permit> {
         let own = Arc::clone(&self.permits).acquire_owned();
         let held = match self.lender(outer) {
             Some(lender) => tokio::select! {
@@ -77,6 +86,7 @@ impl LoadLimit {
         let (limit, loan) = (Arc::clone(&self.permits), Arc::new(Semaphore::new(1)));
         Arc::new(Permit {
             _held: held.ok(),
+            table,
             limit,
             loan,
             outer: outer.cloned(),

@@ -46,6 +46,7 @@ const UNSTORED_FOR: Duration = Duration::from_secs(1);
 /// The bound of a table's values that could not be stored, by their encoded lengths and [`ENTRY_BYTES`] for each.
 const UNSTORED_BYTES_MAX: u64 = 16 << 20;
 const ENTRY_BYTES: usize = 512;
+const FAILED_KEYS_MAX: u64 = 10_000;
 /// The assumed length of a value that cannot be encoded.
 const UNENCODABLE_BYTES: usize = 256 << 10;
 
@@ -101,6 +102,8 @@ pub(super) struct Core<K, V, E> {
     pub(super) flights: Flights<V, E>,
     pub(super) local: Option<LocalMemory<LocalValue<V>>>,
     pub(super) unstored: LocalMemory<Unstored<V>>,
+    /// When the last load of a key failed.
+    pub(super) failed_at: LocalMemory<Instant>,
     loader: Loader<K, V, E>,
     codec: u8,
     encode: fn(&V) -> Result<Vec<u8>, CodecError>,
@@ -114,6 +117,8 @@ pub(super) struct Job<K, V, E> {
     pub(super) flight: Arc<Flight<V, E>>,
     /// The bytes that the last read has found. They are due, or of no use to this table.
     pub(super) stored: Option<Bytes>,
+    /// Whether it waits for the holder of the lease. Otherwise it loads without one.
+    pub(super) may_wait: bool,
 }
 
 /// The right to store a key, with the envelopes of other versions that stay in it.
@@ -137,6 +142,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             local: (settings.local_entries > 0)
                 .then(|| LocalMemory::new(settings.local_entries, EvictionPolicy::tiny_lfu())),
             unstored: LocalMemory::new(UNSTORED_BYTES_MAX, EvictionPolicy::lru()),
+            failed_at: LocalMemory::new(FAILED_KEYS_MAX, EvictionPolicy::lru()),
             codec: C::ID,
             encode: C::encode,
             decode: C::decode,
@@ -155,7 +161,9 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         Envelope::decode_all(stored).find_map(|envelope| {
             let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
-            Some((Dated { value, life: envelope.life }, envelope))
+            // The writer may have had a longer TTL.
+            let life = envelope.life.capped(self.settings.life(self.settings.ttl, 0.0, envelope.loaded_at_ms));
+            Some((Dated { value, life }, envelope))
         })
     }
 
@@ -179,7 +187,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     async fn run(self: Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<Arc<Permit>>) {
         let (mut loads, mut pause) = (JoinSet::new(), POLL_MAX / 16);
         for round in 0u64.. {
-            let permit = self.cache.limit.permit(outer.as_ref()).await;
+            let permit = self.cache.limit.permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
             let steps = join_in_turns(jobs.iter_mut(), |job| self.claim(job)).await;
             let mut leased = Vec::new();
             for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
@@ -228,12 +236,15 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                     job.flight = self.flights.private(&name);
                     return Next::Load(Ok((token.clone(), Vec::new())));
                 }
-                Some(token) => store.release(&name, token).await,
+                Some(token) => store.release(&name, token, false).await,
                 None => {}
             }
             return Next::Done;
         }
         let Some(token) = token else {
+            if !job.may_wait || value.is_none() && ttl_ms > Some(0) {
+                return Next::Load(Err(Failure::Refused));
+            }
             job.stored = value;
             job.flight.is_claimed.store(false, SeqCst);
             return Next::Wait;
@@ -278,10 +289,10 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let began = Instant::now();
         let values = Arc::clone(&permit).around((self.loader)(keys)).await?;
         let (settings, load_ms) = (&self.settings, millis(began.elapsed()).try_into().unwrap_or(u32::MAX));
+        let loaded_at_ms = self.cache.store.now_ms();
         let seal = |value: V| {
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
-            let life =
-                settings.life(ttl, JITTER * fastrand::f64(), self.cache.store.now_ms()).capped(*permit.life_max.lock());
+            let life = settings.life(ttl, JITTER * fastrand::f64(), loaded_at_ms).capped(*permit.life_max.lock());
             // A value that cannot be decoded again would be loaded for every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
@@ -289,7 +300,14 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             {
                 tracing::warn!(table = settings.name, %error, "a value cannot be encoded, so it is kept for only a second");
             }
-            let envelope = |payload| Envelope { codec: self.codec, version: settings.version, load_ms, life, payload };
+            let envelope = |payload| Envelope {
+                codec: self.codec,
+                version: settings.version,
+                load_ms,
+                loaded_at_ms,
+                life,
+                payload,
+            };
             (Dated { value, life }, payload.ok().map(envelope))
         };
         Ok(values.into_iter().map(seal).collect())
@@ -305,20 +323,24 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     ) {
         let (store, name) = (&self.cache.store, &flight.name);
         flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
-        let mut is_spent = false;
+        let (mut is_spent, mut is_unstorable) = (false, result.is_ok());
+        if result.is_err() {
+            self.failed_at.keep_if(name, Instant::now(), 1, |_| true);
+        }
         if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
             let bytes = ENTRY_BYTES + name.len() + envelope.as_ref().map_or(UNENCODABLE_BYTES, |own| own.payload.len());
             match self.fill(&flight, &lease, envelope).await {
                 Ok(()) => is_spent = true,
                 Err(failure) => {
+                    is_unstorable = failure == Failure::Refused;
                     self.metrics.counters.unstored.increment();
                     let unstored = Unstored { dated, until: Instant::now() + UNSTORED_FOR, failure };
                     self.unstored.keep_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| flight.is_open());
                 }
             }
         }
-        if !is_spent && let Ok((token, _)) = &lease {
-            store.release(name, token).await;
+        if !is_spent && let Ok((token, others)) = &lease {
+            store.release(name, token, is_unstorable && others.is_empty()).await;
         }
         flight.end();
     }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    envelope::{Envelope, finite},
+    envelope::finite,
     error::{BoxError, TableError},
     flight::{Dated, Moment, Progress},
     limit::Permit,
@@ -28,6 +28,11 @@ use crate::{ClientError, join::join_in_turns, metrics::TableSnapshot};
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
 /// Local memory reads a value again after this time, so that the nodes see that the key is in use.
 const LOCAL_FOR_MAX: Duration = Duration::from_secs(60);
+
+/// A batch loader that reads its own table more deeply has met a cycle. It waits for itself until its timeout.
+const RECURSION_MAX: usize = 16;
+/// After a failed load, an expired value is returned for this time without another attempt.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Values of type `V` by keys of type `K`, with a loader that fails with `E`. Cloning is cheap.
 ///
@@ -169,8 +174,13 @@ where
         // One large call must not fill the queue of loads.
         let turn_len = if settings.loads_batches { usize::MAX } else { cache.limit.loads_max };
         self.refresh(&hits, turn_len);
-        for turn in misses.chunks_mut(turn_len) {
-            self.wait_for(turn, &call).await?;
+        for (nth, turn) in misses.chunks_mut(turn_len).enumerate() {
+            // The first turn begins even after the deadline. Otherwise callers in a hurry might never cause a load.
+            if nth == 0 || Instant::now() < call.until {
+                self.wait_for(turn, &call).await?;
+            } else {
+                turn.iter_mut().try_for_each(|wanted| self.settle(wanted, Err(TableError::TimedOut(self.deadline))))?;
+            }
         }
         let values = all.into_iter().filter_map(|wanted| wanted.found);
         Ok(values
@@ -191,7 +201,7 @@ where
         let (stored, tracked) = read.inspect_err(|_| metrics.counters.read_failures.increment()).unwrap_or_default();
         wanted.due = stored;
         match wanted.due.as_ref().map(|stored| self.core.open(stored)) {
-            Some(Some((dated, envelope))) if !envelope.is_due(now_ms) => {
+            Some(Some((dated, envelope))) if !dated.life.is_due(envelope.load_ms, now_ms) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
                     // Half of the rest: the reads get denser towards the end of the TTL, and one of them refreshes it.
                     let until = Instant::now()
@@ -202,13 +212,7 @@ where
                 (wanted.found, wanted.due) = (Some(dated), None);
                 return;
             }
-            Some(Some((dated, Envelope { life, .. }))) => {
-                if now_ms < if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
-                    wanted.found = Some(dated);
-                } else if now_ms < life.kept_until_ms {
-                    wanted.expired = Some(dated);
-                }
-            }
+            Some(Some((dated, _))) => self.use_aging(wanted, dated, call, now_ms),
             Some(None) => metrics.counters.undecodable.increment(),
             None => {}
         }
@@ -221,11 +225,30 @@ where
         }
     }
 
+    /// Decides whether a value that is due is returned at once, or only instead of an error.
+    fn use_aging(&self, wanted: &mut Wanted<K, V, E>, dated: Dated<V>, call: &Call, now_ms: u64) {
+        let (life, since_failure) =
+            (dated.life, self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed()));
+        if now_ms >= life.kept_until_ms {
+            return;
+        }
+        if now_ms >= if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
+            // While the loads of a key fail, no caller waits for the next one.
+            if since_failure > 2 * FAILURE_PAUSE + self.core.settings.load_timeout {
+                wanted.expired = Some(dated);
+                return;
+            }
+            self.core.metrics.counters.stale_on_error.increment();
+        }
+        wanted.found = Some(dated);
+        wanted.due.take_if(|_| since_failure < FAILURE_PAUSE);
+    }
+
     /// Starts loads in the background for up to `count_max` values that are due.
     fn refresh(&self, hits: &[&mut Wanted<K, V, E>], count_max: usize) {
         let jobs = hits.iter().filter(|hit| hit.due.is_some()).filter_map(|hit| {
             let (flight, is_new) = self.core.flights.join(&hit.name);
-            is_new.then(|| Job { key: hit.key.clone(), flight, stored: hit.due.clone() })
+            is_new.then(|| Job { key: hit.key.clone(), flight, stored: hit.due.clone(), may_wait: true })
         });
         let jobs = jobs.take(count_max).inspect(|_| self.core.metrics.counters.refreshes.increment());
         self.core.start(jobs.collect(), None);
@@ -234,7 +257,6 @@ where
     /// Gives each key a value.
     async fn wait_for(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
         loop {
-            // Also after the deadline. Otherwise no value would ever be loaded if all callers are in a hurry.
             self.join_flights(misses, call);
             let until = call.until.min(Instant::now() + REREAD_INTERVAL);
             for wanted in misses.iter_mut() {
@@ -251,14 +273,18 @@ where
     }
 
     fn join_flights(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) {
-        let mut jobs = Vec::new();
+        // A batch that reads its own table may need a key of that very batch, or of one that waits for it.
+        let depth = call.outer.as_ref().map_or(0, |outer| outer.depth_in(Arc::as_ptr(&self.core).addr()));
+        let may_wait = !(self.core.settings.loads_batches && (1..RECURSION_MAX).contains(&depth));
+        let (flights, mut jobs) = (&self.core.flights, Vec::new());
         for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
-            let (flight, is_new) = self.core.flights.join(&wanted.name);
+            let (flight, is_new) =
+                if may_wait { flights.join(&wanted.name) } else { (flights.private(&wanted.name), true) };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
             // A loader adds a task with its own permit. The flight's first task may wait for that very permit.
             if is_new || self.core.cache.limit.lender(call.outer.as_ref()).is_some() {
-                jobs.push(Job { key: wanted.key.clone(), flight, stored: wanted.due.clone() });
+                jobs.push(Job { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
         }
         self.core.start(jobs, call.outer.as_ref());
@@ -269,13 +295,23 @@ where
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
-            Some(result) if result.is_err() || progress.valid_at > call.began_at => result.clone(),
+            Some(result) if progress.valid_at > call.began_at => result.clone(),
+            // A loader's error can be outdated like a value, for example "not found".
+            Some(Err(error)) if wanted.expired.is_some() || !matches!(error, TableError::Load(_)) => Err(error.clone()),
             _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
             _ => {
                 wanted.flight = (!progress.is_over).then(|| flight.clone());
                 return Ok(());
             }
         };
+        self.settle(wanted, result)
+    }
+
+    fn settle(
+        &self,
+        wanted: &mut Wanted<K, V, E>,
+        result: Result<Dated<V>, TableError<E>>,
+    ) -> Result<(), TableError<E>> {
         let expired = |error| {
             wanted.expired.take().inspect(|_| self.core.metrics.counters.stale_on_error.increment()).ok_or(error)
         };

@@ -138,6 +138,9 @@ async fn expired_value_stands_in_for_an_error_for_a_while() {
     sleep(TTL + TTL / 2).await;
     users.invalidate(&8).await.unwrap();
     assert_eq!((users.get(&7).await.ok(), users.get(&8).await.ok()), (Some(0), None));
+    let (began, queries) = (Instant::now(), origin.queries());
+    assert_eq!(ask(&users, [7; 20]).join_all().await, [Some(0); 20]);
+    assert_eq!((began.elapsed(), origin.queries()), (Duration::ZERO, queries));
     sleep(TTL / 2).await;
     assert!(matches!(users.get(&7).await, Err(TableError::Load(error)) if *error == Down));
 }
@@ -212,4 +215,48 @@ async fn value_that_cannot_be_encoded_is_kept_for_a_second() {
         sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(table.metrics().counts.loads, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_loader_may_read_its_own_table() {
+    let table = Arc::new(std::sync::OnceLock::<Table<u64, Option<()>>>::new());
+    let inner = table.clone();
+    let categories = Cache::in_memory().table("category", TTL).batch_loader(move |ids: Vec<u64>| {
+        let (parents, table) = (Vec::from_iter(ids.iter().filter_map(|id| id.checked_sub(1))), inner.get().cloned());
+        async move { Ok(table.unwrap().get_many(&parents).await.map(|_| ids.into_iter().map(|id| (id, ())))?) }
+    });
+    for _ in ["loaded", "cached"] {
+        assert_eq!(table.get_or_init(|| categories.clone()).get_many(&[1, 2, 3]).await.unwrap(), [Some(()); 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_call_starts_no_loads_after_its_deadline() {
+    let ((_cache, origin, users), keys) = (users(Cache::builder().loads_max(10)), Vec::from_iter(0..100));
+    users.get_many(&keys).await.unwrap();
+    sleep(TTL + TTL / 2).await;
+    users.with_deadline(LOAD / 2).get_many(&keys).await.unwrap();
+    sleep(TTL).await;
+    assert_eq!(origin.queries(), 110);
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_an_earlier_load_is_not_returned() {
+    let (_cache, origin, users) = users(Cache::builder());
+    origin.is_down.store(true, SeqCst);
+    let early = ask(&users, [7]);
+    sleep(LOAD / 2).await;
+    let late = ask(&users, [7]);
+    assert_eq!(early.join_all().await, [None]);
+    origin.is_down.store(false, SeqCst);
+    assert_eq!(late.join_all().await, [Some(0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shorter_ttl_of_the_reader_counts() {
+    let (cache, origin, users) = users(Cache::builder());
+    users.get(&7).await.unwrap();
+    origin.version.store(1, SeqCst);
+    sleep(TTL / 2).await;
+    assert_eq!(origin.behind(cache.table("user", TTL / 10), LOAD).get(&7).await.ok(), Some(1));
 }

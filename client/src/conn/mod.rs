@@ -211,10 +211,10 @@ pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
         Refusal::Busy(limit) => ClientError::Busy { node, limit },
         Refusal::Closed => ClientError::Closed,
         Refusal::Idle => ClientError::NotSent { node, reason: LinkError::NoRuntime },
-        // Waiting does not help here, so each call returns the original reason.
-        Refusal::Down(
-            why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_) | LinkError::OtherCluster),
-        ) => ClientError::NotSent { node, reason: why },
+        // Only a change of the settings helps here, so each call returns the original reason.
+        Refusal::Down(why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_))) => {
+            ClientError::NotSent { node, reason: why }
+        }
         Refusal::Down(why) => ClientError::NotSent { node, reason: LinkError::BackingOff(why.to_string().into()) },
     }
 }

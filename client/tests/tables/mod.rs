@@ -143,6 +143,33 @@ async fn failed_invalidation_is_repeated() {
 }
 
 #[tokio::test]
+async fn invalidation_is_repeated_after_an_earlier_one_that_was_late() {
+    let (node, _, proxy) = start().await;
+    let (reader, writer) = (counting(process(node.builder()).await.table("page", TTL)), process(proxy.builder()).await);
+    let [names, pages] =
+        ["name", "page"].map(|name| counting(writer.table(name, TTL)).with_deadline(Duration::from_millis(50)));
+    proxy.set(|bytes| if bytes.contains("name:7") { Fate::Cut } else { Fate::Pass });
+    assert!(names.invalidate(&7).await.is_err());
+    let _ = pages.with_deadline(PATIENCE).invalidate(&7).await;
+    let made_from_old_name = reader.get(&7).await.unwrap();
+    proxy.set(|_| Fate::Pass);
+    until("the page is deleted again", async || reader.get(&7).await.unwrap() > made_from_old_name).await;
+}
+
+#[tokio::test]
+async fn processes_do_not_queue_for_a_value_that_is_not_stored() {
+    let (node, admin, _) = start().await;
+    let users = counting(process(node.builder()).await.table("user", TTL).ttl_of(|_| Duration::ZERO));
+    until("the others are told", async || {
+        users.get(&7).await.unwrap();
+        let fetch = admin.query::<(Option<String>, Option<String>, u32)>(Cmd::new("FETCH").arg("user:7"));
+        matches!(fetch.await.unwrap(), (None, None, 1..))
+    })
+    .await;
+    assert_ne!(users.get(&7).await.unwrap(), users.get(&7).await.unwrap());
+}
+
+#[tokio::test]
 async fn local_memory_follows_the_node() {
     let (_node, admin, proxy) = start().await;
     let users = counting(process(proxy.builder()).await.table("user", TTL).local(100));

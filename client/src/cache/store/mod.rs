@@ -66,10 +66,11 @@ impl Store {
         }
     }
 
-    /// Gives a token back, so that the next process need not wait for the end of its lease.
-    pub(super) async fn release(&self, name: &Bytes, token: &Token) {
+    /// Gives a token back, so that the next process need not wait for the end of its lease. If the value
+    /// `is_unstorable`, all processes load for themselves for a second, instead of one after another.
+    pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
         match self {
-            Self::Remote(remote) => remote.release(name, token).await,
+            Self::Remote(remote) => remote.release(name, token, is_unstorable).await,
             Self::InMemory(map) => map.release(name, token),
         }
     }

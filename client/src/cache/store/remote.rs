@@ -86,9 +86,13 @@ impl Remote {
         self.guarded(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
     }
 
-    pub(super) async fn release(&self, name: &Bytes, token: &Token) {
+    pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
         if let Token::Lease(token) = token {
-            let _ = self.guarded(name, self.client.cmd(command("RELEASE", name, Purpose::Table).arg(token))).await;
+            let release = command("RELEASE", name, Purpose::Table)
+                .arg(token)
+                .flag("ABSENT", is_unstorable)
+                .flag("1", is_unstorable);
+            let _ = self.guarded(name, self.client.cmd(release)).await;
         }
     }
 

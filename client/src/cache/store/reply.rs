@@ -12,7 +12,7 @@ pub(crate) enum Token {
 
 pub(crate) struct Fetched {
     pub(crate) value: Option<Bytes>,
-    /// The rest of the key's TTL, if it is known.
+    /// The rest of the key's TTL, if it is known. Without a value and a token: for how long no token is given.
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) token: Option<Token>,
 }
