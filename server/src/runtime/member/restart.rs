@@ -138,9 +138,11 @@ impl Coordination {
     /// Whether a stop has to wait for the end of the restart. A member that serves outdates all files, so the keys
     /// must be loaded and saved anew.
     pub(super) fn must_finish_restart(&self) -> bool {
-        let restart = &self.restart;
-        let has_begun = restart.loading.is_some() || !self.coordinator.table().nodes().is_empty();
-        restart.phase == Phase::Vacant && has_begun && restart.offers.len() > 1
+        let (restart, snapshots) = (&self.restart, &self.node.snapshots);
+        let has_keys = restart.remains.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
+        // Another member may have begun before this one learns of it. None begins while a member is awaited.
+        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
+        restart.phase == Phase::Vacant && has_keys && may_have_begun
     }
 
     pub(super) fn on_offer(&mut self, from: Identity, offer: Offer) {

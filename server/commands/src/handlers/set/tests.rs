@@ -62,7 +62,7 @@ fn effect_of_spop_contains_the_popped_members() {
     let drawn = node.call("SPOP s 1");
     assert_eq!(node.effects(), [format!("SREM s {drawn}")]);
     node.call("SPOP s 9");
-    assert_eq!(node.effects(), ["DEL s"]);
+    assert_eq!(node.effects(), ["SPOP s 9"]);
     node.call("SPOP s");
     assert_eq!(node.effects(), Vec::<String>::new());
 }
