@@ -79,7 +79,8 @@ async fn a_watch_does_not_survive_its_connection() {
     client.set("k", 1).await.expect("SET");
     let watch = client.watch("k").await.expect("WATCH");
     client.cmd(Cmd::new("CLIENT").arg("KILL").arg("SKIPME").arg("yes")).await.expect("CLIENT KILL");
-    client.set("k", 5).await.expect("SET");
+    // The owner's connection was killed, too, and a write on it would not be sent again.
+    node.client().await.set("k", 5).await.expect("SET");
     // On a new connection the transaction would be executed, although the key has changed.
     assert!(!matches!(watch.transaction(cmd::incr("k")).await, Ok(Some(_))));
     assert_eq!(client.get::<i64>("k").await.expect("GET"), 5);
