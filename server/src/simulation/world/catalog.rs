@@ -39,7 +39,10 @@ impl World {
         let (host, prefix) = (self.random.usize(..self.hosts.len()), PREFIXES[self.random.usize(..PREFIXES.len())]);
         let loads = (self.random.u8(..3) > 0).then_some(self.now_ms / 10);
         self.look_at_clocks_of(host);
-        let is_ready = |node: &&SimNode| self.is_running(host) && node.node.cluster.catalog.read(Catalog::is_known);
+        // A real node with seeds has no catalog until it has joined. The settings of these nodes have no seeds.
+        let is_ready = |node: &&SimNode| {
+            self.is_running(host) && node.is_joined && node.node.cluster.catalog.read(Catalog::is_known)
+        };
         let Some(node) = self.hosts[host].node.as_ref().filter(is_ready) else { return };
         let line = loads.map_or(format!("SHIELD DEL {prefix}"), |loads| format!("SHIELD SET {prefix} LOADS {loads}"));
         if matches!(node.run_alone(&line), Value::Simple(_) | Value::Integer(1)) {
