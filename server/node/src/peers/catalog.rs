@@ -188,6 +188,11 @@ pub fn version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
+/// The entry that has what was configured for the default user before it was removed.
+fn removed_password() -> Item {
+    (Kind::Configured, "removed password".to_owned())
+}
+
 fn default_user() -> Item {
     (Kind::User, DEFAULT_USER.to_owned())
 }
@@ -336,8 +341,7 @@ impl Catalog {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
         let is_only_password = || permissions == split_passwords(&rules::describe(&User::unrestricted(DEFAULT_USER))).1;
-        let is_by_command = |rules: &&str| self.get(&marker_of(item)) != Some(&xxh3_64(rules.as_bytes()).to_string());
-        Some(match self.get(item).filter(is_by_command).map(|rules| split_passwords(rules).1) {
+        Some(match self.get(item).filter(|_| !self.is_as_configured(item)).map(|rules| split_passwords(rules).1) {
             Some(present) if *item == default_user() && present != permissions && is_only_password() => {
                 [present, passwords].concat().join(" ")
             }
@@ -350,16 +354,43 @@ impl Catalog {
         self.configured.iter().filter(|(item, hash)| self.get(&marker_of(item)) != Some(&hash.to_string()))
     }
 
-    /// The items that were removed from this node's configuration, and still have a configured value.
-    pub fn removed(&self) -> impl Iterator<Item = &Item> {
-        self.formerly_named.iter().filter(|item| !names(&self.configured, item) && self.get(&marker_of(item)).is_some())
+    /// Whether an item was configured, and no command has changed it since.
+    fn is_as_configured(&self, item: &Item) -> bool {
+        self.get(&marker_of(item))
+            .is_some_and(|hash| self.get(item).is_none_or(|value| xxh3_64(value.as_bytes()).to_string() == hash))
     }
 
-    /// Changes the items for which all `others` have the same new value in their configuration as this node, or none.
-    pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
-        let agreed = self.pending().filter(|mine| self.is_known() && others.iter().all(|theirs| theirs.contains(mine)));
+    /// The items that were removed from this node's configuration, and still have their configured value.
+    pub fn removed(&self) -> impl Iterator<Item = &Item> {
+        self.formerly_named.iter().filter(|item| !names(&self.configured, item) && self.is_as_configured(item))
+    }
+
+    /// Gives the removed items their defaults, unless one of the `others` still names them.
+    pub(crate) fn reset_removed(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
         let removed = self.removed().filter(|item| !others.iter().any(|theirs| names(theirs, item)));
-        let agreed: Vec<Item> = agreed.map(|(item, _)| item).chain(removed).cloned().collect();
+        let mut changes = Vec::new();
+        for item in Vec::from_iter(removed.cloned()) {
+            tracing::warn!(?item, "no member has this in its configuration any more, so its default applies");
+            if item == default_user() {
+                changes.push(self.set(removed_password(), self.get(&marker_of(&item)).map(str::to_owned), now_ms));
+            }
+            changes.extend(self.configure(&item, now_ms));
+        }
+        changes
+    }
+
+    /// Changes the items for which all `others` have the same new value in their configuration as this node. One node
+    /// can remove the password, so one node can also bring that password back.
+    pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
+        let is_undo = |(item, hash): &(Item, u64)| {
+            let is_open =
+                *item == default_user() && self.get(item).is_some_and(|rules| split_passwords(rules).0 == ["nopass"]);
+            is_open && self.get(&marker_of(item)).is_none() && self.get(&removed_password()) == Some(&hash.to_string())
+        };
+        let agreed = self
+            .pending()
+            .filter(|mine| self.is_known() && (is_undo(mine) || others.iter().all(|theirs| theirs.contains(mine))));
+        let agreed: Vec<Item> = agreed.map(|(item, _)| item.clone()).collect();
         agreed.iter().flat_map(|item| self.configure(item, now_ms)).collect()
     }
 
@@ -618,6 +649,21 @@ mod tests {
         let mut joiner = Member::new(2, &[]);
         joiner.learn(&Member::founder(&[("requirepass", "secret")]));
         assert!(joiner.0.agree(&[], 200).is_empty() && !joiner.accepts("other"));
+    }
+
+    #[test]
+    fn removal_of_a_password_can_be_undone_and_spares_what_a_command_has_set() {
+        let mut member = Member::founder(&[("requirepass", "secret")]);
+        let is_open = |catalog: &Catalog| catalog.get(&default_user()).unwrap().contains("nopass");
+        member.0.reconfigure(&Settings::default(), 200);
+        member.0.reset_removed(&[&Vec::new()], 200);
+        assert!(is_open(&member.0));
+        member.0.reconfigure(&member.1, 300);
+        member.0.agree(&[&Vec::new()], 300);
+        assert!(!is_open(&member.0));
+        member.0.set(default_user(), Some("off".to_owned()), 400);
+        member.0.reconfigure(&Settings::default(), 500);
+        assert!(member.0.reset_removed(&[], 500).is_empty());
     }
 
     #[test]

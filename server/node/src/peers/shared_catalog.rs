@@ -282,7 +282,13 @@ impl SharedCatalog {
             return String::new();
         }
         let has_heard_all = others.len() + 1 >= view.counted();
-        let changes = if has_heard_all { state.catalog.agree(&others, clock::unix_ms()) } else { Vec::new() };
+        let mut changes = if has_heard_all { state.catalog.agree(&others, clock::unix_ms()) } else { Vec::new() };
+        // A member that has left may only be restarting, with the item still in its configuration.
+        if view.members.values().all(|member| view.live().any(|live| live.info.dir_id == member.info.dir_id))
+            && has_heard_all
+        {
+            changes.extend(state.catalog.reset_removed(&others, clock::unix_ms()));
+        }
         if !changes.is_empty() {
             let items: Vec<Item> = changes.iter().map(|change| change.item.clone()).collect();
             let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();
