@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 
 use crate::{
@@ -199,6 +199,9 @@ impl NodeProcess {
     /// Freezes the process (SIGSTOP). Its sockets stay open and do not respond.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
+        // The other threads run on until one of them has handled the signal.
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let _ = waitid(WaitId::Pid(Pid::from_child(&self.child)), stopped);
     }
 
     /// Continues a frozen process (SIGCONT).
