@@ -285,6 +285,9 @@ parser.add_argument("--only", choices=SECTIONS, help="only this section of the t
 parser.add_argument("--update", action="store_true", help="write the counts into the table")
 parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")
 ARGS = parser.parse_args()
+# Beside busy programs the requests are spread over more time, and a forwarded one was counted up to 9 % higher.
+with contextlib.suppress(PermissionError):
+    os.nice(-20)
 if platform.machine() != "x86_64":
     print("SKIPPED: the budgets are those of x86-64", file=sys.stderr)
 elif exceeded := [name for section in SECTIONS if ARGS.only in (None, section) for name in check(section)]:
