@@ -49,7 +49,7 @@ def mistakes_of_cargo(words):
         elif flag == "--features":
             exists = any(word in tomllib.loads(text).get("features", []) for text in manifests.values())
         else:
-            exists = word.startswith("-") or any(word.strip(":") in code_in(folder) for folder in manifests)
+            exists = word.startswith("-") or any(all(name in code_in(folder) for name in word.split("::")) for folder in manifests)
         if not exists:
             yield word
 
