@@ -4,7 +4,10 @@
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
-    bus::replicate::{EffectHead, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end},
+    bus::changes::History,
+    bus::replicate::{
+        EffectHead, Fill, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
+    },
     slot::slot_of,
 };
 use rondache_server::testing::Applier;
@@ -23,7 +26,7 @@ fuzz_target!(|input: &[u8]| {
             let Some((kind, rest)) = piece.split_first() else { continue };
             let mut frame = position.to_le_bytes().to_vec();
             match kind {
-                0 => put_fill_begin(&mut frame, slot, at),
+                0 => put_fill_begin(&mut frame, &Fill { slot, at, history: History(vec![at]), rejoin: None }),
                 1 => put_fill_end(&mut frame, slot, at),
                 // A value of a replica that is being filled.
                 2 => {
