@@ -36,7 +36,7 @@ pub(super) struct Dated<V> {
     pub(super) life: Life,
 }
 
-/// What the callers of a flight know of it.
+/// The state of a flight, which its callers watch.
 pub(super) struct Progress<V, E> {
     /// Present before the flight is over, for a caller whose deadline passes during the FILL.
     pub(super) result: Option<Result<Dated<V>, TableError<E>>>,

@@ -118,7 +118,7 @@ impl FromValue for () {
 impl FromValue for Bytes {
     #[inline]
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        // The most frequent case, and the only one in a near cache.
+        // The most frequent case.
         if let Value::Bulk(text) = value { Ok(text) } else { text_of(value) }
     }
 }

@@ -11,7 +11,7 @@ use tokio::{
     time::sleep,
 };
 
-/// What happens to some bytes, in either direction.
+/// The proxy's treatment of a piece of a request or a reply.
 #[derive(Clone, Copy)]
 pub(super) enum Fate {
     Pass,

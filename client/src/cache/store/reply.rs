@@ -1,4 +1,4 @@
-//! What a store returns.
+//! The replies of a store.
 
 use bytes::Bytes;
 

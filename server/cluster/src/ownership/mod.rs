@@ -107,7 +107,7 @@ impl Context<'_> {
         !self.known_before.is_empty() && !self.others.iter().any(|node| self.known_before.contains(node))
     }
 
-    /// What is left of data that may be outdated. A whole database holds jobs, which are nowhere else.
+    /// The start for data that may be outdated. Only a whole database is kept, because its jobs are nowhere else.
     fn start_without_proof(&self) -> Start {
         if self.is_whole_database { Start::WholeDatabase } else { Start::Empty }
     }

@@ -52,7 +52,7 @@ pub struct Details {
     pub rules: Vec<RuleCounts>,
     /// Its latest slow commands.
     pub slow: Vec<SlowCommand>,
-    /// What is wrong with it.
+    /// Its present problems.
     pub problems: Vec<Problem>,
 }
 

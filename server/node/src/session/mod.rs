@@ -59,7 +59,7 @@ pub struct Session {
     pub modes: Modes,
     /// Subscriptions and tracking.
     pub pushes: Pushes,
-    /// What the client's requests to other nodes need.
+    /// The state of the client's remote requests.
     pub remote: RemoteState,
     /// The wait of the client's last reads for other clients' loads.
     pub read_wait: ReadWait,

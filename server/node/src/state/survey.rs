@@ -1,6 +1,6 @@
 //! Gathers what the console and `rondache advise` show, from this node and from the other members.
 //!
-//! Details travel only while somebody looks at them, and at most once in `ROUND` for all who do. A member that does not
+//! Members send their details only on request, and at most once in `ROUND`. A member that does not
 //! answer in time is left out and named, so a report needs neither a quorum nor an owner for every slot.
 
 use std::{
