@@ -1,17 +1,19 @@
 //! Transactions over several slots. EXEC runs them as one atomic unit per slot, each at the slot's owner.
 //!
-//! The units run in four stages. A stage begins when all units before it have succeeded:
+//! The units run in five stages. A stage begins when all units before it have succeeded:
 //! 1. the unit of the watched slot, which decides whether the transaction runs at all;
 //! 2. all other units, at the same time;
 //! 3. units that feed consumers (lists, sorted sets, streams). So a job is stored before its id is queued;
-//! 4. units that publish. So a subscriber finds all that the message announces.
+//! 4. units that only delete keys, if the client has put them behind a command of stage 3. So a job is deleted after
+//!    its id has left the queue;
+//! 5. units that publish. So a subscriber finds all that the message announces.
 //!
 //! Each unit is a remote request with a write id of its own, so a retry after a failover does not run it twice. The
 //! client gets the replies in the order of its commands. The commands of a unit that failed get the unit's error.
 
 use hashbrown::HashMap;
 use rondache_protocol::{
-    command::{CommandSpec, Flags, Group, Merge},
+    command::{CommandSpec, Flags, Group, Merge, Spread},
     resp::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
@@ -71,6 +73,7 @@ enum Stage {
     Watched,
     Usual,
     Feeding,
+    Clearing,
     Publishing,
 }
 
@@ -142,10 +145,12 @@ impl Units {
     ) {
         let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
         let begins_in = usize::from(self.new_request.manner.db);
-        let mut db = begins_in;
+        let (mut db, mut has_fed) = (begins_in, false);
         for (spec, args) in queued {
             let selected = selected_db(spec, &args);
             db = selected.unwrap_or(db);
+            let clears = has_fed && deletes_keys(spec);
+            has_fed |= earliest_stage(spec) == Stage::Feeding;
             let mut add = |slot: u16, write_to: &dyn Fn(&mut Vec<u8>)| {
                 let index = *by_slot.entry(slot).or_insert(self.units.len() as u32);
                 if index as usize == self.units.len() {
@@ -158,9 +163,12 @@ impl Units {
                     unit.len += 1;
                 }
                 unit.db = db;
-                if unit.stage != Stage::Watched {
-                    unit.stage = unit.stage.max(earliest_stage(spec));
-                }
+                unit.stage = match unit.stage {
+                    Stage::Watched => Stage::Watched,
+                    Stage::Usual if clears && !unit.is_write => Stage::Clearing,
+                    Stage::Clearing if !clears => earliest_stage(spec),
+                    stage => stage.max(earliest_stage(spec)),
+                };
                 unit.is_write |= spec.flags.contains(Flags::WRITE);
                 write_to(&mut unit.requests);
                 unit.len += 1;
@@ -299,6 +307,11 @@ fn elements(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
+/// DEL and UNLINK: the writes that only count their keys.
+fn deletes_keys(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::WRITE) && matches!(spec.spread, Spread::Split(Merge::Sum))
+}
+
 /// Commands that wake a consumer run after the writes that the consumer may look for.
 fn earliest_stage(spec: &CommandSpec) -> Stage {
     match spec.group {
@@ -373,6 +386,21 @@ mod tests {
         assert!(answer(&mut remote, 2, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
         assert!(!remote.start_stage());
         assert_eq!(reply(&remote), "*3 :1 +OK +OK ");
+    }
+
+    #[test]
+    fn job_is_deleted_after_its_id_has_left_the_queue() {
+        let mut remote = started(&["SET result:1 x", "ZREM queue 1", "DEL job:1"], None);
+        for (at, name) in ["SET", "ZREM", "DEL"].into_iter().enumerate() {
+            assert!(answer(&mut remote, at, &["*1\r\n:1\r\n"])[0].contains(name));
+            assert_eq!(remote.start_stage(), name != "DEL");
+        }
+    }
+
+    #[test]
+    fn key_that_is_deleted_and_stored_again_is_there_before_consumers_are_fed() {
+        let mut remote = started(&["LREM queue 0 1", "DEL job:1", "HSET job:1 f x", "RPUSH queue 1"], None);
+        assert!(answer(&mut remote, 0, &["*2\r\n:1\r\n:1\r\n"])[0].contains("HSET"));
     }
 
     #[test]
