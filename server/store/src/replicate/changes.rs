@@ -25,9 +25,9 @@ const LEN_MIN: usize = 16;
 /// … and never more than this many, which one command may have to go through.
 const LEN_MAX: usize = 256 * 1024;
 
-/// The changes of another cluster count as this much more recent than they are. Ages come from a coarse clock, and
-/// shrink each time their slot moves. If the order of two changes is in doubt, the key has to go.
-const DOUBT_MS: u32 = 1000;
+/// A replacement protects a key only if it is this much later than the other node's change. Ages come from a coarse
+/// clock, and shrink each time their slot moves. If the order of two changes is in doubt, the key has to go.
+const MARGIN_MS: u64 = 1000;
 
 /// Marks a count of confirmed effects that may not grow any more.
 const SEALED: u64 = 1 << 63;
@@ -367,8 +367,8 @@ impl SlotControl<'_> {
 
     /// As [`Self::merge`], for the changes of another cluster, whose keys have hashes by `their_seed`.
     pub fn merge_other_cluster(&mut self, their_seed: u64, theirs: &[Change], now_ms: u64, now_boot_ms: u64) -> usize {
-        let theirs = theirs.iter().map(|change| Change { age_ms: change.age_ms.saturating_sub(DOUBT_MS), ..*change });
-        let (mut changes, of_keys): (Vec<Change>, Vec<_>) = theirs.partition(|change| change.kind == Kind::Flush);
+        let (mut changes, of_keys): (Vec<Change>, Vec<Change>) =
+            theirs.iter().partition(|change| change.kind == Kind::Flush);
         let of_keys: HashMap<_, _> = of_keys.into_iter().map(|change| ((change.db, change.hash), change)).collect();
         let whole = self.shard.whole_databases();
         for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db)) {
@@ -398,7 +398,7 @@ impl SlotControl<'_> {
         if self.role() != Role::Owner {
             return 0;
         }
-        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms));
+        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + MARGIN_MS));
         let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_databases());
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
