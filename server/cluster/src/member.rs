@@ -106,6 +106,12 @@ impl MemberInfo {
             .chain(self.is_name_configured.then_some(Belonging::Name(&self.name)))
             .chain(self.dir_id.map(Belonging::Dir))
     }
+
+    /// Whether this node has started later in the place of the other.
+    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+        self.identity.generation > other.identity.generation
+            && self.places().any(|mine| other.places().any(|its| its == mine))
+    }
 }
 
 /// The state of a member, as others see it.

@@ -89,6 +89,8 @@ impl Membership {
                 let _ = self.foca.gossip(&mut self.runtime);
             }
             self.declare_dead_if_confirmed(of);
+        } else if self.me.is_leaving {
+            self.directory.with(|known| known.refusals.add(of, by, now_ms));
         }
         self.end_call();
     }

@@ -244,19 +244,27 @@ impl MemberStates {
         }
     }
 
-    /// Forgets the members that have been dead for long enough, and returns their ids. Those that `stays` tells stay.
+    /// Forgets the members that have been dead for long enough, and returns their ids. Keeps members for which
+    /// `must_keep` returns true.
+    ///
+    /// A dead member goes at once if its successor has left. That successor is forgotten soon, and then the member
+    /// would count as missing again.
     pub(super) fn forget(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,
         forget_after: Duration,
         now_ms: u64,
-        stays: impl Fn(&NodeId) -> bool,
+        must_keep: impl Fn(&NodeId) -> bool,
     ) -> Vec<NodeId> {
+        let dead = self.all.iter().filter(|(_, state)| !state.is_live()).filter_map(|(id, _)| infos.get(id));
+        let (left, died): (Vec<_>, Vec<_>) = dead.partition(|info| info.is_leaving);
+        let is_succeeded = |info: &&MemberInfo| left.iter().any(|later| later.succeeds(info));
+        let succeeded: Vec<NodeId> = died.into_iter().filter(is_succeeded).map(|info| info.identity.id).collect();
         let is_over = |(id, state): (&NodeId, &MemberState)| {
             let forget_after_ms = forget_after_ms(infos.get(id), forget_after);
             let is_over =
                 state.dead_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= forget_after_ms);
-            (is_over && !stays(id)).then_some(*id)
+            (is_over && !must_keep(id) || succeeded.contains(id)).then_some(*id)
         };
         let over: Vec<NodeId> = self.all.iter().filter_map(is_over).collect();
         for id in &over {

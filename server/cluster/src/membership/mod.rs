@@ -396,6 +396,11 @@ impl Membership {
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
         let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
+        if self.me.is_leaving {
+            // The last node saves its keys only if the others have ended. It may never have seen them alive.
+            let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
+            self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
+        }
         self.directory.with(|known| {
             self.states.mark_ended(|member| known.refusals.has_any(member, now_ms));
             let forgotten =
