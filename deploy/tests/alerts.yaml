@@ -100,8 +100,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - { series: 'rondache_cluster_takeovers_total{job="cache",instance="a",kind="cold"}', values: 0x19 5000x30 }
-      - { series: 'rondache_cluster_takeovers_total{job="cache",instance="new",kind="cold"}', values: _x20 400x30 }
+      - { series: 'rondache_last_loss_timestamp_seconds{job="cache",instance="a"}', values: 0x50 }
+      - { series: 'rondache_last_loss_timestamp_seconds{job="cache",instance="new"}', values: _x20 1190x30 }
     promql_expr_test:
       - expr: &RondacheKeysLost 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheKeysLost",alertstate="firing"})'
         eval_time: 19m

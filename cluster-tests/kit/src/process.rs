@@ -413,6 +413,13 @@ impl ClusterProcess {
         cluster
     }
 
+    /// Freezes all nodes for some time, as a pause of their machine does.
+    pub fn freeze_for(&self, duration: Duration) {
+        self.nodes.iter().for_each(NodeProcess::freeze);
+        std::thread::sleep(duration);
+        self.nodes.iter().for_each(NodeProcess::thaw);
+    }
+
     /// Starts one more node, which joins the others. Does not wait for it.
     pub fn add(&mut self) -> &mut NodeProcess {
         self.add_with(&[])

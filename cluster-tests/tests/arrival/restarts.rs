@@ -65,6 +65,69 @@ fn single_node_uses_the_snapshot_of_its_stop_once_and_only_while_it_is_fresh() {
     node.wait_ready();
     assert!(node.log().contains("more than restore-max-age"), "{}", node.log_tail());
     assert_keys(node, 0);
+    let metrics = node.admin("/metrics").unwrap().1;
+    for loss in [r#"{kind="refused_snapshots"} 1"#, r#"{kind="empty_slots"} 16384"#] {
+        assert!(metrics.contains(&format!("rondache_losses_total{loss}")), "{metrics}");
+    }
+}
+
+#[test]
+fn dump_from_before_a_refused_snapshot_is_not_loaded() {
+    let mut cluster = filled(1, &[]);
+    cluster.nodes[0].wire().call("SAVE", "+OK|");
+    // File systems keep times only to some milliseconds.
+    let dump = std::fs::File::open(cluster.nodes[0].saved_cluster().with_file_name("dump.rdb")).unwrap();
+    dump.set_modified(std::time::UNIX_EPOCH).unwrap();
+    stop(&mut cluster, &[0]);
+    let node = &mut cluster.nodes[0];
+    std::fs::write(node.saved_cluster().with_extension("rdb"), "damaged").unwrap();
+    for _ in 0..2 {
+        node.start_again(&[]);
+        node.wait_ready();
+        assert_keys(node, 0);
+        node.kill();
+    }
+}
+
+#[test]
+fn node_that_cannot_record_its_run_says_so_and_keeps_its_next_snapshot() {
+    let mut cluster = filled(1, &[]);
+    stop(&mut cluster, &[0]);
+    // A folder has the name of the temporary file, which ends with the process's id.
+    let mut blocked = Command::new("sh");
+    blocked
+        .args(["-c", r#"mkdir "$0.$$" && exec "$@""#])
+        .arg(cluster.nodes[0].saved_cluster().with_extension("run"))
+        .arg(binary());
+    cluster.nodes[0].start_again_with(blocked, &[]);
+    cluster.nodes[0].wait_until("reports it", |node| node.log().contains("cannot write"));
+    stop(&mut cluster, &[0]);
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], KEYS);
+}
+
+#[test]
+fn last_node_saves_when_the_other_has_left_long_ago_after_a_restart() {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0, 1]);
+    start(&mut cluster, &[0, 1]);
+    stop(&mut cluster, &[1]);
+    cluster.nodes[0]
+        .wait_until("has forgotten it", |node| node.status()["members"].as_array().is_some_and(|all| all.len() == 1));
+    stop(&mut cluster, &[0]);
+    start(&mut cluster, &[0]);
+    assert_keys(&cluster.nodes[0], KEYS);
+}
+
+#[test]
+fn node_that_was_restored_without_the_other_saves_again() {
+    let mut cluster = filled(2, &[]);
+    stop(&mut cluster, &[0, 1]);
+    start_without_waiting(&mut cluster.nodes[0]);
+    assert_keys(&cluster.nodes[0], KEYS);
+    stop(&mut cluster, &[0]);
+    start(&mut cluster, &[1, 0]);
+    assert_keys(&cluster.nodes[1], KEYS);
 }
 
 #[test]

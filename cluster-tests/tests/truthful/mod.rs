@@ -229,3 +229,39 @@ fn logins_are_as_configured_after_each_rolling_restart() {
         }
     }
 }
+
+#[test]
+fn slots_that_the_members_have_shown_unchanged_outlive_them() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_agreed(&mut cluster.nodes);
+    on_keys(&cluster.nodes[0], "MSET", 0..3_000, Some("old"));
+    // Longer than `suspicion-timeout`, so that each node needs a proof.
+    cluster.freeze_for(std::time::Duration::from_secs(2));
+    cluster.nodes[1].wait_until("has its answer", |node| node.log().contains("has checked its slots"));
+    cluster.nodes[0].kill();
+    wait_for_live(&mut cluster.nodes[1], 1);
+    assert_eq!(count(&cluster.nodes[1], 0..3_000, "old"), 3_000);
+}
+
+#[test]
+fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
+    let mut cluster = ClusterProcess::start(3, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let [stayed, frozen @ ..] = &mut cluster.nodes[..] else { unreachable!() };
+    on_keys(stayed, "MSET", 0..1_000, Some("old"));
+    frozen.iter().for_each(NodeProcess::freeze);
+    wait_for_live(stayed, 1);
+    // The slots of whole databases would wait for their holders.
+    let is_spread = |key: &u32| {
+        (8..16)
+            .all(|db| WholeDatabases::ALL.database(db).whole_slot() != Some(slot_of(format!("key:{key}").as_bytes())))
+    };
+    let keys = 0..(0..1_000).take_while(is_spread).count() as u32;
+    assert_ne!(on_keys(stayed, "DEL", keys.clone(), None), Value::Integer(0));
+    stayed.kill();
+    frozen.iter().for_each(NodeProcess::thaw);
+    frozen
+        .iter_mut()
+        .for_each(|node| node.wait_until("has reported its loss", |node| node.log().contains("began empty")));
+    assert_eq!(count(&frozen[0], keys, "old"), 0);
+}

@@ -1,22 +1,12 @@
 //! The ACL file (`aclfile`): one user a line, as ACL LIST shows them.
 
-use std::{
-    collections::BTreeSet,
-    fmt::Write as _,
-    fs::{self, File, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::Path,
-};
+use std::{collections::BTreeSet, fmt::Write as _, fs, io, path::Path};
 
 use crate::{
     rules,
     rules::{RuleError, RulesError},
     users::{Users, valid_name},
 };
-
-/// Only the node's own user may read the file, because weak passwords can be guessed from their hashes.
-const MODE: u32 = 0o600;
 
 /// Reads all users. Without a line about the default user, that one stays as it is in `before`.
 ///
@@ -83,26 +73,7 @@ fn read_line<'a>(
 /// The directory cannot be written.
 pub fn save(path: &str, users: &Users) -> io::Result<()> {
     let text: String = users.iter().map(|user| format!("user {} {}\n", user.name(), rules::describe(user))).collect();
-    replace(path, &text)
-}
-
-/// Replaces a file atomically by one that only its owner can read.
-pub fn replace(path: &str, text: &str) -> io::Result<()> {
-    let fresh = format!("{path}.{}", std::process::id());
-    let written = write_new(&fresh, text).and_then(|()| fs::rename(&fresh, path));
-    if written.is_err() {
-        // The first error is the more useful one.
-        let _ = fs::remove_file(&fresh);
-        return written;
-    }
-    let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-}
-
-fn write_new(path: &str, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+    rondache_system::disk::replace_text(Path::new(path), &text)
 }
 
 #[cfg(test)]
@@ -123,7 +94,7 @@ mod tests {
             save(path, &users).unwrap();
             assert_eq!(load(path, false, &Users::default()).unwrap().differences(&users).count(), 0);
         }
-        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, MODE);
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!fs::read_to_string(path).unwrap().contains("hush"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left there");
     }

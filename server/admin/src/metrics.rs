@@ -43,6 +43,18 @@ fn process(out: &mut Out, node: &Node) -> fmt::Result {
     out.family("node_info", "The node's version, name and zone.", "gauge", [(labels, 1)])?;
     out.gauge("ready", "Whether the node should get requests.", u8::from(node.is_ready()))?;
     out.gauge("problems", "Problems that `rondache doctor` shows for this node.", node.cluster.problems.list().len())?;
+    let losses = node.cluster.problems.losses();
+    out.counters(
+        "losses",
+        "What faults have cost since the start. `rondache doctor` says why.",
+        "kind",
+        losses.by_kind(),
+    )?;
+    out.gauge(
+        "last_loss_timestamp_seconds",
+        "Unix time of the latest loss. 0: there was none.",
+        losses.last_ms / 1000,
+    )?;
     let uptime_ms = clock::unix_ms().saturating_sub(node.started_ms);
     out.gauge("uptime_seconds", "Time since the node started.", uptime_ms as f64 / 1000.0)?;
     out.counter("cpu_seconds", "Processor time.", os::processor_time().iter().sum::<Duration>().as_secs_f64())?;

@@ -11,7 +11,9 @@
 //! | [`placement`] | which nodes should own and replicate each slot |
 //! | [`table`] | the slot table: rows, which of two wins, and how tables are compared |
 //! | [`ownership`] | the protocol for one slot: failover, handoff, and two owners after a partition |
-//! | [`coordinator`] | runs it for all slots, and brings them to where the placement wants them |
+//! | [`proof`] | whether a node may serve the data that it has after a freeze or a restart |
+//! | [`restart`] | which snapshot fills which slot when all nodes start again |
+//! | [`coordinator`] | runs the protocol for all slots, and brings them to where the placement wants them |
 //! | [`storage`] | the interface between coordinator and the storage |
 
 pub mod coordinator;
@@ -19,6 +21,8 @@ pub mod member;
 pub mod membership;
 pub mod ownership;
 pub mod placement;
+pub mod proof;
+pub mod restart;
 pub mod ring;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;

@@ -48,7 +48,8 @@ fuzz_target!(|input: &[u8]| {
     let settings = Settings { slots: SLOTS, ..Settings::default() };
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
     let (mut storage, mut now_ms) = (AcceptingStorage, 1_000_000);
-    coordinator.found(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() });
+    let io = &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() };
+    coordinator.found_vacant(io, 0..SLOTS, rondache_cluster::coordinator::Founding::First);
     coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);
     for piece in pieces(input) {
         read::<Question>(piece);

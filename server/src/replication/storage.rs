@@ -8,7 +8,11 @@ use std::{
 
 use rondache_cluster::storage::{Data, Event, Held, Order, Start, Storage};
 use rondache_node::peers::routing::Route;
-use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
+use rondache_protocol::bus::{
+    changes::{ALL_DATABASES, ChangeList, EVERY_KEY},
+    codec,
+    identity::Identity,
+};
 use rondache_store::{
     observer::Observer,
     replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing},
@@ -46,6 +50,8 @@ pub struct NodeStorage {
     /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
     /// whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     late: BTreeMap<u16, VecDeque<Order>>,
+    /// The keys that were deleted because of lists that had overflowed.
+    pub(crate) doubtful_keys: u64,
 }
 
 impl NodeStorage {
@@ -67,6 +73,7 @@ impl NodeStorage {
             calm_since_ms: 0,
             kept_from_ms: 0,
             late: BTreeMap::new(),
+            doubtful_keys: 0,
         }
     }
 
@@ -80,6 +87,11 @@ impl NodeStorage {
         if std::mem::take(&mut self.has_other_content) && hub.interest().tracking() {
             hub.invalidated_all(0, None);
         }
+    }
+
+    /// Whether all orders so far are carried out.
+    pub(crate) fn is_current(&self) -> bool {
+        self.late.is_empty()
     }
 
     /// Carries out late orders whose shards are free now. Call it at least with every tick.
@@ -109,6 +121,7 @@ impl NodeStorage {
             Order::Admit { to, .. } => vec![replication.outgoing(*to, slot)],
             _ => Vec::new(),
         };
+        let mut doubtful_keys = 0;
         let done = self.try_control(slot, |control| {
             let mut has_other_content = false;
             match order {
@@ -133,6 +146,9 @@ impl NodeStorage {
                     let deleted = control.merge(theirs, now_ms, clock::boot_ms());
                     replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
                     has_other_content = deleted > 0;
+                    if theirs.changes.iter().any(|change| change.db == ALL_DATABASES && change.hash != EVERY_KEY) {
+                        doubtful_keys = deleted as u64;
+                    }
                 }
                 Order::Admit { to, theirs, row } => {
                     let is_begun = codec::encode(row).is_ok_and(|row| control.admit(&streams[0], theirs, &row, now_ms));
@@ -161,6 +177,7 @@ impl NodeStorage {
         let Some((has_other_content, parked)) = done else { return false };
         // Replicas that have applied all effects already are reported at once.
         parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
+        self.doubtful_keys += doubtful_keys;
         self.has_other_content |= has_other_content;
         self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
         if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {

@@ -11,11 +11,12 @@
 //! | `wires` | connections: they deliver in order, or break |
 //! | `world` | the hosts, the order of events, and the invariants |
 //!
-//! *Real* parts: `Membership`, the coordinator, routes, the guard, replication, the store, sessions and batches
+//! *Real* parts: `Membership`, the coordinator with thaws, leaves, stops and restarts, snapshots, routes, the guard,
+//! replication, the store, sessions and batches
 //! (`remote::entry`, `executor::batch`), remote requests and their links, `remote::owner`, and replies that wait for
 //! acknowledgements. All of them read simulated clocks (`system::clock::simulated`).
 //!
-//! *Modelled* parts: the network; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus
+//! *Modelled* parts: the network; the disk; the loops of `runtime/`, `thread/` and `replication::link`; the checks at the bus
 //! port; threads, which take turns here; and placements, because the real ones need 16384 slots. Clients send GET, SET,
 //! INCR and DEL, the same for hashes, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Two of them
 //! wait in BLPOP, one caches values, and an operator changes the catalog.
@@ -149,6 +150,11 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 #[test]
 fn upgrade_and_the_way_back_cause_no_error() {
     run_all(Scenario::Upgrade, &[Situation::VersionRaised, Checked(Linearizable)]);
+}
+
+#[test]
+fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
+    run_all(Scenario::Restart, &[Situation::Restored, Checked(Linearizable)]);
 }
 
 #[test]

@@ -43,12 +43,15 @@ pub(super) enum Scenario {
     LostClaim,
     /// The cluster is cut in two with clients on both sides, sometimes for longer than `forget-after`.
     Split,
-    /// A node is away while clients write. It returns, and a moment later any node dies.
+    /// One or two nodes are away while clients write. They return, and a moment later any node dies, or all others. Or no member answers it.
     Returning,
     /// One node is cut off again and again while its clients write.
     Flapping,
     /// As `Calm`, during an upgrade, the way back, another upgrade, and the rise of the cluster version.
     Upgrade,
+    /// All nodes are stopped, together or in turn, and started in any order and at any address. They may be stopped again
+    /// at any moment, or lose their power.
+    Restart,
 }
 
 /// How long a cluster may take to recover.
@@ -61,10 +64,10 @@ impl Scenario {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
             // A node that is alone executes writes only with `write-acks 0`.
-            Self::Rough | Self::Split | Self::Returning | Self::Flapping => random.u8(..3) == 0,
+            Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart => random.u8(..3) == 0,
             _ => random.u8(..4) > 0,
         });
-        let is_whole = random.u8(..6) == 0;
+        let is_whole = random.u8(..if matches!(self, Self::Returning | Self::Restart) { 2 } else { 6 }) == 0;
         let skew_ms_max = if random.bool() { random.i64(0..2_000) } else { 0 };
         let replicas = 1 + usize::from(random.u8(..4) == 0);
         let options = Options { write_acks, skew_ms_max, replicas, is_whole, ..Options::default() };
@@ -79,7 +82,7 @@ impl Scenario {
             }
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
-            Self::Blackout | Self::FalseStart => Options { saves_cluster: true, ..options },
+            Self::Blackout | Self::FalseStart | Self::Restart => Options { has_dir: true, ..options },
             Self::Several => Options { asks: Asks::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
@@ -99,12 +102,14 @@ impl Scenario {
     }
 
     pub(super) fn play(self, world: &mut World) {
-        let nodes =
-            world.random.usize(if matches!(self, Self::Split | Self::Returning | Self::Flapping) { 2 } else { 3 }..6);
+        let nodes = world.random.usize(
+            if matches!(self, Self::Split | Self::Returning | Self::Flapping | Self::Restart) { 2 } else { 3 }..6,
+        );
         world.let_clients(false);
         world.start(nodes);
         world.settle(SETTLE_MS);
         world.history.unfilled = world.options.slots;
+        world.fill_ledger();
         world.let_clients(true);
         world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted | Self::Upgrade);
         if self == Self::Upgrade {
@@ -119,6 +124,7 @@ impl Scenario {
                 Self::Calm | Self::Several | Self::Replicas | Self::Upgrade => calm(world),
                 Self::Rough | Self::Pressure => rough(world),
                 Self::Blackout => blackout(world),
+                Self::Restart => restart(world),
                 Self::FalseStart => false_start(world),
                 Self::Isolation => isolation(world),
                 Self::Majority => cut_in_two(world),
@@ -227,6 +233,10 @@ fn split(world: &mut World) {
     if world.hosts.iter().filter_map(|host| host.node.as_ref()).any(|node| node.view.counted() < world.hosts.len()) {
         world.reached.insert(Situation::Forgotten);
     }
+    if world.random.u8(..5) == 0 {
+        let host = world.some_host();
+        world.churn_catalog(host);
+    }
     recover(world);
 }
 
@@ -245,16 +255,24 @@ fn flapping(world: &mut World) {
 fn returning(world: &mut World) {
     let (host, ms) = (world.some_host(), world.random.u64(1_500..8_000));
     world.history.cut_off.extend(0..world.hosts.len());
+    let away = BTreeSet::from([host, if world.random.u8(..3) == 0 { world.some_host() } else { host }]);
     if world.random.bool() {
-        world.freeze(host, ms)
+        away.iter().for_each(|host| world.freeze(*host, ms));
     } else {
-        world.cut_off(&BTreeSet::from([host]), false)
+        world.cut_off(&away, false);
     }
     world.run(ms);
     world.heal();
-    let (host, ms) = (world.some_host(), world.random.u64(..400));
+    if world.random.u8(..6) == 0 {
+        world.leave_unanswered(host);
+        world.run(8_000);
+        return recover(world);
+    }
+    let (any, kills_others, ms) =
+        (world.some_host(), world.random.u8(..3) == 0, world.random.u64(..600).saturating_sub(200));
     world.run(ms);
-    world.kill(host);
+    let is_killed = |other: &usize| if kills_others { !away.contains(other) } else { *other == any };
+    (0..world.hosts.len()).filter(is_killed).for_each(|other| world.kill(other));
     let ms = world.random.u64(..4_000);
     world.run(ms);
     recover(world);
@@ -353,6 +371,40 @@ fn blackout(world: &mut World) {
         world.run(ms);
     }
     world.heal();
+    world.settle(SETTLE_MS);
+}
+
+/// Does something to all hosts in a random order: at once, or with pauses.
+fn in_turn(world: &mut World, act: fn(&mut World, usize)) {
+    let (mut hosts, pause_ms_max) = (Vec::from_iter(0..world.hosts.len()), [0, 200, 5_000][world.random.usize(..3)]);
+    world.random.shuffle(&mut hosts);
+    for host in hosts {
+        act(world, host);
+        let ms = world.random.u64(..=pause_ms_max);
+        world.run(ms);
+    }
+}
+
+fn restart(world: &mut World) {
+    for stop in 0..world.random.usize(1..4) {
+        if stop > 0 && world.random.u8(..4) == 0 {
+            (0..world.hosts.len()).for_each(|host| world.kill(host));
+        }
+        world.hosts.iter().for_each(|host| host.disk.set_full(false));
+        in_turn(world, World::terminate);
+        let is_running = |world: &World| world.hosts.iter().any(|host| host.node.is_some());
+        world.run_while(SETTLE_MS, is_running);
+        if is_running(world) {
+            world.fail("a node does not stop");
+        }
+        if world.random.bool() {
+            world.swap_disks();
+        }
+        world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
+        in_turn(world, World::restart);
+        let ms = world.random.u64(..5_000);
+        world.run(ms);
+    }
     world.settle(SETTLE_MS);
 }
 

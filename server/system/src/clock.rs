@@ -1,6 +1,6 @@
 //! The node's clocks. The store does not read them. Its callers pass the time in.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The Unix time in ms.
 #[must_use]
@@ -37,6 +37,12 @@ pub fn instant() -> Instant {
         return simulated::instant_at(times.boot_ms);
     }
     Instant::now()
+}
+
+/// [`Instant::elapsed`] for code that the simulation runs.
+#[must_use]
+pub fn since(earlier: Instant) -> Duration {
+    instant() - earlier
 }
 
 /// Simulated clocks. Each thread has its own.

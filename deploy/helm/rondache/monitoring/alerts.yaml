@@ -128,19 +128,13 @@ groups:
             the previous ones.
 
       - alert: RondacheKeysLost
-        expr: >-
-          sum by (namespace, job) (
-            rondache_cluster_takeovers_total{kind="cold"} - (
-              rondache_cluster_takeovers_total{kind="cold"} offset 15m <= rondache_cluster_takeovers_total{kind="cold"}
-              or 0 * rondache_cluster_takeovers_total{kind="cold"}
-            )
-          ) > 0
+        expr: time() - max by (namespace, job) (rondache_last_loss_timestamp_seconds > 0) < 15 * 60
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: slots that have lost their keys: {{ $value }} of 16384"
+          summary: "{{ $labels.job }}: keys were lost {{ $value | humanizeDuration }} ago"
           description: >-
-            The owners of these slots and all their replicas failed at the same time. Expect more loads at the database.
-            `rondache doctor` says when it happened. Raise `replicas`, or spread the nodes over more machines.
+            Slots began empty, a snapshot was refused, or a whole database went on with older data. Expect more loads at
+            the database. `rondache doctor` says how much was lost, why, and what to do.
 
       - alert: RondacheProblems
         expr: max by (namespace, job) (rondache_problems) > 0

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rondache_node::peers::restart::SlotBits;
+use rondache_cluster::restart::SlotBits;
 use rondache_protocol::{resp::value::Value, slot::slot_of};
 use rondache_store::{
     DATABASES,

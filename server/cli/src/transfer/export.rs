@@ -13,7 +13,7 @@ use rondache_store::rdb::{
     self, Format,
     file::{Records, Writer, shown},
 };
-use rondache_system::{clock, disk::sync_folder};
+use rondache_system::{clock, disk};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
@@ -40,7 +40,7 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
         .open(&temporary)
         .map_err(|error| about(path, error))?;
     let written = write(job, &mut source, &file, path).and_then(|()| {
-        let replaced = file.sync_all().and_then(|()| fs::rename(&temporary, path)).and_then(|()| sync_folder(path));
+        let replaced = file.sync_all().and_then(|()| disk::rename(&temporary, path));
         replaced.map_err(|error| about(path, error))
     });
     if written.is_err() {

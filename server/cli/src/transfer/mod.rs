@@ -27,7 +27,7 @@ use std::{
     thread,
 };
 
-use rondache_node::peers::restart::SlotBits;
+use rondache_cluster::restart::SlotBits;
 use rondache_protocol::resp::value::Value;
 use rondache_store::{
     rdb::{

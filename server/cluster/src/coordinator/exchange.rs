@@ -3,8 +3,6 @@
 //! Owners broadcast their rows. Broadcasts may get lost, so each node also compares its table with that of a random
 //! member from time to time.
 
-use std::collections::BTreeSet;
-
 use rondache_protocol::bus::identity::Identity;
 
 use super::{
@@ -25,16 +23,6 @@ const NEW_MEMBERS_MAX: usize = 3;
 /// The number of ranges of rows in one message.
 const RANGES_PER_MESSAGE: usize = 8;
 
-/// When tables are exchanged next.
-#[derive(Debug, Default)]
-pub(super) struct TableExchange {
-    due_ms: u64,
-    /// Counts the calls of [`Coordinator::fence`].
-    round: u64,
-    /// Members that have not answered the latest one.
-    unfenced: BTreeSet<Identity>,
-}
-
 impl Coordinator {
     /// Handles a row that another node has sent.
     pub(super) fn learn(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
@@ -45,11 +33,11 @@ impl Coordinator {
 
     /// Exchanges tables with a random member from time to time.
     pub(super) fn tick_exchange(&mut self, io: &mut Io<'_>) {
-        if io.now_ms < self.exchange.due_ms {
+        if io.now_ms < self.exchange_due_ms {
             return;
         }
         let wait_ms = if self.table.is_complete() { self.settings.digest_ms } else { DIGEST_HURRY_MS };
-        self.exchange.due_ms = io.now_ms + wait_ms;
+        self.exchange_due_ms = io.now_ms + wait_ms;
         if let Some(peer) = self.random.choice(&self.members.others).copied() {
             self.send_digest(io, peer);
         }
@@ -89,38 +77,19 @@ impl Coordinator {
                 self.learn(io, from, row);
             }
         }
-        let is_same = |slot: &u16| received[usize::from(*slot)].as_ref() == self.table.row(*slot).as_ref();
+        let is_newer = |slot: &u16| {
+            self.table
+                .row(*slot)
+                .is_some_and(|mine| received[usize::from(*slot)].as_ref().is_none_or(|its| supersedes(&mine, its)))
+        };
         let ranges = theirs.ranges.iter().take(RANGES).map(|range| self.table.range(usize::from(*range)));
-        let newer: Vec<u16> = ranges.flatten().filter(|slot| !is_same(slot)).collect();
+        let newer: Vec<u16> = ranges.flatten().filter(is_newer).collect();
         for rows in self.table.batches(newer) {
             io.send(from, CoordinatorMessage::Rows(rows));
         }
     }
 
-    /// Compares tables with every living member. This is needed after a freeze, because others may have taken over this
-    /// node's slots. Once [`Coordinator::unfenced`] returns 0, this node knows all rows that they know.
-    pub fn fence(&mut self, io: &mut Io<'_>) {
-        self.exchange.round += 1;
-        self.exchange.unfenced = self.members.others.iter().copied().collect();
-        for peer in self.exchange.unfenced.clone() {
-            self.send_digest(io, peer);
-            io.send(peer, CoordinatorMessage::Fence { round: self.exchange.round });
-        }
-    }
-
-    /// How many living members have not answered the latest [`Coordinator::fence`].
-    #[must_use]
-    pub fn unfenced(&self) -> usize {
-        self.exchange.unfenced.iter().filter(|peer| self.view.is_alive(peer)).count()
-    }
-
-    pub(super) fn on_fenced(&mut self, from: Identity, round: u64) {
-        if round == self.exchange.round {
-            self.exchange.unfenced.remove(&from);
-        }
-    }
-
-    fn send_digest(&self, io: &mut Io<'_>, to: Identity) {
+    pub(super) fn send_digest(&self, io: &mut Io<'_>, to: Identity) {
         let (ranges, placement) = (self.table.digests().to_vec(), self.placement.as_ref().map(Placement::rank));
         io.send(to, CoordinatorMessage::Digest(TableDigest { ranges, placement }));
     }

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `slots` | runs [`crate::ownership::step`] for each slot |
 //! | `exchange` | compares the slot table with those of other members |
+//! | `thaw` | after a freeze, asks all members for their rows |
 //! | [`placement`] | which nodes should own and replicate each slot, and when that is decided anew |
 //! | `reconcile` | the owner's work: replicas are made and dropped, and slots handed off, until they are as planned |
 //! | [`progress`] | table and placement side by side; figures for operators |
@@ -26,6 +27,7 @@ pub mod progress;
 mod reconcile;
 pub mod settings;
 mod slots;
+mod thaw;
 
 use std::sync::Arc;
 
@@ -124,7 +126,9 @@ pub struct Coordinator {
     slots: slots::Slots,
     placement: Option<Placement>,
     publishing: placement::Publishing,
-    exchange: exchange::TableExchange,
+    /// When tables are exchanged next.
+    exchange_due_ms: u64,
+    thaw: thaw::Thaw,
     reconcile: reconcile::Reconcile,
     is_leaving: bool,
     /// Whether this node has announced that it is gone. From then on it accepts no slot.
@@ -154,7 +158,8 @@ impl Coordinator {
             slots: slots::Slots::new(settings.slots),
             placement: None,
             publishing: placement::Publishing::default(),
-            exchange: exchange::TableExchange::default(),
+            exchange_due_ms: 0,
+            thaw: thaw::Thaw::default(),
             reconcile: reconcile::Reconcile::default(),
             is_leaving: false,
             has_departed: false,
@@ -169,11 +174,6 @@ impl Coordinator {
             io.storage.order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
             io.storage.order(slot, Order::Discard);
         }
-    }
-
-    /// Starts as the first node of a new cluster, which owns every slot.
-    pub fn found(&mut self, io: &mut Io<'_>) {
-        self.found_vacant(io, 0..self.settings.slots, Founding::First);
     }
 
     /// Becomes the first owner of those of the slots that have no row, with the keys that this node has of them.
@@ -202,6 +202,9 @@ impl Coordinator {
         }
         self.put_off_replicas_without_quorum(io.now_ms);
         self.publishing.await_another(io.now_ms + self.settings.placement_wait_ms);
+        if self.members.others.iter().any(|node| !before.others.contains(node)) {
+            self.thaw.await_witnesses(io.now_ms);
+        }
         self.exchange_with_new(io, &view_before);
         let is_changed = |node: &&Identity| before.standing(node) != self.members.standing(node);
         let changed: Vec<Identity> = self.table.nodes().iter().filter(is_changed).copied().collect();
@@ -220,8 +223,8 @@ impl Coordinator {
             CoordinatorMessage::Slots(messages) => {
                 messages.into_iter().for_each(|message| self.on_slot_message(io, from, message));
             }
-            CoordinatorMessage::Fence { round } => io.send(from, CoordinatorMessage::Fenced { round }),
-            CoordinatorMessage::Fenced { round } => self.on_fenced(from, round),
+            CoordinatorMessage::Fence { round } => self.on_fence(io, from, round),
+            CoordinatorMessage::Fenced { round } => self.on_fenced(io, from, round),
         }
     }
 
@@ -232,6 +235,7 @@ impl Coordinator {
 
     /// Does what is due. Call it every 10 to 50 ms: changed rows are broadcast then.
     pub fn tick(&mut self, io: &mut Io<'_>) {
+        self.tick_thaw(io);
         self.tick_slots(io);
         self.tick_members(io);
         self.tick_reconcile(io);
@@ -250,13 +254,11 @@ impl Coordinator {
     /// other node will need this one's older changes.
     #[must_use]
     pub fn is_calm(&self) -> bool {
-        !self.members.misses_members && self.is_quiet()
-    }
-
-    /// Whether no member is suspect, and no slot waits for another node.
-    fn is_quiet(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
-        is_well && self.slots.open().all(|slot| self.is_moving(slot))
+        is_well
+            && !self.members.misses_members
+            && !self.is_thawing()
+            && self.slots.open().all(|slot| self.is_moving(slot))
     }
 
     /// Whether the slot is being handed off, or its handoff has not been accepted yet.

@@ -155,6 +155,12 @@ impl Coordinator {
         self.slots.owned
     }
 
+    /// The failovers since the start.
+    #[must_use]
+    pub fn failovers(&self) -> Failovers {
+        self.failovers
+    }
+
     /// The state of this node's slots. This walks over all slots, so do not call it in every tick.
     #[must_use]
     pub fn progress(&self) -> Progress {

@@ -180,6 +180,10 @@ impl Coordinator {
     /// Does the next step for a slot. Returns `false` if there is no room for it now.
     fn step(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
         let Some(row) = self.table.row(slot).filter(|_| self.slots.get(slot).is_serving()) else { return true };
+        // A new replica or owner would not know that the data may be outdated.
+        if self.slots.get(slot).lacks_proof() {
+            return false;
+        }
         let mut fed = row.replicas.iter().chain(self.slots.get(slot).filling());
         if let Some(to) = fed.find(|node| self.is_unreachable(node)).copied() {
             self.input(io, slot, Input::Event(Event::Lost { epoch: row.epoch, to }));
@@ -258,10 +262,6 @@ impl Coordinator {
             return self.start_replica(io, row, new_owner);
         }
         if self.has_no_handoff_left() || self.reconcile.is_paused(&new_owner, io.now_ms) {
-            return false;
-        }
-        // The new owner would not know that the data may be behind.
-        if self.slots.thawed.contains(row.slot) && !self.is_leaving {
             return false;
         }
         // Its learners would have to start again.

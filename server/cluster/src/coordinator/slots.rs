@@ -11,14 +11,12 @@ use super::{
 use crate::{
     member::Standing,
     ownership::{Context, Input, Message, Output, Slot, step},
-    storage::{Data, Event, Order},
+    storage::Order,
     table::{Row, exchange::BATCH_ROWS_MAX},
 };
 
 /// How many slots are looked at in each tick without a cause. So each is looked at every few seconds.
 const CHECKED_PER_TICK: u16 = 64;
-/// How long a node that was frozen waits for the rows of the live members, before it asks again.
-const THAWED_MS: u64 = 2_000;
 
 /// The states of all slots, and what they want sent.
 #[derive(Debug, Default)]
@@ -35,11 +33,8 @@ pub(super) struct Slots {
     unsent: BTreeMap<Identity, Vec<Message>>,
     /// Whether requests may be waiting for what has not been sent.
     pub(super) is_urgent: bool,
-    /// See [`Context::has_thawed`], and when these slots count as compared if all is well by then.
-    pub(super) thawed: SlotSet,
-    thawed_until_ms: u64,
-    /// See [`Context::known_before`].
-    known_before: Vec<Identity>,
+    /// How many slots lack a proof.
+    pub(super) unproven: usize,
     pub(super) owned: usize,
     pub(super) handoffs: usize,
 }
@@ -74,18 +69,6 @@ impl Coordinator {
         }
     }
 
-    /// Call this first when the node continues after a freeze that other members may have taken for its death.
-    pub fn thaw(&mut self, io: &mut Io<'_>) {
-        self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
-        self.slots.known_before.clone_from(&self.members.others);
-        self.fence(io);
-        for slot in 0..self.settings.slots {
-            if io.storage.held(slot).is_none_or(|held| held.data != Data::Nothing) {
-                self.slots.thawed.insert(slot);
-            }
-        }
-    }
-
     /// Passes an input to a slot. Until its first row has come, a slot takes no other input.
     pub(super) fn input(&mut self, io: &mut Io<'_>, slot: u16, input: Input) {
         let told = match &input {
@@ -107,19 +90,17 @@ impl Coordinator {
             misses_members: members.misses_members,
             policy: self.settings.policy,
             has_departed: self.has_departed,
-            has_thawed: self.slots.thawed.contains(slot),
-            known_before: &self.slots.known_before,
+            witnesses: &self.thaw.witnesses,
             is_heir: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.held(slot),
         };
         let (mut row, state) = (before.clone(), &mut self.slots.states[usize::from(slot)]);
         let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
-        if matches!(input, Input::Event(Event::Admitted(_))) {
-            self.slots.thawed.remove(slot);
-        }
+        self.slots.unproven -= usize::from(state.lacks_proof());
         let (was_filling, was_settled) = (state.filling().to_vec(), state.is_settled(&before));
         let outputs = step(state, &mut row, input, &context);
+        self.slots.unproven += usize::from(state.lacks_proof());
         self.reconcile.count_fills(&was_filling, state.filling());
         // A claim that stays provisional is confirmed without a change of its row.
         let is_freer =
@@ -151,9 +132,6 @@ impl Coordinator {
             Output::Order(order) => {
                 if let Order::Own { start, .. } = order {
                     self.failovers.count(self.members.has_quorum(), start);
-                }
-                if matches!(order, Order::Own { .. } | Order::Discard) {
-                    self.slots.thawed.remove(slot);
                 }
                 return io.storage.order(slot, order);
             }
@@ -199,7 +177,7 @@ impl Coordinator {
             } else {
                 self.table.owner(slot).is_some_and(|owner| is_changed(&owner))
             };
-            if is_concerned || state.is_open() || self.slots.thawed.contains(slot) {
+            if is_concerned || state.is_open() || state.lacks_proof() {
                 self.input(io, slot, Input::Members);
             }
         }
@@ -212,15 +190,6 @@ impl Coordinator {
             self.slots.due_ms.remove(&slot);
             if self.slots.get(slot).is_open() {
                 self.input(io, slot, Input::Timer(ms));
-            }
-        }
-        if !self.slots.thawed.is_empty() && io.now_ms >= self.slots.thawed_until_ms {
-            // Time alone proves nothing: a member that seems alive may have ended during the freeze.
-            if self.unfenced() > 0 {
-                self.slots.thawed_until_ms = io.now_ms + THAWED_MS;
-                self.fence(io);
-            } else if self.is_quiet() {
-                self.slots.thawed = SlotSet::default();
             }
         }
         for _ in 0..CHECKED_PER_TICK.min(self.settings.slots) {

@@ -21,9 +21,10 @@ use rondache_protocol::bus::{
     replicate::SlotPosition,
 };
 
-use super::{ANSWER_MS, Message, Output, PartitionPolicy, Report, Role, Step, owner::Wait};
+use super::{ANSWER_MS, Message, Output, Report, Role, Step, owner::Wait};
 use crate::{
     member::Standing,
+    proof::Verdict,
     storage::{Data, Order, Start},
     table::{Claim, Row, supersedes},
 };
@@ -55,7 +56,7 @@ impl Step<'_> {
     /// Ends a dispute with a rival that is dead. After a partition it may only seem so for a moment longer.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
         let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
-        if !is_dead || self.slot.waited_ms < ANSWER_MS {
+        if !is_dead || self.slot.waited_ms < ANSWER_MS || self.verdict() == Verdict::Wait {
             return;
         }
         // A quorum has gone on without this node, so its data is known to be behind.
@@ -70,18 +71,14 @@ impl Step<'_> {
         }
     }
 
-    /// Whether another node may have served the slot while this one was frozen, and no quorum is there to tell.
-    pub(super) fn may_have_been_replaced(&self) -> bool {
-        self.context.has_thawed && !self.context.has_witnesses() && self.context.policy == PartitionPolicy::Available
-    }
-
     /// Serves the slot again. The epoch is new, so that nothing applies that the rival has decided meanwhile.
     pub(super) fn resume(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).raised().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
         let row = Row { epoch, version: 1, claim, ..self.row.clone() };
         self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
-        if self.may_have_been_replaced() && (rival.owner == row.owner || !self.context.is_alive(&rival.owner)) {
+        self.is_admitted = rival.owner != row.owner && self.context.is_alive(&rival.owner);
+        if !matches!(self.verdict(), Verdict::Serve(_)) {
             let start = self.context.start_without_proof();
             let claim = Claim { is_empty: claim.is_empty || start == Start::Empty, ..claim };
             self.own(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, start);
@@ -101,6 +98,7 @@ impl Step<'_> {
     }
 
     pub(super) fn on_admitted(&mut self, row: Row) {
+        self.is_admitted = !self.slot.was_open_at_freeze;
         match self.rival().is_some() && supersedes(&row, self.row) {
             true => self.give_up(row),
             false => self.learn(row.owner, row),

@@ -7,6 +7,7 @@ use rondache_protocol::bus::identity::Identity;
 use super::{ANSWER_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_MS};
 use crate::{
     member::Standing,
+    proof::Verdict,
     storage::{Data, Held, Order, Start},
     table::{Claim, Row, epoch_count},
 };
@@ -21,12 +22,13 @@ impl Step<'_> {
         is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
     }
 
-    /// Whether the row begins empty although this node could take the slot over with data, and no quorum has confirmed it.
-    pub(super) fn has_more_than(&self, row: &Row) -> bool {
+    /// The data with which this node takes the slot over, if the row begins empty and no quorum has confirmed it.
+    pub(super) fn start_instead_of(&self, row: &Row) -> Option<Start> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
         let has_data = self.data.is_some_and(|data| self.is_candidate(&me, data));
-        begins_empty && has_data && (self.context.is_whole_database || !self.context.has_thawed) && self.may_fail_over()
+        let start = if self.slot.lacks_proof { self.context.start_without_proof() } else { Start::Failover };
+        (begins_empty && has_data && start != Start::Empty && self.may_fail_over()).then_some(start)
     }
 
     /// Follows a better row.
@@ -128,13 +130,9 @@ impl Step<'_> {
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
         let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_MS;
         let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.awaits_holders(false));
-        let is_outdated = self.context.has_thawed && !(is_in_sync(&me, &mine) && self.context.has_witnesses());
-        match best {
-            // The owner has gone on while this node was frozen, and cannot say any more which keys it has changed.
-            Some((best, _)) if best == me && may_go_on && is_outdated => {
-                self.fail_over(Vec::new(), self.context.start_without_proof())
-            }
-            Some((best, _)) if best == me && may_go_on => {
+        match best.map(|(best, _)| (best == me && may_go_on, self.verdict())) {
+            Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_without_proof()),
+            Some((true, Verdict::Serve(_))) => {
                 let is_same = |node: &Identity| is_in_sync(&me, &mine) && self.agreeing().contains(&(*node, mine));
                 self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), Start::Failover);
             }

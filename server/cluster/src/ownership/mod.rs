@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use self::owner::{Owner, Wait};
 use crate::{
     member::Standing,
+    proof::{Facts, Proof, Verdict, Witnesses, prove},
     storage::{Data, Event, Held, Order, Start, Storage},
     table::{Row, supersedes},
 };
@@ -79,11 +80,8 @@ pub struct Context<'a> {
     pub policy: PartitionPolicy,
     /// Whether this node has announced its end, and so accepts no slot.
     pub has_departed: bool,
-    /// Whether this node was frozen for so long that others may have gone on without it, and its data
-    /// has not been compared with theirs since.
-    pub has_thawed: bool,
-    /// The other members that were alive before that freeze.
-    pub known_before: &'a [Identity],
+    /// What the members have said since this node's last freeze.
+    pub witnesses: &'a Witnesses,
     /// Whether this node begins the slot empty if no holder is left. That is the owner in the placement.
     pub is_heir: bool,
     /// Whether the slot holds a whole database.
@@ -95,16 +93,6 @@ pub struct Context<'a> {
 impl Context<'_> {
     fn has_quorum(&self) -> bool {
         self.others.len() + 1 >= self.quorum
-    }
-
-    /// Whether other members would know of a claim that this node has missed. One that has started since does not.
-    fn has_witnesses(&self) -> bool {
-        self.has_quorum() && !self.known_before.is_empty() && !self.has_outlived_all()
-    }
-
-    /// Whether there were other members before this node's freeze, and all of them are dead now.
-    fn has_outlived_all(&self) -> bool {
-        !self.known_before.is_empty() && !self.others.iter().any(|node| self.known_before.contains(node))
     }
 
     /// The start for data that may be outdated. Only a whole database is kept, because its jobs are nowhere else.
@@ -174,6 +162,8 @@ pub enum Input {
     Event(Event),
     /// The members or the placement have changed.
     Members,
+    /// This node was frozen for so long that others may have gone on without it.
+    Thaw,
     /// This many ms have passed since [`Output::Wake`]. With 0, the slot is only looked at.
     Timer(u32),
     /// Make a replica on this node, which the row does not name. Needs [`Slot::is_serving`].
@@ -210,6 +200,9 @@ pub struct Slot {
     /// For how long the present wait has lasted.
     waited_ms: u32,
     has_timer: bool,
+    lacks_proof: bool,
+    /// Whether a question was open at that freeze. An admission may then be older than the gap.
+    was_open_at_freeze: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -258,6 +251,12 @@ impl Slot {
     #[must_use]
     pub fn is_disputed(&self) -> bool {
         self.owner().is_some_and(|owner| owner.rival().is_some())
+    }
+
+    /// Whether the data is from before a freeze, and has no proof yet.
+    #[must_use]
+    pub fn lacks_proof(&self) -> bool {
+        self.lacks_proof
     }
 
     /// Whether the slot has no live owner.
@@ -316,7 +315,8 @@ impl Slot {
 /// # Panics
 /// The input needs a state that the slot does not have. No message can cause that.
 pub fn step(slot: &mut Slot, row: &mut Row, input: Input, context: &Context<'_>) -> Vec<Output> {
-    let mut step = Step { slot, row, context, data: context.held.map(|held| held.data), out: Vec::new() };
+    let mut step =
+        Step { slot, row, context, data: context.held.map(|held| held.data), is_admitted: false, out: Vec::new() };
     step.take(input);
     step.advance();
     step.out
@@ -329,6 +329,8 @@ struct Step<'a> {
     context: &'a Context<'a>,
     /// The state of the data once the orders so far are carried out.
     data: Option<Data>,
+    /// See [`Proof::Admitted`].
+    is_admitted: bool,
     out: Vec<Output>,
 }
 
@@ -349,6 +351,7 @@ impl Step<'_> {
             // The slot has moved on since the storage sent it.
             Input::Event(_) => {}
             Input::Timer(0) => self.report_unnamed_data(),
+            Input::Thaw => (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.is_open()),
             Input::Members => self.on_members(),
             Input::Timer(elapsed_ms) => {
                 self.slot.waited_ms = self.slot.waited_ms.saturating_add(elapsed_ms).min(WHOLE_DATABASE_MS);
@@ -371,15 +374,31 @@ impl Step<'_> {
                 self.advance_follower();
             }
         }
+        self.slot.lacks_proof &= self.data != Some(Data::Nothing) && !matches!(self.verdict(), Verdict::Serve(_));
+        self.slot.was_open_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.awaited_by_owner() } else { self.awaited_by_follower() } {
             None => self.restart_wait(),
             Some(_) if self.slot.has_timer => {}
             Some(nodes) => {
                 self.out.extend(nodes.into_iter().map(Output::Ask));
-                self.out.push(Output::Wake(self.slot.waited_ms.clamp(REPEAT_MS_MIN, REPEAT_MS_MAX)));
+                // After a freeze all slots ask at once, and early repeats would only delay the answers.
+                let repeat_ms_min = if self.slot.lacks_proof { ANSWER_MS / 2 } else { REPEAT_MS_MIN };
+                self.out.push(Output::Wake(self.slot.waited_ms.clamp(repeat_ms_min, REPEAT_MS_MAX)));
                 self.slot.has_timer = true;
             }
         }
+    }
+
+    /// Whether this node may serve its data, if the row lets it.
+    fn verdict(&self) -> Verdict {
+        if !self.slot.lacks_proof {
+            return Verdict::Serve(Proof::InSync);
+        }
+        let is_in_sync = match self.slot.is_owner() {
+            true => !self.slot.is_disputed(),
+            false => self.data == Some(Data::Whole) && self.row.replicas.contains(&self.context.me),
+        };
+        prove(Facts::Thawed { context: self.context, row: self.row, is_in_sync, is_admitted: self.is_admitted })
     }
 
     /// Handles a row that another node has sent.
@@ -387,11 +406,8 @@ impl Step<'_> {
         if self.slot.is_owner() {
             self.learn_as_owner(row);
         } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {
-            if self.has_more_than(&row) {
-                self.fail_over(
-                    Vec::new(),
-                    if self.context.has_thawed { Start::WholeDatabase } else { Start::Failover },
-                );
+            if let Some(start) = self.start_instead_of(&row) {
+                self.fail_over(Vec::new(), start);
                 self.learn_as_owner(row);
             } else {
                 self.follow(row);
@@ -414,6 +430,10 @@ impl Step<'_> {
             Role::Owner(_) => {
                 self.note_answer(from, &report);
                 self.dismiss_unwanted(from, &report);
+                // The report may be from before this node's freeze. Its sender repeats it.
+                if self.verdict() == Verdict::Wait {
+                    return;
+                }
                 self.on_rival_report(from, &report);
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
                     self.take_in(from, &report.row, theirs, &mine);
@@ -476,8 +496,7 @@ mod tests {
             misses_members: false,
             policy: PartitionPolicy::Available,
             has_departed: false,
-            has_thawed: false,
-            known_before: &[],
+            witnesses: &Witnesses::default(),
             is_heir: false,
             is_whole_database: false,
             held: Some(Held::default()),

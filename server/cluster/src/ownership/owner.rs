@@ -7,6 +7,7 @@ use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate:
 use super::{ANSWER_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
 use crate::{
     member::Standing,
+    proof::Verdict,
     storage::{Data, Order, Start},
     table::{Claim, HOLDERS_MAX, Row},
 };
@@ -37,6 +38,8 @@ pub(super) enum Wait {
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
     /// The owner of this row has to take this node in, or yield to it.
     Dispute(Row),
+    /// The data lacks a proof that only dead members can give.
+    Proof,
 }
 
 impl Owner {
@@ -60,6 +63,7 @@ impl Step<'_> {
         let is_claimant = before.is_claimant || start != Start::Continued;
         self.set_role(Role::Owner(Box::new(Owner { is_claimant, merged: before.merged, ..Owner::default() })));
         (*self.row, self.data) = (row, Some(Data::Own));
+        self.slot.lacks_proof &= start == Start::Continued;
         self.order_doubt();
         self.order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
         self.out.push(Output::Broadcast);
@@ -185,7 +189,27 @@ impl Step<'_> {
         }
     }
 
+    /// Carries out the verdict on an own slot. While live members are awaited, the node executes no request at all.
+    fn follow_verdict(&mut self) {
+        let is_parked = self.owner().wait == Some(Wait::Proof);
+        match self.verdict() {
+            Verdict::Serve(_) if is_parked => {
+                self.owner().wait = None;
+                self.order(Order::Unpark);
+            }
+            Verdict::Wait if !is_parked && !self.context.witnesses.are_awaited(self.context.others) => {
+                self.owner().wait = Some(Wait::Proof);
+                self.order(Order::Park);
+            }
+            Verdict::Flush(_) => self.resume(&self.row.clone()),
+            Verdict::Serve(_) | Verdict::Wait => {}
+        }
+    }
+
     pub(super) fn advance_owner(&mut self) {
+        if !self.slot.is_disputed() {
+            self.follow_verdict();
+        }
         let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.filling()).copied().collect();
         let is_dead = |node: &Identity| !matches!(self.standing(node), Standing::Alive | Standing::Unknown);
         let dead: Vec<Identity> = fed.into_iter().filter(is_dead).collect();
@@ -195,14 +219,9 @@ impl Step<'_> {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(Wait::Dispute(rival)) => self.advance_dispute(rival),
-            Some(Wait::Transfer { .. }) | None => {}
+            Some(Wait::Transfer { .. } | Wait::Proof) | None => {}
         }
-        // A replica that still seemed alive may have left the row already, in favour of the node that replaced it.
-        let has_lost_holder = !dead.is_empty() || self.context.has_outlived_all();
-        if has_lost_holder && self.slot.is_serving() && self.may_have_been_replaced() {
-            self.resume(&self.row.clone());
-        }
-        if self.slot.is_serving() && self.needs_confirmation() && self.is_agreed() {
+        if self.slot.is_serving() && self.needs_confirmation() && self.is_agreed() && self.verdict() != Verdict::Wait {
             self.confirm();
         }
         if self.slot.is_owner() {
@@ -312,7 +331,7 @@ impl Step<'_> {
     pub(super) fn awaited_by_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
         match self.slot.owner().and_then(|owner| owner.wait.as_ref()) {
-            Some(Wait::Transfer { .. }) => Some(Vec::new()),
+            Some(Wait::Transfer { .. } | Wait::Proof) => Some(Vec::new()),
             Some(Wait::Dispute(rival)) => {
                 Some([rival.owner].into_iter().filter(|to| self.context.is_alive(to)).collect())
             }

@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use rondache_cluster::restart::Run;
 use rondache_protocol::bus::identity::{ClusterId, NodeId};
 use rondache_script::busy::Kind;
 use tokio::sync::Notify;
 
-use super::{bus::control::Introduction, restart::Run};
+use super::bus::control::Introduction;
 
 /// Requests that wait for the cluster layer.
 #[derive(Debug, Default)]

@@ -6,7 +6,6 @@
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
 //! | `control_requests` | requests of operators to the cluster layer |
 //! | [`problems`] | what is wrong with this node, and the remedies |
-//! | [`restart`] | which snapshots a cluster uses when all its nodes start again |
 //! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
 //! | [`shared_catalog`] | the catalog as threads share it, and its messages |
@@ -17,7 +16,6 @@ pub mod bus;
 pub mod catalog;
 pub(crate) mod control_requests;
 pub mod problems;
-pub mod restart;
 pub mod routing;
 pub mod saved;
 pub mod shared_catalog;

@@ -37,12 +37,44 @@ pub struct Problem {
 
 /// The present problems.
 #[derive(Debug, Default)]
-pub struct Problems(Mutex<BTreeMap<String, (&'static str, Instant)>>);
+pub struct Problems {
+    /// The remedy for each, and its end.
+    present: Mutex<BTreeMap<String, (&'static str, Instant)>>,
+    losses: Mutex<Losses>,
+}
+
+/// What a fault has cost. Each kind is counted in the unit that its name says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Slots that began without their keys, or with only some.
+    EmptySlots,
+    /// Snapshots that were not loaded, or not completely.
+    RefusedSnapshots,
+    /// Keys that were deleted because another node's changes are not known one by one.
+    DoubtfulKeys,
+    /// Whole databases that went on with data that may be old.
+    OldDatabases,
+}
+
+/// The losses since the node's start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Losses {
+    counts: [u64; 4],
+    /// The Unix time of the latest. 0: there was none.
+    pub last_ms: u64,
+}
+
+impl Losses {
+    /// The name and the count of each [`Loss`].
+    pub fn by_kind(self) -> impl Iterator<Item = (&'static str, u64)> {
+        ["empty_slots", "refused_snapshots", "doubtful_keys", "old_databases"].into_iter().zip(self.counts)
+    }
+}
 
 impl Problems {
     /// Records a problem for some time. `what` identifies it, so it must not contain figures that change.
     pub fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
-        let (mut all, now) = (self.0.lock(), Instant::now());
+        let (mut all, now) = (self.present.lock(), Instant::now());
         all.retain(|_, (_, until)| *until > now);
         if !all.contains_key(&what) {
             if all.len() >= LEN_MAX {
@@ -54,8 +86,14 @@ impl Problems {
     }
 
     /// Records that keys are lost now. That is shown for an hour, so that it can still be found after an alert.
-    pub fn raise_loss(&self, what: &str, remedy: &'static str) {
-        let minute = rondache_system::clock::unix_ms() / 60_000;
+    pub fn raise_loss(&self, loss: Loss, count: u64, what: &str, remedy: &'static str) {
+        if count == 0 {
+            return;
+        }
+        let losses = &mut *self.losses.lock();
+        losses.counts[loss as usize] += count;
+        losses.last_ms = rondache_system::clock::unix_ms();
+        let minute = losses.last_ms / 60_000;
         self.raise(
             Duration::from_hours(1),
             format!("at {:02}:{:02} UTC {what}", minute / 60 % 24, minute % 60),
@@ -63,10 +101,16 @@ impl Problems {
         );
     }
 
+    /// The losses since the node's start.
+    #[must_use]
+    pub fn losses(&self) -> Losses {
+        *self.losses.lock()
+    }
+
     /// The problems that have not ended.
     #[must_use]
     pub fn list(&self) -> Vec<Problem> {
-        let (all, now) = (self.0.lock(), Instant::now());
+        let (all, now) = (self.present.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);
         present.map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() }).collect()
     }

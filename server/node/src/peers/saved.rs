@@ -9,8 +9,7 @@
 //! [`joining`](super::thread).
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    io,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -18,7 +17,7 @@ use std::{
 };
 
 use rondache_cluster::member::{MemberInfo, View};
-use rondache_system::clock;
+use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
 use super::{bus::credentials::ClusterFacts, thread::net::ClusterNet};
@@ -79,7 +78,7 @@ impl SavedCluster {
     /// # Errors
     /// It cannot be read, or is invalid.
     pub fn read(path: &Path) -> Result<Option<Self>, SavedError> {
-        let text = match fs::read_to_string(path) {
+        let text = match disk::read_text(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(SavedError::Damaged),
@@ -98,21 +97,11 @@ impl SavedCluster {
     /// The directory cannot be written.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         let body = serde_json::to_string_pretty(self)?;
-        let fresh = path.with_extension(format!("cluster.{}", std::process::id()));
-        let written = File::create(&fresh).and_then(|mut file| {
-            write!(file, "{}\n{body}", head_of(&body))?;
-            file.sync_all()
-        });
-        let replaced = written.and_then(|()| fs::rename(&fresh, path));
-        if replaced.is_err() {
-            // The first error is the more useful one.
-            let _ = fs::remove_file(&fresh);
-        }
-        replaced
+        disk::replace_text(path, &format!("{}\n{body}", head_of(&body)))
     }
 
     /// Updates the members from the view, and keeps former members for a while.
-    fn update(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
+    pub fn update(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
         // A member at this node's own address is an earlier run of this node.
         let others = view.members.values().filter(|member| member.info.addrs.bus != me.addrs.bus);
         // Two processes cannot have the same address, so only the latest of several members at one address is kept.
@@ -195,6 +184,8 @@ pub fn catalog_path(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use rondache_cluster::{
         member::{Health, Member},
         simulation::info,

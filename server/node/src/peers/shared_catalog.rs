@@ -292,7 +292,10 @@ impl SharedCatalog {
         if !changes.is_empty() {
             let items: Vec<Item> = changes.iter().map(|change| change.item.clone()).collect();
             let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();
-            tracing::info!(?agreed, "all members have these in their configuration, so they apply to the cluster now");
+            tracing::info!(
+                ?agreed,
+                "the configurations of all members agree on these, so the cluster follows them now"
+            );
             self.apply(state, items, cell);
             self.send(state, changes);
         }

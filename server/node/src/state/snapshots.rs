@@ -7,10 +7,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_cluster::restart::Run;
 use rondache_protocol::bus::replicate::SlotPosition;
 use tokio::sync::Notify;
-
-use crate::peers::restart::Run;
 
 /// A client that has not asked for the result of its SAVE for this long is gone.
 const ABANDONED_AFTER: Duration = Duration::from_secs(2);
@@ -63,6 +62,8 @@ pub struct State {
     pub loaded_keys: u64,
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
+    /// The run that the `.run` file named at the start. It still does if the file cannot be written.
+    pub run_at_start: Option<Run>,
     /// SHUTDOWN SAVE or NOSAVE.
     pub saves_at_end: Option<bool>,
     /// How the node has parted from its cluster.
@@ -85,7 +86,7 @@ pub enum Parting {
 pub struct Stopped {
     /// Those that have stopped together, this one included.
     pub members: Vec<Run>,
-    /// See [`Header::absent`](crate::peers::restart::Header::absent).
+    /// See [`Header::absent`](rondache_cluster::restart::Header::absent).
     pub absent: Vec<Run>,
     /// Whether the members were no quorum.
     pub is_minority: bool,

@@ -10,6 +10,7 @@ mod examples;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
 use rondache_acl::user::User;
+use rondache_cluster::restart::Header;
 use rondache_cluster::{
     membership::{
         GossipItem,
@@ -25,7 +26,6 @@ use rondache_config::{
 use rondache_node::peers::{
     bus::control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question},
     catalog::{Catalog, configured_in},
-    restart::Header,
     saved,
     saved::SavedCluster,
 };

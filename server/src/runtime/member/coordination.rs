@@ -1,4 +1,6 @@
-//! The coordinator's thread: passes events to the coordinator and carries out its orders.
+//! Passes events to the coordinator and carries out its orders, from the node's start to its stop.
+//!
+//! It uses no socket and no thread, but leaves [`Output`]s to its caller. So the simulation runs it, too.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -9,12 +11,13 @@ use rondache_cluster::{
     coordinator::{
         Coordinator, Io,
         message::{Outgoing, To},
-        placement::BalancedPlacer,
+        placement::Placer,
         settings::Settings,
     },
-    member::{Capacity, Member, MemberInfo, Standing as MemberStanding, View, WEIGHT_ONE},
+    member::{Capacity, Member, MemberInfo, Standing, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
-    storage::Event as PlaneEvent,
+    restart::{RestartMessage, Run},
+    storage::Event as StorageEvent,
 };
 use rondache_config::{cluster as config, settings::Settings as NodeSettings};
 use rondache_node::{
@@ -23,38 +26,32 @@ use rondache_node::{
         bus::control::Control,
         catalog::Catalog,
         problems,
-        restart::{RestartMessage, Run},
-        routing::{Peer, guard::BEAT_INTERVAL_MS, read_routes::ChosenBy},
+        routing::{Peer, read_routes::ChosenBy},
         shared_catalog::Outbox,
-        thread::net::{ClusterNet, Joined, JoinedAs, Standing},
+        thread::net::{Joined, JoinedAs},
         version,
     },
     report::audit::Event,
-    state::progress::StallWatch,
 };
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::bus::identity::{Identity, NodeId};
 use rondache_store::DATABASES;
 use rondache_system::clock;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{MissedTickBehavior, interval, timeout},
-};
 
 use super::{
-    departure::Departure, reports::Reports, restart::Restart, status::Statuses, stop::Stop, whole_sizes::WholeSizes,
+    departure::Departure, losses::Counted, reports::Reports, restart::Restart, stop::Stop, whole_sizes::WholeSizes,
 };
 use crate::{
     replication::{Replication, storage::NodeStorage},
-    runtime::{limits, snapshots::files::Remains},
+    runtime::snapshots::files::Remains,
 };
 
 /// Time between two of the coordinator's ticks.
-const TICK: Duration = Duration::from_millis(20);
+pub(crate) const TICK: Duration = Duration::from_millis(20);
 /// Replication streams are checked every this many ticks.
 const STREAMS_TICKS: u64 = 5;
 /// Idle streams send a heartbeat every this many ticks.
-const BEAT_TICKS: u64 = 50;
-/// The replicas that serve reads are chosen again every this many ticks.
+pub(super) const BEAT_TICKS: u64 = 50;
+/// The replicas that serve reads are chosen again, and losses reported, every this many ticks.
 const READS_TICKS: u64 = 10;
 /// The catalog is compared with another member's every this many ticks.
 const CATALOG_TICKS: u64 = 50;
@@ -64,99 +61,102 @@ const HANDOFFS_IDLE_MAX: usize = 768;
 const COMMANDS_PER_STEP: usize = 16;
 /// The lowest limit. It is low because all requests of a pipeline wait for the one whose slot is in handoff.
 const HANDOFFS_BUSY_MAX: usize = 12;
-/// Messages or events that are handled before other work.
-const TAKEN_AT_ONCE: usize = 64;
 
-/// The channels to the coordinator.
-pub(super) struct Ends {
-    pub(super) control: mpsc::Receiver<(Identity, Control)>,
-    pub(super) events: mpsc::UnboundedReceiver<(u16, PlaneEvent)>,
-    pub(super) fences: mpsc::Receiver<Fence>,
+/// Something that the caller has to do, in the order given.
+pub(crate) enum Output {
+    /// Send a message to these members. One that is lost is sent again later.
+    Send(Vec<Identity>, Control),
+    /// Change what this node gossips about itself.
+    Change(Box<dyn FnOnce(&mut MemberInfo) + Send>),
+    /// Stop counting a dead member.
+    Forget(NodeId),
+    /// Run this on a thread that may wait for the disk.
+    Job(Box<dyn FnOnce() + Send>),
+    /// Tell the members that this node is gone, and end it.
+    Depart,
 }
 
 /// The coordinator and everything that it works on.
 pub(crate) struct Coordination {
     pub(super) node: Arc<Node>,
-    pub(super) net: ClusterNet,
     pub(super) replication: Arc<Replication>,
-    pub(super) coordinator: Coordinator,
+    pub(crate) coordinator: Coordinator,
     pub(super) departure: Option<Departure>,
     pub(super) restart: Restart,
     pub(super) stop: Stop,
     /// This node's run, until the view has it.
     run: Option<Run>,
-    statuses: Statuses,
+    pub(super) counted: Counted,
     whole_sizes: WholeSizes,
     pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ChosenBy,
     pub(super) storage: NodeStorage,
-    out: Vec<Outgoing>,
+    /// Bound: the outputs of one batch of inputs.
+    pub(super) outputs: Vec<Output>,
     /// The zero of the coordinator's clock.
     started: Instant,
     pub(super) view: Arc<View>,
-    ticks: u64,
-    fences: Vec<Fence>,
+    pub(super) ticks: u64,
+    /// The end of the latest freeze that the coordinator knows of, by the boot clock.
+    gap_end_ms: u64,
     /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
-    has_entered: bool,
+    pub(crate) has_entered: bool,
     /// The weight, zone and memory that the other members were last told.
     announced: Option<(u32, String, Capacity)>,
 }
 
 impl Coordination {
-    /// A coordinator for the node, which is not in a cluster yet. A node without seeds starts its cluster at once.
-    pub(super) fn new(
-        node: Arc<Node>,
-        net: ClusterNet,
+    /// `joined`: the cluster of a node without seeds, which starts it at once.
+    pub(crate) fn new(
         replication: Arc<Replication>,
+        (slots, placer): (u16, Box<dyn Placer>),
         remains: Remains,
         me: &MemberInfo,
+        joined: Option<(Joined, Arc<View>)>,
     ) -> Self {
-        let settings = node.settings.load();
-        let coordinator = Coordinator::new(
-            node.cluster.identity,
-            Settings { replicas: settings.cluster.replicas, policy: policy_of(&settings), ..Settings::default() },
-            Box::new(BalancedPlacer),
-            fastrand::u64(..),
-        );
+        let (node, settings) = (replication.node.clone(), replication.node.settings.load());
+        let settings = Settings {
+            slots,
+            replicas: settings.cluster.replicas,
+            policy: policy_of(&settings),
+            ..Settings::default()
+        };
+        let coordinator = Coordinator::new(node.cluster.identity, settings, placer, fastrand::u64(..));
         let mut this = Self {
             announced: None,
             restart: Restart::new(&node, remains),
             stop: Stop::default(),
             run: Run::of(me),
-            statuses: Statuses::default(),
+            counted: Counted::default(),
             whole_sizes: WholeSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ChosenBy::default(),
             storage: NodeStorage::new(replication.clone()),
             node,
-            net,
             replication,
             coordinator,
             departure: None,
-            out: Vec::new(),
-            started: Instant::now(),
+            outputs: Vec::new(),
+            started: clock::instant(),
             view: Arc::default(),
             ticks: 0,
-            fences: Vec::new(),
+            gap_end_ms: 0,
             has_entered: false,
         };
-        // Copied, because the watch must not stay locked while slots change.
-        let joined = *this.net.joined.borrow();
         if joined.is_none() || this.restart.may_restore() {
             this.node.cluster.routing.set_clustered(joined.is_none() || !this.restart.is_alone());
             this.drive(|coordinator, io| coordinator.join(io));
             this.storage.publish_routes();
         }
-        match joined {
-            Some(joined) => this.enter(joined),
-            None => this.publish(),
+        if let Some((joined, view)) = joined {
+            this.enter(joined, view);
         }
         this
     }
 
     /// The node has joined or started a cluster.
-    fn enter(&mut self, joined: Joined) {
+    pub(crate) fn enter(&mut self, joined: Joined, view: Arc<View>) {
         self.has_entered = true;
         let whole = joined.facts.whole_databases;
         if self.node.settings.load().cluster.whole_databases != whole {
@@ -179,68 +179,19 @@ impl Coordination {
         self.node.cluster.control.note_own_change();
         *self.node.cluster.control.membership.lock() = Some((joined.facts.id, self.run, Vec::new()));
         self.begin_restart(joined.facts.id, joined.role);
-        self.view_changed();
+        self.view_changed(view);
         self.storage.publish_routes();
     }
 
-    /// Runs until the node shuts down.
-    pub(super) async fn run(mut self, mut ends: Ends) {
-        let shutdown = self.node.shutdown.clone();
-        if !self.has_entered {
-            let mut joined = self.net.joined.clone();
-            let node = self.node.clone();
-            let joined = tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = ordered_to_leave(&node) => {
-                    // No other node knows this one yet, so it can simply end.
-                    shutdown.cancel();
-                    return;
-                }
-                joined = joined.wait_for(Option::is_some) => joined.ok().and_then(|joined| *joined),
-            };
-            let Some(joined) = joined else { return };
-            self.enter(joined);
+    /// Ends a batch of inputs, and returns what they have left to do.
+    pub(crate) fn finish_batch(&mut self) -> Vec<Output> {
+        self.storage.carry_out_late();
+        self.storage.publish_routes();
+        if self.coordinator.has_urgent_news() {
+            // Requests wait for this message, so it is sent before the next tick.
+            self.drive(Coordinator::flush);
         }
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let node = self.node.clone();
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                Ok(()) = self.net.view.changed() => self.view_changed(),
-                Some(event) = ends.events.recv() => {
-                    self.storage_event(event);
-                    for _ in 1..TAKEN_AT_ONCE {
-                        let Ok(event) = ends.events.try_recv() else { break };
-                        self.storage_event(event);
-                    }
-                }
-                Some((from, message)) = ends.control.recv() => {
-                    self.message(from, message).await;
-                    for _ in 1..TAKEN_AT_ONCE {
-                        let Ok((from, message)) = ends.control.try_recv() else { break };
-                        self.message(from, message).await;
-                    }
-                }
-                Some(fence) = ends.fences.recv() => {
-                    self.fences.push(fence);
-                    self.drive(|coordinator, io| coordinator.fence(io));
-                }
-                () = node.cluster.control.changed() => self.handle_control_requests().await,
-                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
-                _ = tick.tick() => self.tick().await,
-            }
-            self.storage.carry_out_late();
-            self.storage.publish_routes();
-            if self.coordinator.has_urgent_news() {
-                // Requests wait for this message, so it is sent before the next tick.
-                self.drive(|coordinator, io| coordinator.flush(io));
-            }
-            if !self.fences.is_empty() && self.coordinator.unfenced() == 0 {
-                // The requester may have given up.
-                self.fences.drain(..).for_each(|fence| _ = fence.send(()));
-            }
-        }
+        std::mem::take(&mut self.outputs)
     }
 
     /// Calls the coordinator, and sends the messages that it produces.
@@ -248,26 +199,33 @@ impl Coordination {
         if self.stop.is_final() {
             return;
         }
-        let now_ms = self.started.elapsed().as_millis() as u64;
-        let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut self.out };
-        if self.node.cluster.guard.take_long_gap(clock::boot_ms()) {
-            self.coordinator.thaw(io);
+        let now_ms = clock::since(self.started).as_millis() as u64;
+        let mut out = Vec::new();
+        let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut out };
+        let (guard, boot_ms) = (&self.node.cluster.guard, clock::boot_ms());
+        let (gap_end_ms, is_long) = (guard.gap_end_ms(boot_ms), guard.take_long_gap(boot_ms));
+        if gap_end_ms > self.gap_end_ms || is_long {
+            self.gap_end_ms = gap_end_ms.max(self.gap_end_ms);
+            self.coordinator.thaw(io, is_long);
         }
         act(&mut self.coordinator, io);
-        for Outgoing { to, message } in self.out.drain(..) {
-            let message = Control::Coordinator(message);
-            match to {
-                // A message that is not queued is sent again later.
-                To::One(to) => _ = self.net.links.send(to, &message),
-                To::All => _ = self.net.links.send_all(others(&self.view, &self.node), &message),
-            }
+        for Outgoing { to, message } in out {
+            self.send(if let To::One(to) = to { Some(to) } else { None }, Control::Coordinator(message));
         }
     }
 
+    /// Sends a message to one member, or to all others that are alive.
+    pub(crate) fn send(&mut self, to: Option<Identity>, message: Control) {
+        let receivers = to.map_or_else(|| others(&self.view, &self.node).collect(), |to| vec![to]);
+        self.outputs.push(Output::Send(receivers, message));
+    }
+
     /// The routes are updated first, because the coordinator's orders refer to their peers.
-    fn view_changed(&mut self) {
-        let view = self.net.view.borrow_and_update().clone();
+    pub(crate) fn view_changed(&mut self, view: Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
+        if Arc::ptr_eq(&before, &view) {
+            return;
+        }
         take_in(&view, &self.replication);
         self.node.cluster.catalog.see(&view);
         self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| Run::of(&me.info));
@@ -276,7 +234,7 @@ impl Coordination {
         }
         let question = Control::Catalog(self.node.cluster.catalog.question());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
-        self.net.links.send_all(new, &question);
+        self.outputs.push(Output::Send(new.collect(), question));
         self.audit(&before, &view);
         log_members(&before, &view, self.node.cluster.identity);
         self.drive(|coordinator, io| coordinator.view_changed(io, view));
@@ -306,18 +264,18 @@ impl Coordination {
         self.node.cluster.awaited.set_possible(self.coordinator.replicas_possible());
     }
 
-    fn storage_event(&mut self, (slot, event): (u16, PlaneEvent)) {
+    pub(crate) fn storage_event(&mut self, (slot, event): (u16, StorageEvent)) {
         self.drive(|coordinator, io| coordinator.storage_event(io, slot, event));
     }
 
-    async fn message(&mut self, from: Identity, message: Control) {
+    pub(crate) fn message(&mut self, from: Identity, message: Control) {
         match message {
             Control::Coordinator(message) => self.drive(|coordinator, io| coordinator.message(io, from, message)),
             Control::Catalog(message) => {
                 let before = self.node.settings.load();
                 let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
                 self.send_catalog(replies);
-                self.follow_catalog(&before).await;
+                self.follow_catalog(&before);
             }
             Control::Report(report) => self.reports.note(from, *report, &self.view),
             #[cfg(feature = "testing")]
@@ -340,22 +298,19 @@ impl Coordination {
 
     /// Whether other members may be serving without this node, and be more.
     pub(super) fn is_cut_off(&self) -> bool {
-        !self.view.has_quorum() && self.view.standings().any(|(_, standing)| standing == MemberStanding::Missing)
+        !self.view.has_quorum() && self.view.standings().any(|(_, standing)| standing == Standing::Missing)
     }
 
-    pub(super) fn broadcast(&self, message: RestartMessage) {
-        self.net.links.send_all(others(&self.view, &self.node), &Control::Restart(message));
+    pub(super) fn broadcast(&mut self, message: RestartMessage) {
+        self.send(None, Control::Restart(message));
     }
 
-    fn send_catalog(&self, messages: Outbox) {
-        for (to, message) in messages {
-            let receivers = to.into_iter().chain(others(&self.view, &self.node).filter(|_| to.is_none()));
-            self.net.links.send_all(receivers, &Control::Catalog(message));
-        }
+    pub(crate) fn send_catalog(&mut self, messages: Outbox) {
+        messages.into_iter().for_each(|(to, message)| self.send(to, Control::Catalog(message)));
     }
 
     /// Lets the node follow what the catalog has changed in the settings.
-    async fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
+    fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
         self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;
         // The version may have risen just while this node joined.
@@ -376,30 +331,28 @@ impl Coordination {
         if !Arc::ptr_eq(before, &self.node.settings.load()) {
             self.node.enforce_users(&before.users);
             self.node.apply_settings();
-            self.apply_settings().await;
+            self.apply_settings();
         }
     }
 
-    async fn handle_control_requests(&mut self) {
-        for member in self.node.cluster.control.take_forgotten() {
-            self.net.forget(member).await;
-        }
-        self.apply_settings().await;
-        self.begin_departure().await;
+    pub(crate) fn handle_control_requests(&mut self) {
+        self.outputs.extend(self.node.cluster.control.take_forgotten().into_iter().map(Output::Forget));
+        self.apply_settings();
+        self.begin_departure();
     }
 
-    async fn apply_settings(&mut self) {
+    fn apply_settings(&mut self) {
         let settings = self.node.settings.load();
         let (replicas, policy) = (settings.cluster.replicas, policy_of(&settings));
         self.drive(|coordinator, io| {
             coordinator.set_replicas(io.now_ms, replicas);
             coordinator.set_policy(policy);
         });
-        self.announce().await;
+        self.announce();
     }
 
     /// Gossips what the placement needs to know of this node, if it has changed.
-    async fn announce(&mut self) {
+    fn announce(&mut self) {
         let settings = self.node.settings.load();
         let capacity = Capacity {
             bytes: settings.maxmemory_bytes,
@@ -408,11 +361,11 @@ impl Coordination {
         };
         let own = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone(), capacity);
         if self.announced.replace(own.clone()).as_ref() != Some(&own) {
-            self.net.change(move |me| (me.weight, me.zone, me.capacity) = own).await;
+            self.outputs.push(Output::Change(Box::new(move |me| (me.weight, me.zone, me.capacity) = own)));
         }
     }
 
-    async fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.ticks += 1;
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
         let handoffs_max = (HANDOFFS_IDLE_MAX / (1 + commands_per_s / COMMANDS_PER_STEP)).max(HANDOFFS_BUSY_MAX);
@@ -428,29 +381,32 @@ impl Coordination {
         }
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             self.replication.beat(clock::unix_ms());
-            #[cfg(feature = "next-version")]
-            self.net.links.send_all(others(&self.view, &self.node), &Control::Next);
+            #[cfg(any(test, feature = "next-version"))]
+            self.send(None, Control::Next);
             self.whole_sizes.measure(&self.node);
-            self.announce().await;
-            limits::raise_problems(&self.node, self.view.live().count());
+            self.announce();
+            self.record_run();
         }
         let catalog = &self.node.cluster.catalog;
         if self.ticks.is_multiple_of(if catalog.read(Catalog::is_known) { CATALOG_TICKS } else { STREAMS_TICKS }) {
             let peer = fastrand::choice(others(&self.view, &self.node).collect::<Vec<_>>());
-            self.net.links.send_all(peer, &Control::Catalog(catalog.question()));
-            self.follow_catalog(&self.node.settings.load()).await;
-        }
-        if let Some(report) = self.reports.due(&self.node, &self.replication, &self.view) {
-            self.net.links.send_all(others(&self.view, &self.node), &Control::Report(Box::new(report)));
+            self.outputs.push(Output::Send(Vec::from_iter(peer), Control::Catalog(catalog.question())));
+            self.follow_catalog(&self.node.settings.load());
         }
         self.tell_workers();
         if self.ticks.is_multiple_of(READS_TICKS) {
             self.choose_reads();
+            self.report_losses(false);
+        }
+        if !self.coordinator.is_thawing() && self.storage.is_current() {
+            if !self.node.cluster.guard.may_run(clock::boot_ms()) && !self.stop.is_final() {
+                tracing::warn!("the node was frozen; it has checked its slots and continues");
+            }
+            self.node.cluster.guard.open(self.gap_end_ms);
         }
         self.tick_restart();
-        self.begin_departure().await;
-        self.tick_departure().await;
-        self.publish();
+        self.begin_departure();
+        self.tick_departure();
     }
 
     /// Chooses the replicas that serve reads, if anything has changed.
@@ -459,12 +415,6 @@ impl Coordination {
         let sources = (self.coordinator.table(), self.view.as_ref());
         self.reads_chosen_by.look(&self.node.cluster, sources, read_from);
     }
-
-    fn publish(&mut self) {
-        let cluster_id = self.net.credentials.facts().map(|facts| facts.id.to_string()).unwrap_or_default();
-        let sources = (self.replication.as_ref(), &self.reports);
-        self.statuses.publish(&self.node, &self.view, &self.coordinator, sources, cluster_id);
-    }
 }
 
 /// Logs the members that have died or are back, and the loss or return of the quorum.
@@ -472,14 +422,14 @@ fn log_members(before: &View, view: &View, me: Identity) {
     for (Member { info, .. }, standing) in view.standings().filter(|(member, _)| member.info.identity != me) {
         let (member, address) = (&info.name, info.addrs.client);
         match (before.is_alive(&info.identity), standing) {
-            (true, MemberStanding::Missing) => tracing::warn!(member, %address, "a member is dead, frozen or cut off"),
-            (true, MemberStanding::Ended) => tracing::warn!(member, %address, "a member's process has ended"),
-            (false, MemberStanding::Alive) => tracing::info!(member, %address, "a member has joined, or is back"),
+            (true, Standing::Missing) => tracing::warn!(member, %address, "a member is dead, frozen or cut off"),
+            (true, Standing::Ended) => tracing::warn!(member, %address, "a member's process has ended"),
+            (false, Standing::Alive) => tracing::info!(member, %address, "a member has joined, or is back"),
             _ => {}
         }
     }
     for (Member { info, .. }, standing) in before.standings() {
-        if standing != MemberStanding::Gone && !view.members.contains_key(&info.identity.id) {
+        if standing != Standing::Gone && !view.members.contains_key(&info.identity.id) {
             tracing::warn!(member = info.name, "a dead member is forgotten: no slot waits for it any more");
         }
     }
@@ -497,79 +447,16 @@ fn others<'a>(view: &'a View, node: &Node) -> impl Iterator<Item = Identity> + u
     view.live().map(|member| member.info.identity).filter(move |identity| *identity != me)
 }
 
-async fn ordered_to_leave(node: &Node) {
-    while !node.cluster.control.is_leaving() {
-        node.cluster.control.changed().await;
-    }
-}
-
-pub(crate) fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
+fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
     match settings.cluster.partition_policy {
         config::PartitionPolicy::Available => PartitionPolicy::Available,
         config::PartitionPolicy::Majority => PartitionPolicy::Majority,
     }
 }
 
-/// Asks the coordinator to compare slot tables with all members. Resolved when all have replied.
-pub(super) type Fence = oneshot::Sender<()>;
-
-/// The limits of the attempts in which the others report what they own. A member may be slow just because it is taking
-/// over this node's slots. After the last attempt it is treated like a dead one: its rows arrive later.
-pub(crate) const FENCE_DEADLINES_MS: [u64; 3] = [1_000, 2_000, 4_000];
-
-/// Sends a heartbeat while the cluster's thread runs. After a gap, requests wait until another member has confirmed
-/// that this node is still a member, and all members have reported the slots that they took over meanwhile.
-pub(super) async fn keep_guard(node: Arc<Node>, net: ClusterNet, fences: mpsc::Sender<Fence>) {
-    let guard = &node.cluster.guard;
-    let mut beats = interval(Duration::from_millis(BEAT_INTERVAL_MS));
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut stalls = StallWatch::default();
-    loop {
-        beats.tick().await;
-        stalls.stand_still_while_stalled(&node);
-        if guard.beat(clock::boot_ms()) {
-            continue;
-        }
-        // Without heartbeats, a slow check would look like another freeze.
-        let frozen_again = async {
-            while !guard.has_gap(clock::boot_ms()) {
-                let _ = guard.beat(clock::boot_ms());
-                beats.tick().await;
-            }
-        };
-        let standing = tokio::select! {
-            biased;
-            () = frozen_again => continue,
-            standing = check_standing(&net, &fences) => standing,
-        };
-        if matches!(standing, Standing::Dead | Standing::Unknown) {
-            // The node comes back by itself, or becomes alone in its own view. The next heartbeat then opens the guard.
-            continue;
-        }
-        // If the node freezes between the reply and this line, the next heartbeat detects the gap.
-        tracing::warn!(?standing, "the node was frozen; it has checked its slots and continues");
-        guard.open();
-    }
-}
-
-/// Asks whether this node is still a member. If so, waits for the slots that the others have taken over.
-async fn check_standing(net: &ClusterNet, fences: &mpsc::Sender<Fence>) -> Standing {
-    let standing = net.confirm_membership().await;
-    for deadline_ms in FENCE_DEADLINES_MS.into_iter().filter(|_| standing == Standing::Member) {
-        let (asked, answered) = oneshot::channel();
-        if fences.send(asked).await.is_err() {
-            return Standing::Unknown;
-        }
-        if timeout(Duration::from_millis(deadline_ms), answered).await.is_ok() {
-            break;
-        }
-    }
-    standing
-}
-
 /// Updates the storage for a new view. Called before the coordinator gets the view, because its orders refer to
 /// peers.
-pub(crate) fn take_in(view: &View, replication: &Replication) {
+fn take_in(view: &View, replication: &Replication) {
     let node = &replication.node;
     let routing = &node.cluster.routing;
     let known = routing.peers();

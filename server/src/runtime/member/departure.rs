@@ -11,14 +11,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::member::{Member, Standing};
-use rondache_config::sizes::human_size;
-use rondache_node::{
-    peers::restart::{RestartMessage, Run},
-    state::snapshots::Parting,
+use rondache_cluster::{
+    member::{Member, Standing},
+    restart::{RestartMessage, Run},
 };
+use rondache_config::sizes::human_size;
+use rondache_node::state::snapshots::Parting;
+use rondache_system::clock;
 
-use super::coordination::Coordination;
+use super::coordination::{Coordination, Output};
 
 /// A leave gives up if no slot and no byte has moved for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,9 +37,9 @@ struct Watched<T>(T, Instant);
 impl<T: PartialEq> Watched<T> {
     fn unchanged_for(&mut self, count: T) -> Duration {
         if self.0 != count {
-            *self = Self(count, Instant::now());
+            *self = Self(count, clock::instant());
         }
-        self.1.elapsed()
+        clock::since(self.1)
     }
 }
 
@@ -54,11 +55,12 @@ pub(super) struct Departure {
 
 impl Coordination {
     /// Begins to leave if the node was told to: notifies the others and hands slots over to replicas in sync.
-    pub(super) async fn begin_departure(&mut self) {
-        if self.departure.is_some() || !self.node.cluster.control.is_leaving() || self.must_finish_restart() {
+    pub(super) fn begin_departure(&mut self) {
+        let awaits_proof = || self.coordinator.is_thawing() || self.must_finish_restart();
+        if self.departure.is_some() || !self.node.cluster.control.is_leaving() || awaits_proof() {
             return;
         }
-        let (held, began) = (self.coordinator.slots_held(), Instant::now());
+        let (held, began) = (self.coordinator.slots_held(), clock::instant());
         let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
         if stops_all {
             self.broadcast(RestartMessage::Stop);
@@ -66,7 +68,7 @@ impl Coordination {
             tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
         }
         // With fewer nodes than that, the others hold every key already.
-        let needs_room = self.net.view().live().count() > self.node.settings.load().cluster.replicas + 1;
+        let needs_room = self.view.live().count() > self.node.settings.load().cluster.replicas + 1;
         if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
         {
             tracing::warn!(
@@ -75,14 +77,14 @@ impl Coordination {
             );
         }
         self.departure = Some(Departure { began, progress: Watched((held, 0), began), visits: Watched((0, 0), began) });
-        self.net.change(|me| me.is_leaving = true).await;
+        self.outputs.push(Output::Change(Box::new(|me| me.is_leaving = true)));
         if !stops_all {
             self.drive(|coordinator, io| coordinator.leave(io));
         }
     }
 
     /// Ends the node once it has left, or if no other node can take its slots.
-    pub(super) async fn tick_departure(&mut self) {
+    pub(super) fn tick_departure(&mut self) {
         // Counted only while leaving, because it looks at every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
         let (me, held) = (self.node.cluster.identity, self.coordinator.slots_held());
@@ -95,7 +97,7 @@ impl Coordination {
         let checks = self.node.cluster.control.checks_refused.load(Relaxed).min(CHECKS_TO_NOTICE);
         let visits = (self.node.stats.connections.load(Relaxed), checks);
         let is_quiet = departure.visits.unchanged_for(visits) >= QUIET && [0, CHECKS_TO_NOTICE].contains(&checks);
-        let is_done = if held > 0 { is_stuck } else { is_quiet || departure.began.elapsed() >= DRAIN_MAX };
+        let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_MAX };
         let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
         let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
         if is_last || self.stop.is_final() {
@@ -121,9 +123,8 @@ impl Coordination {
             tracing::error!("{loss}");
             self.node.cluster.control.loss.get_or_init(|| loss);
         }
+        self.report_losses(true);
         self.coordinator.depart();
-        self.net.depart().await;
-        tracing::info!("left the cluster");
-        self.node.shutdown.cancel();
+        self.outputs.push(Output::Depart);
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
 }
 
 /// Deletes the outdated keys in the slots that this node owns, and returns those slots.
-pub(super) fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
+fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
     let (mut slots, mut keys) = (Vec::new(), 0);
     for (slot, changes) in outdated.slots.iter().filter(|(slot, _)| *slot < SLOTS) {
         node.store.control(*slot, |control| {

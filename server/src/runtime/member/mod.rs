@@ -9,7 +9,9 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`coordination`] | the coordinator's thread |
+//! | [`coordination`] | the coordinator, and all that it works on |
+//! | `threads` | the loops that run it |
+//! | `losses` | reports what faults have cost |
 //! | `departure` | a node that leaves |
 //! | `merge` | two clusters that become one |
 //! | [`reports`] | keys, memory, lag and clocks that members report to each other |
@@ -20,6 +22,7 @@
 
 pub(crate) mod coordination;
 mod departure;
+mod losses;
 mod merge;
 pub(crate) mod reports;
 mod restart;
@@ -28,11 +31,13 @@ mod scripts;
 mod status;
 mod stop;
 mod streams;
+mod threads;
 mod whole_sizes;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
 use rondache_cluster::{
+    coordinator::placement::BalancedPlacer,
     member::{Capacity, MemberInfo, WEIGHT_ONE},
     membership::Tuning,
 };
@@ -49,6 +54,7 @@ use rondache_node::{
     },
     report::audit::Event,
 };
+use rondache_protocol::slot::SLOTS;
 
 use self::coordination::Coordination;
 use crate::{
@@ -159,20 +165,26 @@ pub(crate) fn start(
         let name = settings.cluster.name.clone();
         started.runtime.spawn(saved::keep(started.net.clone(), me.clone(), name, path, before));
     }
-    let (fences, fences_asked) = tokio::sync::mpsc::channel(1);
-    started.runtime.spawn(coordination::keep_guard(node.clone(), started.net.clone(), fences));
+    started.runtime.spawn(threads::beat(node.clone()));
     started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));
     started.runtime.spawn(merge::run(node.clone(), started.net.clone(), started.merges));
-    let coordination = Coordination::new(node.clone(), started.net.clone(), replication.clone(), remains, &me);
-    let ends = coordination::Ends { control: started.control, events: outlets.events, fences: fences_asked };
+    let joined = *started.net.joined.borrow();
+    let joined = joined.map(|joined| (joined, started.net.view()));
+    let mut coordination =
+        Coordination::new(replication.clone(), (SLOTS, Box::new(BalancedPlacer)), remains, &me, joined);
+    if !coordination.has_entered {
+        coordination.publish(&mut Default::default(), &started.net);
+    }
     let runtime = node.memory.runtime()?;
-    runtime.spawn(streams::carry(
+    started.runtime.spawn(streams::carry(
         replication.clone(),
         started.net.credentials.clone(),
         workers.clone(),
         outlets.opened,
     ));
-    let coordinator = node.memory.spawn("coordinator", move || runtime.block_on(coordination.run(ends)))?;
+    let coordinator = node.memory.spawn("coordinator", move || {
+        runtime.block_on(coordination.run(started.net, started.control, outlets.events))
+    })?;
     Ok(vec![started.thread, coordinator, Mover::spawn(replication)?])
 }
 

@@ -1,4 +1,4 @@
-//! A node from its start until every slot has an owner. [`rondache_node::peers::restart`] has the rules.
+//! A node from its start until every slot has an owner. [`rondache_cluster::restart`] has the rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,29 +8,28 @@ use std::{
 
 use rondache_cluster::{
     coordinator::Founding,
-    member::{MemberInfo, Standing},
+    proof::{Doubt, Facts, File, Verdict, prove},
+    restart::{Offer, RestartMessage, Run, SlotBits, Sources},
+    storage::{Order, Storage},
 };
 use rondache_node::{
     Node,
     peers::{
-        bus::control::Outdated,
         catalog::Catalog,
-        problems,
-        restart::{Header, Offer, RestartMessage, Run, SlotBits, Sources},
+        problems::{self, Loss},
         thread::net::JoinedAs,
     },
     report::logging,
 };
-use rondache_protocol::{
-    bus::{
-        changes::{ALL_DATABASES, Change, Kind},
-        identity::{ClusterId, Identity},
-    },
-    slot::SLOTS,
+use rondache_protocol::bus::{
+    changes::{ALL_DATABASES, Change, ChangeList, Kind},
+    identity::{ClusterId, Identity},
 };
+use rondache_store::DATABASES;
+use rondache_system::clock;
 use tokio::sync::oneshot;
 
-use super::{coordination::Coordination, merge};
+use super::coordination::{Coordination, Output, TICK};
 use crate::runtime::snapshots::{
     files,
     files::{Found, LastRun, Remains, Usage},
@@ -45,6 +44,8 @@ const GLANCE: Duration = Duration::from_secs(1);
 
 /// How long a slot may be on its way to this node, after it has left another before that could delete its outdated keys.
 const MOVING_MAX: Duration = Duration::from_secs(10);
+
+const IMPORT: &str = "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
 
 /// The state of a restart.
 #[derive(Debug)]
@@ -61,7 +62,9 @@ pub(super) struct Restart {
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
     /// The snapshot of a stop that this node has loaded.
-    loaded: Option<Header>,
+    loaded: Option<File>,
+    /// If that has proved outdated: the slots that this node has not flushed, and when it flushed the last one.
+    outdated: Option<(BTreeSet<u16>, Instant)>,
     /// The generations of all members since the start. Bound: as the peers of the routes.
     generations: BTreeSet<u64>,
     /// The run in the `.run` file, and whether that says it is cut off.
@@ -72,7 +75,7 @@ pub(super) struct Restart {
 enum Phase {
     /// There are vacant slots.
     Vacant,
-    /// There are none since this time. The links to the other members may not be there yet.
+    /// Every slot has had an owner since this instant. The links to the other members may not be there yet.
     Opened(Instant),
     Over,
 }
@@ -81,23 +84,17 @@ impl Restart {
     pub(super) fn new(node: &Node, remains: Remains) -> Self {
         node.snapshots.is_restarting.store(true, Relaxed);
         node.snapshots.is_loading.store(remains.is_alone && remains.snapshot.is_some(), Relaxed);
-        for refusal in &remains.refusals {
-            node.cluster.problems.raise(
-                problems::RECENT,
-                refusal.clone(),
-                "'rondache import' takes the keys of any file",
-            );
-            files::set_stop_aside(&node.settings.load());
-        }
+        node.snapshots.state.lock().run_at_start = LastRun::on_disk(&node.settings.load());
         Self {
             remains,
             is_first: false,
             offers: BTreeMap::new(),
             offered: None,
-            arrived: Instant::now(),
+            arrived: clock::instant(),
             loading: None,
             phase: Phase::Vacant,
             loaded: None,
+            outdated: None,
             generations: BTreeSet::new(),
             recorded: None,
         }
@@ -117,21 +114,15 @@ impl Coordination {
     /// The node has joined or started a cluster.
     pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
         let restart = &mut self.restart;
-        (restart.is_first, restart.arrived) = (role == JoinedAs::Founder, Instant::now());
+        (restart.is_first, restart.arrived) = (role == JoinedAs::Founder, clock::instant());
         if restart.remains.cluster.is_some_and(|before| before != cluster) {
             restart.remains.offer = Offer::default();
-            if let Some(Found { path, .. }) = restart.remains.snapshot.take() {
-                tracing::warn!(
-                    "{} is not loaded: it belongs to another cluster than this node has joined; \
-                     'rondache import' takes its keys",
-                    path.display()
-                );
-                files::set_stop_aside(&self.node.settings.load());
-            }
         }
+        restart.remains.cluster = Some(cluster);
         restart.offers.insert(self.node.cluster.identity, restart.remains.offer.clone());
-        if role != JoinedAs::Member && !restart.may_restore() {
-            self.claim(&SlotBits::of(|_| true), false);
+        self.judge_snapshot(true);
+        if role != JoinedAs::Member && !self.restart.may_restore() {
+            self.claim(&SlotBits::of(|slot| slot < self.coordinator.table().slots()), false);
         }
     }
 
@@ -148,7 +139,7 @@ impl Coordination {
     pub(super) fn on_offer(&mut self, from: Identity, offer: Offer) {
         self.check_late_run(&offer);
         if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
-            self.restart.arrived = Instant::now();
+            self.restart.arrived = clock::instant();
         }
     }
 
@@ -160,7 +151,9 @@ impl Coordination {
     /// A node that was not there in time may have served on its own since the stop.
     fn check_late_run(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
-        if self.restart.loaded.take_if(|header| !was_here && header.is_outdated_by(offer)).is_some() {
+        let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
+        let verdict = |file| prove(Facts::Saved { file, cluster, offers, is_vacant: true, awaits_members: false });
+        if !was_here && matches!(self.restart.loaded.as_ref().map(verdict), Some(Verdict::Flush(_))) {
             self.broadcast(RestartMessage::Outdated);
             self.on_outdated();
         }
@@ -168,14 +161,18 @@ impl Coordination {
 
     pub(super) fn on_outdated(&mut self) {
         self.restart.loaded = None;
-        tracing::warn!(
-            "a node that has just joined served clients after the snapshots that this cluster has loaded; all strings and \
-             hashes outside of whole databases are deleted, because they may be outdated"
+        let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());
+        self.node.cluster.problems.raise_loss(
+            Loss::OldDatabases,
+            whole.filter(|slot| self.node.cluster.routing.is_mine(*slot)).count() as u64,
+            "a late member showed that it has served clients after the snapshots, so whole databases may be old",
+            "check your queues; the strings and hashes of the other databases are deleted",
         );
-        tokio::spawn(delete_outdated(self.node.clone()));
+        self.restart.outdated = Some(((0..self.coordinator.table().slots()).collect(), clock::instant()));
     }
 
     pub(super) fn tick_restart(&mut self) {
+        self.delete_outdated();
         let restart = &mut self.restart;
         restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
         // A node that ends before it has served keeps its snapshot.
@@ -185,8 +182,8 @@ impl Coordination {
         // A node that is alone loads all slots, and no offer can stand for its dump.rdb. So one that joins it has to wait.
         let has_all = restart.remains.has_dump() || restart.remains.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;
-        if may_offer && restart.offered.is_none_or(|at| at.elapsed() >= OFFER_EVERY) {
-            restart.offered = Some(Instant::now());
+        if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= OFFER_EVERY) {
+            restart.offered = Some(clock::instant());
             self.broadcast(RestartMessage::Offer(Box::new(self.restart.remains.offer.clone())));
         }
         let restart = &mut self.restart;
@@ -201,11 +198,13 @@ impl Coordination {
             Phase::Vacant if self.coordinator.table().is_complete() => self.open(),
             Phase::Vacant => {
                 restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
-                if self.has_waited() {
+                let has_waited = self.has_waited();
+                self.judge_snapshot(!has_waited);
+                if has_waited {
                     self.claim_share();
                 }
             }
-            Phase::Opened(at) if at.elapsed() >= GLANCE => {
+            Phase::Opened(at) if clock::since(at) >= GLANCE => {
                 restart.phase = Phase::Over;
                 self.broadcast(RestartMessage::Opened(Box::new(self.restart.remains.offer.clone())));
             }
@@ -220,27 +219,13 @@ impl Coordination {
         if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_known) {
             return false;
         }
-        let mut awaited = Sources::of(&restart.offers).awaited();
-        // Former members may have swapped their addresses. A member is known by its `dir`.
-        let has_served =
-            |info: &MemberInfo| restart.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
-        let is_of_former_member =
-            |bus| self.view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
-        for (member, standing) in self.view.standings() {
-            let is_meant = |run: &Run| match standing {
-                Standing::Alive => member.info.dir_id == Some(run.dir_id),
-                _ if is_of_former_member(member.info.addrs.bus) => false,
-                // It was forgotten, or replaced by a node with a new `dir`.
-                _ => standing == Standing::Gone && Run::of(&member.info) == Some(*run),
-            };
-            awaited.retain(|run| !is_meant(run));
-        }
+        let awaited = Sources::of(&restart.offers).missing(&self.view);
         let patience = match (self.view.counted() == self.view.live().count(), awaited.is_empty()) {
             (true, true) => Duration::ZERO,
             (_, true) => GLANCE,
             (_, false) => Duration::from_millis(node.settings.load().snapshots.restore_wait_ms),
         };
-        let waited = restart.arrived.elapsed();
+        let waited = clock::since(restart.arrived);
         let awaits_members = waited < patience && !awaited.is_empty();
         node.snapshots.awaits_members.store(awaits_members, Relaxed);
         if awaits_members && waited >= GLANCE {
@@ -259,21 +244,18 @@ impl Coordination {
             (self.node.cluster.identity, self.coordinator.table(), Sources::of(&self.restart.offers));
         let remains = &mut self.restart.remains;
         let has_all = remains.has_dump();
-        if let Some(Found { path, .. }) = remains.snapshot.take_if(|_| !has_all && !sources.uses(me)) {
-            tracing::warn!("{} is not loaded: a node has served clients since it was saved", path.display());
-        }
         let share = |has_keys: bool| {
             let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
-            SlotBits::of(|slot| table.owner(slot).is_none() && is_mine(slot))
+            SlotBits::of(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
         };
         let (filled, empty) = (share(true), share(false));
         let Some(found) = remains.snapshot.take_if(|_| filled.iter().next().is_some()) else {
             return self.claim(&SlotBits::of(|slot| filled.contains(slot) || empty.contains(slot)), false);
         };
-        self.restart.loaded = found.header.clone().filter(|header| header.is_of_stop);
+        self.restart.loaded = (found.usage() == Usage::Once).then(|| found.file.clone());
         self.node.snapshots.is_loading.store(true, Relaxed);
         let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
-        tokio::task::spawn_blocking(move || done.send(load(&node, &found, &slots)));
+        self.outputs.push(Output::Job(Box::new(move || _ = done.send(load(&node, &found, &slots)))));
         self.restart.loading = Some((filled, outcome));
     }
 
@@ -290,10 +272,27 @@ impl Coordination {
 
     /// Becomes the owner of those of the slots that are vacant.
     fn claim(&mut self, slots: &SlotBits, has_keys: bool) {
-        if slots.iter().next().is_none() {
+        let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
+        let problems = self.node.cluster.problems.clone();
+        for refusal in remains.refusals.drain(..) {
+            problems.raise_loss(Loss::RefusedSnapshots, 1, &refusal, IMPORT);
+        }
+        let was_keeping_keys =
+            !self.restart.is_first && (!remains.is_alone || files::stop_path(&self.node.settings.load()).is_some());
+        if count > 0 {
+            self.begin_serving();
+        }
+        if count == 0 || self.node.shutdown.is_cancelled() {
             return;
         }
-        self.begin_serving();
+        if was_keeping_keys && !has_keys {
+            problems.raise_loss(
+                Loss::EmptySlots,
+                count,
+                &format!("{count} of 16384 slots began empty at a restart, because no usable snapshot had them"),
+                "expect more loads; keys outlast a planned stop if all nodes have a 'dir', and are back in time",
+            );
+        }
         let founding = match has_keys {
             _ if self.restart.is_first => Founding::First,
             true => Founding::Restored,
@@ -304,11 +303,13 @@ impl Coordination {
 
     /// Every slot has an owner.
     fn open(&mut self) {
-        self.restart.phase = Phase::Opened(Instant::now());
+        self.restart.phase = Phase::Opened(clock::instant());
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
-        if let Some(Found { path, .. }) = self.restart.remains.snapshot.take() {
-            tracing::info!("{} is not loaded: other nodes have the cluster's keys", path.display());
+        self.judge_snapshot(false);
+        // Other members have the keys, or have reported their loss.
+        for refusal in self.restart.remains.refusals.drain(..) {
+            self.node.cluster.problems.raise(problems::RECENT, refusal, IMPORT);
         }
         self.begin_serving();
         if self.node.snapshots.is_loading.swap(false, Relaxed) {
@@ -316,67 +317,105 @@ impl Coordination {
         }
     }
 
-    /// Writes the `.run` file, if the node serves and its content has changed.
+    /// Writes the `.run` file, if the node serves and the file is not up to date.
     pub(super) fn record_run(&mut self) {
         let is_cut_off = !self.view.has_quorum();
         if let Some((cluster, Some(run), _)) = self.node.cluster.control.membership()
             && !self.node.snapshots.is_restarting.load(Relaxed)
             && !self.stop.is_final()
-            && self.restart.recorded.replace((run, is_cut_off)) != Some((run, is_cut_off))
+            && self.restart.recorded != Some((run, is_cut_off))
         {
-            LastRun { cluster, run, is_cut_off, ended: None }.write(&self.node.settings.load());
+            match (LastRun { cluster, run, is_cut_off, ended: None }).write(&self.node.settings.load()) {
+                Ok(()) => self.restart.recorded = Some((run, is_cut_off)),
+                Err(failure) => self.node.cluster.problems.raise(
+                    problems::PRESENT,
+                    failure,
+                    "a restart of all nodes may use outdated keys: make room in 'dir', or let this node write there",
+                ),
+            }
         }
     }
 
-    /// Records on disk that snapshots from before this run are outdated.
+    /// Makes the snapshot of the last stop unusable for a later start. If that fails, the node ends before it serves,
+    /// so that the snapshot stays true.
     fn begin_serving(&mut self) {
         if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
             return;
         }
-        let settings = self.node.settings.load();
         self.record_run();
-        // It takes a moment for a large file. Until then the record above keeps later starts from using it.
         let node = self.node.clone();
-        let removing = self.node.memory.spawn("remove", move || {
+        let remove = move || {
             let _no_save = node.snapshots.saving.lock();
-            if let Err(error) = files::remove_stop(&settings) {
-                tracing::warn!("cannot delete the snapshot of the last stop: {error}");
-            }
-        });
-        drop(removing);
-    }
-}
-
-/// Deletes the strings and hashes of each slot when this node owns it. The late node's join makes slots move.
-async fn delete_outdated(node: Arc<Node>) {
-    let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
-    let (mut pending, mut began) = (BTreeSet::from_iter(0..SLOTS), Instant::now());
-    while began.elapsed() < MOVING_MAX {
-        let own = pending.iter().filter(|slot| node.cluster.routing.is_mine(**slot));
-        let (outdated, deleting) =
-            (Outdated { hash_seed: 0, slots: own.map(|slot| (*slot, vec![flush])).collect() }, node.clone());
-        let Ok(done) = tokio::task::spawn_blocking(move || merge::delete(&deleting, &outdated)).await else { return };
-        done.iter().for_each(|slot| _ = pending.remove(slot));
-        if node.snapshots.is_loading() {
-            began = Instant::now();
+            files::remove_stop(&node.settings.load())
+                .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
+        };
+        if self.restart.recorded.is_some() {
+            // The `.run` file outdates the snapshot, and deleting a large file takes a moment.
+            self.outputs
+                .push(Output::Job(Box::new(move || remove().unwrap_or_else(|failure| tracing::warn!("{failure}")))));
+        } else if let Err(failure) = remove() {
+            self.node.snapshots.is_restarting.store(true, Relaxed);
+            self.node.cluster.control.loss.get_or_init(|| format!("{failure}; let this node write in its 'dir'"));
+            self.node.shutdown.cancel();
         }
-        let _ =
-            tokio::time::timeout(OFFER_EVERY, node.cluster.routing.wait_beyond(node.cluster.routing.changes())).await;
+    }
+
+    /// Drops the snapshot if it can get no proof any more.
+    fn judge_snapshot(&mut self, awaits_members: bool) {
+        let Restart { remains, offers, phase, .. } = &mut self.restart;
+        let Some(found) = remains.snapshot.take() else { return };
+        let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);
+        match prove(Facts::Saved { file: &found.file, cluster: remains.cluster, offers, is_vacant, awaits_members }) {
+            Verdict::Serve(_) | Verdict::Wait => remains.snapshot = Some(found),
+            Verdict::Flush(doubt @ Doubt::NotVacant) => {
+                tracing::info!("{} is not loaded: {doubt}", found.path.display())
+            }
+            Verdict::Flush(doubt) => remains.refuse(&self.node.settings.load(), &found.path, &doubt),
+        }
+    }
+
+    /// Deletes the strings and hashes of each slot when this node owns it. The late node's join makes slots move.
+    fn delete_outdated(&mut self) {
+        let Some((pending, active)) = &mut self.restart.outdated else { return };
+        let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
+        let (list, now) = (Arc::new(ChangeList { changes: vec![flush], ..ChangeList::default() }), clock::instant());
+        let is_next = |slot: &u16| self.node.cluster.routing.is_mine(*slot) && clock::since(now) < TICK;
+        for slot in pending.extract_if(.., is_next) {
+            self.storage.order(slot, Order::Merge(list.clone()));
+            *active = now;
+        }
+        if self.restart.phase == Phase::Vacant {
+            *active = now;
+        }
+        self.restart.outdated.take_if(|(_, active)| now - *active >= MOVING_MAX);
     }
 }
 
 /// Returns whether the slots have their keys now. A node that is alone ends if its `dump.rdb` cannot be loaded, or
 /// if it would have to drop keys that its policy keeps.
 fn load(node: &Arc<Node>, found: &Found, slots: &SlotBits) -> bool {
-    let Err(error) = loading::load(node, found, slots) else { return true };
+    let Err(error) = loading::load(node, found, slots) else {
+        if found.usage() == Usage::InPart {
+            let whole = (0..DATABASES).filter_map(|db| node.store.database(db).whole_slot());
+            let (whole, all) = (whole.filter(|slot| slots.contains(*slot)).count(), slots.iter().count());
+            let what = format!(
+                "{all} of 16384 slots began with only their whole databases and restore-prefixes, from {}, which may be old",
+                found.path.display()
+            );
+            for (loss, count) in [(Loss::EmptySlots, all), (Loss::OldDatabases, whole)] {
+                node.cluster.problems.raise_loss(loss, count as u64, &what, "expect more loads, and check your queues");
+            }
+        }
+        return true;
+    };
     let failure = format!("cannot load {}: {error}", found.path.display());
     if node.shutdown.is_cancelled() {
         tracing::info!("{} stays for the next start", found.path.display());
-    } else if found.usage == Usage::Alone || matches!(error, LoadError::Memory(_)) {
+    } else if found.usage() == Usage::Alone || matches!(error, LoadError::Memory(_)) {
         node.cluster.control.loss.get_or_init(|| failure);
         node.shutdown.cancel();
     } else {
-        node.cluster.problems.raise(problems::RECENT, failure, "its slots begin empty; check the disk");
+        node.cluster.problems.raise_loss(Loss::RefusedSnapshots, 1, &failure, "its slots begin empty; check the disk");
         files::set_stop_aside(&node.settings.load());
     }
     false

@@ -7,7 +7,6 @@
 
 use std::{fmt::Display, fs, io, sync::Arc};
 
-use rondache_acl::file;
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
@@ -17,6 +16,7 @@ use rondache_node::{
         version,
     },
 };
+use rondache_system::disk;
 use serde::{Deserialize, Serialize};
 
 /// The file's content, as JSON.
@@ -132,7 +132,7 @@ impl CatalogFile {
         if self.written.as_ref() != Some(&content) {
             let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
             // Disks may be slow, and this thread accepts connections.
-            tokio::task::spawn_blocking(move || file::replace(&path, &text)).await??;
+            tokio::task::spawn_blocking(move || disk::replace_text(path.as_ref(), &text)).await??;
             self.written = Some(content);
         }
         Ok(())

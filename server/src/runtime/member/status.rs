@@ -1,7 +1,7 @@
 //! Builds the status for users and operators from the coordinator's table and placement.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -41,9 +41,9 @@ pub(super) struct Statuses {
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
-    /// The counts of [`Statuses::log_trouble`] at the last status, and when they were last logged.
-    trouble_seen: [u64; 6],
-    trouble_logged: [u64; 6],
+    /// The slots without an owner at the last status, and when they were last logged.
+    orphans_seen: usize,
+    orphans_logged: usize,
 }
 
 /// A running rebalancing.
@@ -99,54 +99,19 @@ impl Statuses {
         if !is_known {
             self.slots = Slots::walk(view, coordinator);
         }
-        self.log_trouble(node, replication.stats.outdated_keys.load(Relaxed));
+        self.log_orphans();
         let status = self.make(node, view, (replication, reports), cluster_id);
         // Limits that apply to the whole cluster are shared by the owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         node.cluster.status.publish(status);
     }
 
-    /// Logs what faults have done to the slots, once the counts have stopped changing.
-    fn log_trouble(&mut self, node: &Node, outdated_keys: u64) {
-        let Progress { failovers, orphans, .. } = self.slots.progress;
-        let counts = [
-            failovers.firm + failovers.provisional,
-            failovers.cold,
-            failovers.lost,
-            outdated_keys,
-            orphans as u64,
-            failovers.unproven,
-        ];
-        if std::mem::replace(&mut self.trouble_seen, counts) != counts {
-            return;
-        }
-        let logged = std::mem::replace(&mut self.trouble_logged, counts);
-        let [slots, begun_empty, given_up, deleted_keys, more_orphans, unproven] =
-            std::array::from_fn(|at| counts[at].saturating_sub(logged[at]));
-        if slots > 0 {
-            tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
-        }
-        let problems = &node.cluster.problems;
-        if begun_empty > 0 {
-            problems.raise_loss(
-                &format!("{begun_empty} of 16384 slots began empty, because no node with their latest keys was left"),
-                "their keys are lost, so expect more loads; raise 'replicas', or spread the nodes over more machines",
-            );
-        }
-        if unproven > 0 {
-            problems.raise_loss(
-                &format!("{unproven} whole databases went on with data that may be old, after a freeze of this node"),
-                "jobs of that time may be lost or run again; check your queues",
-            );
-        }
-        if given_up + deleted_keys > 0 {
-            tracing::warn!(
-                given_up,
-                deleted_keys,
-                "other nodes have served the same slots as this one; the conflicts are settled"
-            );
-        }
-        if more_orphans > 0 {
+    /// Logs the slots without an owner, once their number has stopped changing.
+    fn log_orphans(&mut self) {
+        let orphans = self.slots.progress.orphans;
+        if std::mem::replace(&mut self.orphans_seen, orphans) == orphans
+            && std::mem::replace(&mut self.orphans_logged, orphans) < orphans
+        {
             tracing::warn!(
                 slots = orphans,
                 "slots wait for dead members, and their commands fail; see 'rondache status'"

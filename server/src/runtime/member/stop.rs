@@ -13,12 +13,11 @@ use std::{
 
 use rondache_cluster::{
     member::Standing,
+    proof::{Facts, Verdict, prove},
+    restart::{RestartMessage, Run},
     storage::{Data, Order, Storage},
 };
-use rondache_node::{
-    peers::restart::{RestartMessage, Run},
-    state::snapshots::{Parting, Stopped},
-};
+use rondache_node::state::snapshots::{Parting, Stopped};
 use rondache_protocol::{
     bus::{identity::Identity, replicate::SlotPosition},
     slot::SLOTS,
@@ -83,7 +82,7 @@ impl Coordination {
 
     /// Does the next step. Returns whether the node may end.
     pub(super) fn tick_stop(&mut self) -> bool {
-        let (me, now) = (self.node.cluster.identity, Instant::now());
+        let (me, now) = (self.node.cluster.identity, clock::instant());
         let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
         let others = || self.view.live().map(|member| member.info.identity).filter(|node| *node != me);
         let have_parked = others().all(|node| self.stop.heard.get(&node).is_some_and(|(_, is_parked)| *is_parked));
@@ -91,13 +90,13 @@ impl Coordination {
             Step::Settling => (!self.coordinator.is_handing_off(), Some(Step::Ready)),
             Step::Ready => (others().all(|node| self.stop.heard.contains_key(&node)), Some(Step::Draining)),
             Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
-            Step::Parked => (have_parked && began.elapsed() >= PAUSE, None),
+            Step::Parked => (have_parked && clock::since(began) >= PAUSE, None),
         };
-        if self.stop.sent.is_none_or(|at| at.elapsed() >= REPEAT) && self.send_step(step) {
+        if self.stop.sent.is_none_or(|at| clock::since(at) >= REPEAT) && self.send_step(step) {
             self.stop.sent = Some(now);
         }
         // The others may need their patience for each step.
-        if !is_done && began.elapsed() < PATIENCE * if step == Step::Parked { 3 } else { 1 } {
+        if !is_done && clock::since(began) < PATIENCE * if step == Step::Parked { 3 } else { 1 } {
             return false;
         }
         let Some(next) = next else {
@@ -111,18 +110,19 @@ impl Coordination {
             let ended = self.view.standings().filter(|(_, standing)| *standing == Standing::Ended);
             self.stop.ended =
                 (!self.view.has_quorum()).then(|| ended.filter_map(|(member, _)| Run::of(&member.info)).collect());
-            (0..SLOTS).for_each(|slot| self.storage.order(slot, Order::Park));
+            (0..self.coordinator.table().slots()).for_each(|slot| self.storage.order(slot, Order::Park));
         }
         false
     }
 
     /// Returns `false` if the message cannot be made yet, because a shard is locked.
-    fn send_step(&self, step: Step) -> bool {
+    fn send_step(&mut self, step: Step) -> bool {
         match step {
             Step::Settling => {}
             Step::Ready | Step::Draining => self.broadcast(RestartMessage::Ready),
             Step::Parked => {
-                let held: Option<Vec<_>> = (0..SLOTS).map(|slot| Some((slot, self.storage.held(slot)?))).collect();
+                let held: Option<Vec<_>> =
+                    (0..self.coordinator.table().slots()).map(|slot| Some((slot, self.storage.held(slot)?))).collect();
                 let Some(held) = held else { return false };
                 let is_own = |slot, data| data == Data::Own && !self.coordinator.is_disputed(slot);
                 let own = held.into_iter().filter(|(slot, held)| is_own(*slot, held.data));
@@ -133,10 +133,10 @@ impl Coordination {
     }
 
     fn end_stop(&mut self, have_parked: bool) {
-        if !have_parked || self.stop.is_cut_off {
-            return tracing::warn!(
-                "this node saves no snapshot, because another member may still be serving its slots"
-            );
+        if let Verdict::Flush(doubt) =
+            prove(Facts::Stopping { have_all_parked: have_parked, is_cut_off: self.stop.is_cut_off })
+        {
+            return tracing::warn!("this node saves no snapshot, because {doubt}");
         }
         self.node.cluster.routing.close();
         let me = self.view.get(&self.node.cluster.identity).and_then(|me| Run::of(&me.info));

@@ -7,6 +7,7 @@
 //! | `rondache-PORT.run` | before the node serves, and when it has left | to detect outdated snapshots |
 
 use std::{
+    fmt::Display,
     fs::{self, File},
     io,
     net::SocketAddr,
@@ -14,21 +15,26 @@ use std::{
     time::Duration,
 };
 
-use rondache_acl::file::replace;
+use rondache_cluster::{
+    proof::{self, Facts, Proof, Verdict, prove},
+    restart::{Header, Offer, Run},
+};
 use rondache_config::settings::Settings;
 use rondache_node::peers::{
-    restart::{Header, Offer, Run},
     saved,
     saved::{SavedAt, SavedCluster, SavedMember},
 };
 use rondache_protocol::bus::identity::ClusterId;
-use rondache_system::{clock, disk::sync_folder};
+use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
-use super::loading::{self, LoadError};
+use super::loading;
 
 /// The extensions of the files that are named after the bus port. The one that names the cluster is last.
 const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
+
+/// The extension of a snapshot that was refused.
+const UNUSED: &str = "unused.rdb";
 
 /// How often a start asks for the shared lock on `dir`, and the pause between.
 const LOCK_ATTEMPTS: usize = 20;
@@ -47,22 +53,20 @@ pub(crate) struct LastRun {
 
 impl LastRun {
     fn read(path: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(path).ok()?).ok()
+        serde_json::from_str(&disk::read_text(path).ok()?).ok()
     }
 
-    /// Whether the file is that of another run: a second node uses the same `dir` and port.
-    pub(crate) fn is_of_another(settings: &Settings, own: Run) -> bool {
-        let last = own_path(settings, "run").and_then(|path| Self::read(&path));
-        last.is_some_and(|last| last.run.generation != own.generation)
+    /// The run that the file names.
+    pub(crate) fn on_disk(settings: &Settings) -> Option<Run> {
+        Some(Self::read(&own_path(settings, "run")?)?.run)
     }
 
-    /// Writes the file, if the node has one. Logs an error.
-    pub(crate) fn write(&self, settings: &Settings) {
-        let Some(path) = own_path(settings, "run") else { return };
+    /// Writes the file, if the node has one.
+    pub(crate) fn write(&self, settings: &Settings) -> Result<(), String> {
+        let Some(path) = own_path(settings, "run") else { return Ok(()) };
         let text = serde_json::to_string(self).map_err(io::Error::from);
-        if let Err(error) = text.and_then(|text| replace(&path.to_string_lossy(), &text)) {
-            tracing::warn!("cannot write {}: {error}; a restart of all nodes may use outdated keys", path.display());
-        }
+        let written = text.and_then(|text| disk::replace_text(&path, &text));
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }
 
@@ -97,14 +101,18 @@ pub(crate) fn move_in(settings: &Settings) -> Option<File> {
     {
         tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
-    if !own.with_extension("run").exists() {
-        for path in files_of_nodes(settings, "rdb") {
-            tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
-        }
+    for path in snapshots_of_other_ports(settings) {
+        tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
     }
     // Another node has the lock only for a moment, but another program may keep it.
     let is_locked = |_| dir.try_lock_shared().inspect_err(|_| std::thread::sleep(LOCK_PAUSE)).is_ok();
     (0..LOCK_ATTEMPTS).any(is_locked).then_some(dir)
+}
+
+/// The snapshots in `dir`, if this node has never served there on its present port. One of them may be its own.
+fn snapshots_of_other_ports(settings: &Settings) -> Vec<PathBuf> {
+    let is_new = own_path(settings, "run").is_some_and(|path| !disk::exists(&path));
+    if is_new { files_of_nodes(settings, "rdb") } else { Vec::new() }
 }
 
 /// The files `rondache-PORT.extension` in `dir`.
@@ -145,8 +153,16 @@ pub(crate) enum Usage {
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) path: PathBuf,
-    pub(crate) usage: Usage,
-    pub(crate) header: Option<Header>,
+    pub(crate) file: proof::File,
+}
+
+impl Found {
+    pub(crate) fn usage(&self) -> Usage {
+        self.file
+            .header
+            .as_ref()
+            .map_or(Usage::Alone, |header| if header.is_of_stop { Usage::Once } else { Usage::InPart })
+    }
 }
 
 /// The snapshot and the record of the last run, read from `dir` at the start.
@@ -186,60 +202,87 @@ impl Remains {
             }
             remains.offer.stayed = if is_fresh(settings, at_ms) { stayed } else { Vec::new() };
         }
-        let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
-        let (dump, stop) = (dump_path(settings), own_path(settings, "rdb"));
-        let mut stop = stop.filter(|stop| stop.exists());
-        if let Some(stop) = stop.take_if(|stop| is_alone && modified(stop) < modified(&dump)) {
-            remains.refusals.push(format!("{} is not loaded: {} is newer", stop.display(), dump.display()));
-        }
-        if let Some(stop) = stop.as_ref().filter(|_| is_alone && dump.exists()) {
-            tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
-        }
-        let found = match &stop {
-            Some(stop) => remains.check_stop(settings, stop),
-            None if !dump.exists() => return Ok(remains),
-            None if is_alone => {
-                Ok(check_dump(&dump).map_err(|reason| format!("cannot load {}: {reason}", dump.display()))?)
+        let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
+        let dump = dump_path(settings);
+        if let Some(stop) = own_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
+            let has_successor = is_alone && modified(&dump) > modified(&stop);
+            remains.consider(settings, &stop, has_successor)?;
+            if !has_successor {
+                if is_alone && disk::exists(&dump) {
+                    tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
+                }
+                return Ok(remains);
             }
-            None => remains.check_periodic(settings, &dump),
-        };
-        match found {
-            Ok(found) => (remains.offer.snapshot, remains.snapshot) = (found.header.clone(), Some(found)),
-            Err(reason) => remains.refusals.push(format!("{} is not loaded: {reason}", stop.unwrap_or(dump).display())),
+        }
+        if disk::exists(&dump) {
+            let is_newer = |path: &PathBuf| is_alone && modified(path) > modified(&dump);
+            if let Some(other) = snapshots_of_other_ports(settings).into_iter().find(is_newer) {
+                let (dump, other) = (dump.display(), other.display());
+                return Err(format!(
+                    "{dump} may be outdated, because {other} is newer; start this node on its former port, or \
+                     'touch {dump}' to load it"
+                ));
+            }
+            remains.consider(settings, &dump, own_path(settings, UNUSED).iter().any(is_newer))?;
         }
         Ok(remains)
     }
 
+    /// Takes a snapshot, or records why it is refused.
+    fn consider(&mut self, settings: &Settings, path: &Path, has_successor: bool) -> Result<(), String> {
+        let is_dump = path == dump_path(settings);
+        let is_required = is_dump && self.is_alone;
+        let header = match loading::read_header(path) {
+            Ok(Some(header)) if is_required => Err(format!(
+                "it has only a member's share of the cluster {}; move it away, and use 'rondache import' for its keys",
+                header.cluster
+            )),
+            Ok(None) if !is_dump => Err("it was not written at a stop".to_owned()),
+            read => read.map_err(|error| error.to_string()),
+        };
+        let header = match header {
+            Ok(header) => header.map(|header| Header { is_of_stop: header.is_of_stop && !is_dump, ..header }),
+            Err(reason) if is_required => return Err(format!("cannot load {}: {reason}", path.display())),
+            Err(reason) => {
+                self.refuse(settings, path, &reason);
+                return Ok(());
+            }
+        };
+        let mut file = proof::File {
+            is_too_old: header.as_ref().is_some_and(|header| !is_fresh(settings, header.saved_ms)),
+            header,
+            has_successor,
+            is_node_alone: self.is_alone,
+            has_save_points: !settings.snapshots.points.is_empty(),
+        };
+        match prove(Facts::Saved {
+            file: &file,
+            cluster: self.cluster,
+            offers: &[],
+            is_vacant: true,
+            awaits_members: false,
+        }) {
+            Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
+            verdict => {
+                file.header
+                    .iter_mut()
+                    .for_each(|header| header.is_of_stop = verdict == Verdict::Serve(Proof::Restored));
+                (self.offer.snapshot, self.snapshot) =
+                    (file.header.clone(), Some(Found { path: path.to_owned(), file }));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that a snapshot is not used.
+    pub(crate) fn refuse(&mut self, settings: &Settings, path: &Path, reason: &dyn Display) {
+        self.refusals.push(format!("{} is not loaded: {reason}", path.display()));
+        set_stop_aside(settings);
+    }
+
     /// Whether the snapshot is the `dump.rdb` of a node that is alone, and still has to be loaded.
     pub(crate) fn has_dump(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|found| found.usage == Usage::Alone)
-    }
-
-    fn own_header(&self, path: &Path) -> Result<Header, String> {
-        match loading::read_header(path).map_err(|error| error.to_string())? {
-            Some(header) if Some(header.cluster) == self.cluster => Ok(header),
-            Some(_) if self.cluster.is_none() => Err("the .cluster file beside it is missing, or not used".to_owned()),
-            Some(header) => Err(format!("it belongs to another cluster ({})", header.cluster)),
-            None => Err("this node is a member of a cluster, and has not written it as one".to_owned()),
-        }
-    }
-
-    fn check_stop(&self, settings: &Settings, path: &Path) -> Result<Found, String> {
-        let header = self.own_header(path)?;
-        if is_fresh(settings, header.saved_ms) {
-            return Ok(Found { path: path.to_owned(), usage: Usage::Once, header: Some(header) });
-        }
-        let age = Duration::from_secs(clock::unix_ms().saturating_sub(header.saved_ms) / 1000);
-        self.check_periodic(settings, path)
-            .map_err(|_| format!("it is {age:?} old, which is more than restore-max-age"))
-    }
-
-    fn check_periodic(&self, settings: &Settings, path: &Path) -> Result<Found, String> {
-        let header = Header { is_of_stop: false, ..self.own_header(path)? };
-        if settings.snapshots.points.is_empty() || self.is_alone {
-            return Err("a member of a cluster loads it only if 'save' is set".to_owned());
-        }
-        Ok(Found { path: path.to_owned(), usage: Usage::InPart, header: Some(header) })
+        self.snapshot.as_ref().is_some_and(|found| found.usage() == Usage::Alone)
     }
 }
 
@@ -247,28 +290,16 @@ fn is_fresh(settings: &Settings, saved_ms: u64) -> bool {
     clock::unix_ms().abs_diff(saved_ms) < settings.snapshots.restore_age_ms_max
 }
 
-fn check_dump(path: &Path) -> Result<Found, String> {
-    match loading::read_header(path).map_err(|error: LoadError| error.to_string())? {
-        None => Ok(Found { path: path.to_owned(), usage: Usage::Alone, header: None }),
-        Some(header) => Err(format!(
-            "it has only a member's share of the cluster {}; move it away, and use 'rondache import' for its keys",
-            header.cluster
-        )),
-    }
-}
-
 /// Deletes the snapshot of the last stop, so that no later start uses it.
 pub(crate) fn remove_stop(settings: &Settings) -> io::Result<()> {
-    let Some(path) = own_path(settings, "rdb").filter(|path| path.exists()) else { return Ok(()) };
-    fs::remove_file(&path)?;
-    sync_folder(&path)
+    own_path(settings, "rdb").map_or(Ok(()), |path| disk::remove(&path))
 }
 
 /// Moves a snapshot of a stop out of the way that could not be used. It replaces an earlier such file.
 pub(crate) fn set_stop_aside(settings: &Settings) {
     let Some(path) = own_path(settings, "rdb") else { return };
-    let aside = path.with_extension("unused.rdb");
-    if fs::rename(&path, &aside).is_ok() {
+    let aside = path.with_extension(UNUSED);
+    if disk::rename(&path, &aside).is_ok() {
         tracing::info!("{} is kept as {}", path.display(), aside.display());
     }
 }

@@ -1,22 +1,18 @@
 //! Loads a snapshot into slots that this node does not serve yet.
 
 use std::{
-    fs::File,
     io::{self, Read},
     path::Path,
     sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
+use rondache_cluster::restart::{Header, SlotBits};
 use rondache_commands::handlers::scripting::run::load_libraries;
 use rondache_config::{settings::Settings, sizes::human_size};
 use rondache_node::{
     Node,
-    peers::{
-        catalog::Kind,
-        problems,
-        restart::{Header, SlotBits},
-    },
+    peers::{catalog::Kind, problems::Loss},
 };
 use rondache_protocol::slot::SLOTS;
 use rondache_store::{
@@ -32,7 +28,10 @@ use rondache_store::{
     snapshot::{MARKS_FIELD, marks_of},
     types::limits::EncodingLimits,
 };
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    disk::{self, Metadata},
+};
 
 use super::{
     HEADER_FIELD,
@@ -74,7 +73,7 @@ pub(crate) enum LoadError {
 /// The header of a member's snapshot. `None`: a node that was alone has written the file, or another program.
 pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
     let mut header = None;
-    let read = file::read(&mut File::open(path)?, &EncodingLimits::default(), |record| match record {
+    let read = file::read(&mut disk::open(path)?, &EncodingLimits::default(), |record| match record {
         Record::Aux { name, value } if name == HEADER_FIELD.as_bytes() => {
             header = Some(serde_json::from_slice(value).map_err(io::Error::from)?);
             Err(LoadError::Ended)
@@ -92,9 +91,8 @@ pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
 /// the keys that were loaded.
 pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), LoadError> {
     let (settings, path, began) = (node.settings.load(), found.path.display(), Instant::now());
-    let file = File::open(&found.path)?;
-    let (len, modified) = file.metadata().and_then(|file| Ok((file.len(), file.modified()?)))?;
-    let age_s = modified.elapsed().unwrap_or_default().as_secs();
+    let (file, Metadata { len, modified_us }) = (disk::open(&found.path)?, disk::metadata(&found.path)?);
+    let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.bytes_total.store(len, Relaxed);
     let circumstances = Circumstances { role: ExpiryRole::Replica, ..Circumstances::at(clock::unix_ms()) };
@@ -121,9 +119,10 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
         names.into_iter().for_each(|name| node.cluster.catalog.note_code((Kind::Library, name), Some(text)));
     }
     if left_out > 0 {
-        node.cluster.problems.raise(
-            problems::RECENT,
-            format!("{left_out} keys of {path} were left out, because maxmemory was reached"),
+        node.cluster.problems.raise_loss(
+            Loss::RefusedSnapshots,
+            1,
+            &format!("{left_out} keys of {path} were left out, because maxmemory was reached"),
             "raise maxmemory, or start more nodes",
         );
         if keeps_keys(&settings) {
@@ -142,7 +141,7 @@ fn keeps_keys(settings: &Settings) -> bool {
 
 /// The file. It reports the progress.
 struct Source<'a> {
-    file: File,
+    file: Box<dyn Read>,
     node: &'a Node,
     path: &'a Path,
     mentioned: Instant,
@@ -195,9 +194,11 @@ impl Loader<'_> {
             Record::Key { db, key, .. } if db >= DATABASES => return Err(LoadError::Database { key: shown(key), db }),
             Record::Key { db, key, deadline_ms, value } => return self.put(db, key, deadline_ms, value),
             Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = marks_of(value),
-            Record::Size { db, keys } if db < DATABASES && self.found.usage != Usage::InPart => self.reserve(db, keys),
+            Record::Size { db, keys } if db < DATABASES && self.found.usage() != Usage::InPart => {
+                self.reserve(db, keys)
+            }
             // A member gets its functions from the catalog.
-            Record::Library(text) if self.found.usage == Usage::Alone => self.counts.libraries.push(text.to_vec()),
+            Record::Library(text) if self.found.usage() == Usage::Alone => self.counts.libraries.push(text.to_vec()),
             Record::Module { name, key: Some(key) } => return Err(LoadError::Module { key: shown(key), name }),
             Record::Module { name, key: None } => {
                 tracing::warn!("{}: the module's data of the type '{name}' is left out", self.found.path.display());
@@ -210,7 +211,7 @@ impl Loader<'_> {
     fn reserve(&mut self, db: usize, keys: usize) {
         let keys = (keys as u64).min(self.room / BYTES_PER_KEY_MIN);
         self.room -= keys * BYTES_PER_KEY_MIN;
-        let held = self.found.header.as_ref().map_or(SLOTS.into(), |header| header.held.iter().count().max(1));
+        let held = self.found.file.header.as_ref().map_or(SLOTS.into(), |header| header.held.iter().count().max(1));
         for shard in 0..SHARDS {
             let slots = (shard as u16..SLOTS).step_by(SHARDS).filter(|slot| self.slots.contains(*slot)).count();
             if let len @ 1.. = keys as usize * slots / held {
@@ -225,7 +226,7 @@ impl Loader<'_> {
         let key = self.ks.key(name);
         let is_named =
             || self.settings.snapshots.restore_prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
-        let is_wanted = self.found.usage != Usage::InPart || self.ks.database().whole_slot().is_some() || is_named();
+        let is_wanted = self.found.usage() != Usage::InPart || self.ks.database().whole_slot().is_some() || is_named();
         if !self.slots.contains(key.slot) || !is_wanted {
             return Ok(());
         }
@@ -273,7 +274,7 @@ impl Loader<'_> {
         match !keeps_keys(self.settings) {
             true => Ok(!memory.exceeds_limit_by(64)),
             false if !memory.exceeds_limit_by(8) => Ok(true),
-            false if self.found.usage == Usage::Alone || !self.node.cluster.routing.is_clustered() => {
+            false if self.found.usage() == Usage::Alone || !self.node.cluster.routing.is_clustered() => {
                 Err(LoadError::Memory(shown(key)))
             }
             false => Ok(false),

@@ -6,11 +6,11 @@
 //! | [`saving`] | writes a snapshot: on request, by `save`, and at the end of the node |
 //! | [`loading`] | reads one |
 //!
-//! [`restart`](rondache_node::peers::restart) decides which node of a cluster loads which slots.
+//! [`restart`](rondache_cluster::restart) decides which node of a cluster loads which slots.
 
 pub(crate) mod files;
 pub(crate) mod loading;
 pub(crate) mod saving;
 
-/// The auxiliary field with the [`Header`](rondache_node::peers::restart::Header) of a member's snapshot, as JSON.
+/// The auxiliary field with the [`Header`](rondache_cluster::restart::Header) of a member's snapshot, as JSON.
 pub(super) const HEADER_FIELD: &str = "rondache";

@@ -2,23 +2,18 @@
 //! the next is complete.
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use rondache_cluster::restart::{Header, SlotBits};
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
-    peers::{
-        problems,
-        restart::{Header, SlotBits},
-        saved,
-    },
+    peers::{problems, saved},
     state::snapshots::{Parting, Stopped},
 };
 use rondache_protocol::bus::identity::ClusterId;
@@ -30,7 +25,10 @@ use rondache_store::{
     },
     replicate::Role,
 };
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    disk::{self, NewFile},
+};
 
 use super::{
     HEADER_FIELD,
@@ -165,15 +163,17 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
         }
     };
     // Only now, because the other node may have begun to serve while this one was saving.
-    if me.is_some_and(|run| LastRun::is_of_another(&settings, run)) {
+    let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
+    if me.and(LastRun::on_disk(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(
             "no snapshot of this stop is kept: another node has the same dir and port; give each its own dir"
         );
         return saved
             .and(files::remove_stop(&settings).map_err(|error| format!("cannot delete the snapshot: {error}")));
     }
-    if let Some(run) = me {
-        LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) }.write(&settings);
+    let last = me.map(|run| LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) });
+    if let Some(Err(failure)) = last.map(|last| last.write(&settings)) {
+        tracing::warn!("{failure}");
     }
     saved
 }
@@ -201,22 +201,14 @@ fn temporary_path(settings: &Settings) -> PathBuf {
 /// `is_last`: the node has stopped. Any other save ends when the node shuts down.
 fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Result<(), String> {
     let (temporary, began) = (temporary_path(&node.settings.load()), Instant::now());
-    let saved = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary).and_then(|file| {
-        let keys = write(node, &file, header, is_last)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        rondache_system::disk::sync_folder(path).map(|()| keys)
-    });
-    match saved {
-        Ok(keys) => tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display()),
-        // The first error is the more useful one.
-        Err(_) => _ = fs::remove_file(&temporary),
-    }
-    saved.map(drop).map_err(|error| format!("cannot save {}: {error}", path.display()))
+    let saved = disk::replace(path, &temporary, |file| write(node, file, header, is_last));
+    let keys = saved.map_err(|error| format!("cannot save {}: {error}", path.display()))?;
+    tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display());
+    Ok(())
 }
 
 /// Returns the number of keys.
-fn write(node: &Node, file: &File, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
+fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
     let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
     let mut snapshot = node.keyspace().begin_snapshot(format, |slot| header.is_none_or(|it| it.held.contains(slot)));
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
@@ -248,7 +240,7 @@ fn write(node: &Node, file: &File, header: Option<&Header>, is_last: bool) -> io
         node.snapshots.keys_saved.store(writer.keys(), Relaxed);
         if unsynced >= SYNC_LEN {
             unsynced = 0;
-            file.sync_data()?;
+            file.sync()?;
         }
         if mentioned.elapsed() >= MENTION_EVERY {
             mentioned = Instant::now();

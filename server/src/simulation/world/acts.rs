@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_cluster::member::MemberInfo;
-use rondache_node::peers::thread::seeds::Founding;
+use rondache_node::peers::thread::net::JoinedAs;
 
 use super::{Host, World};
 use crate::simulation::node::SimNode;
@@ -19,7 +18,7 @@ impl World {
         let skew_ms_max = self.options.skew_ms_max;
         let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
         let skews_ms = vec![(self.now_ms, skew_ms)];
-        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, saved: Vec::new() });
+        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, disk: Default::default() });
         self.begin(self.hosts.len() - 1);
     }
 
@@ -29,11 +28,8 @@ impl World {
         let now = self.now();
         let mut node = SimNode::new(&self.options, host, now);
         if self.places.is_empty() {
-            node.found(now)
-        } else {
-            node.seek(now)
+            node.enter(now, Vec::new(), JoinedAs::Founder);
         }
-        node.founding = (!self.hosts[host].saved.is_empty()).then(|| Founding::new(true, 1));
         self.places.insert(node.identity, host);
         self.hosts[host].node = Some(node);
         self.hosts[host].inbox.clear();
@@ -44,10 +40,8 @@ impl World {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
-        if self.options.saves_cluster && node.is_joined {
-            let members = node.view.members.values().map(|member| MemberInfo::clone(&member.info));
-            self.hosts[host].saved = members.filter(|info| info.identity != node.identity).collect();
-        }
+        self.faults.ends += 1;
+        self.hosts[host].disk.lose_power();
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);
             self.faults.killed_ms = self.now_ms;
@@ -135,20 +129,36 @@ impl World {
     }
 
     pub(in crate::simulation) fn leave(&mut self, host: usize) {
-        if self.staying().len() <= 3 {
-            return;
+        if self.staying().len() > 3 {
+            self.terminate(host);
         }
-        self.note(&("leave", host));
-        self.look_at_clocks_of(host);
-        let now = self.now();
-        if let Some(node) = &mut self.hosts[host].node {
-            node.leave(now);
-        }
+    }
+
+    /// Sends SIGTERM to a node, even if it is the last.
+    pub(in crate::simulation) fn terminate(&mut self, host: usize) {
+        self.note(&("terminate", host));
+        self.hosts[host].node.iter_mut().for_each(SimNode::leave);
+    }
+
+    /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
+    pub(in crate::simulation) fn swap_disks(&mut self) {
+        self.note(&"swap disks");
+        let mut disks: Vec<_> = self.hosts.iter().map(|host| host.disk.clone()).collect();
+        self.random.shuffle(&mut disks);
+        self.hosts.iter_mut().zip(disks).for_each(|(host, disk)| host.disk = disk);
+    }
+
+    /// Lets no coordinator's message reach a host, until the network heals.
+    pub(in crate::simulation) fn leave_unanswered(&mut self, host: usize) {
+        self.note(&("unanswered", host));
+        self.faults.note(0..self.hosts.len(), self.now_ms);
+        self.unanswered = Some(host);
     }
 
     pub(in crate::simulation) fn freeze(&mut self, host: usize, ms: u64) {
         self.note(&("freeze", host, ms));
         self.faults.note([host], self.now_ms);
+        self.faults.freezes_ms.insert(self.now_ms);
         self.hosts[host].frozen_until_ms = self.now_ms + ms;
     }
 
@@ -202,5 +212,6 @@ impl World {
     pub(in crate::simulation) fn heal(&mut self) {
         self.note(&"heal");
         self.network.heal();
+        self.unanswered = None;
     }
 }

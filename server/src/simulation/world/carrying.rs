@@ -1,7 +1,10 @@
 //! Carries messages and bytes between the hosts.
 
-use rondache_cluster::{member::MemberInfo, simulation::Kind};
-use rondache_node::peers::thread::seeds::Found;
+use rondache_cluster::{member::MemberInfo, membership::exchange::MemberRecord, simulation::Kind};
+use rondache_node::peers::{
+    bus::control::Control,
+    thread::{net::JoinedAs, seeds::Found},
+};
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Event, What, World};
@@ -49,11 +52,9 @@ impl World {
                         self.post(at_ms, to, None, What::Datagram(payload.clone()));
                     }
                 }
+                Parcel::Control(to, Control::Coordinator(_)) if self.unanswered == Some(self.places[&to]) => {}
                 Parcel::Control(to, message) => {
                     self.send(host, self.places[&to], Some(to), What::Control(node.identity, message));
-                }
-                Parcel::AskAlive(to, round) => {
-                    self.send(host, self.places[&to], Some(to), What::AskAlive(node.identity, round));
                 }
                 Parcel::Join(info) if node.founding.is_some() => self.ask_saved_members(host, node, &info),
                 Parcel::Join(info) => {
@@ -74,10 +75,10 @@ impl World {
         }
     }
 
-    /// One round of a node that looks for its former cluster, as in `thread/joining.rs`.
+    /// One round of a node that looks for its former cluster, as in `thread/joining.rs`. All hosts are its seeds.
     fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
-        let (saved, mut found) = (self.hosts[host].saved.clone(), Vec::new());
-        for to in saved.iter().map(|info| host_at(&info.addrs.bus)) {
+        let mut found = Vec::new();
+        for to in (0..self.hosts.len()).filter(|to| *to != host) {
             match &self.hosts[to].node {
                 _ if !self.network.is_joined(host, to) => found.push(Found::Silence),
                 None => found.push(Found::Nobody),
@@ -85,10 +86,12 @@ impl World {
                 Some(_) => self.send(host, to, None, What::Join(Box::new(me.clone()))),
             }
         }
-        let is_alone = !node.is_joined && found.len() == saved.len();
+        let is_alone = !node.is_joined && found.len() + 1 == self.hosts.len();
         if is_alone && node.founding.as_mut().is_some_and(|founding| founding.may_found(me.identity, &found)) {
             self.note(&("starts the cluster again", host));
-            node.found_again(self.now(), saved);
+            let dead = |info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) };
+            let members = node.saved.members.iter().map(|member| dead(member.info.clone())).collect();
+            node.enter(self.now(), members, JoinedAs::FounderAgain);
         }
     }
 
@@ -103,12 +106,7 @@ impl World {
                 self.send(host, self.places[&joiner], Some(joiner), What::Welcome(members));
             }
             What::Join(_) => {}
-            What::Welcome(members) => node.enter(now, members),
-            What::AskAlive(who, round) => {
-                let is_alive = node.answer_alive(&who);
-                self.send(host, self.places[&who], Some(who), What::Alive(round, is_alive));
-            }
-            What::Alive(round, is_alive) => node.on_alive(now, round, is_alive),
+            What::Welcome(members) => node.enter(now, members, JoinedAs::Member),
             What::Absent(of) => node.on_absent(now, of),
             What::Wire(wire, signal) => self.handle_signal(host, node, wire, signal),
         }

@@ -28,6 +28,8 @@ struct Change {
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     changes: BTreeMap<&'static str, Vec<Change>>,
+    /// Whether tombstones were dropped. A rule that only one side of a partition has may go with them.
+    has_dropped_tombstones: bool,
 }
 
 fn loads_of(node: &SimNode, prefix: &str) -> Option<u64> {
@@ -38,10 +40,13 @@ impl World {
     pub(super) fn change_catalog(&mut self) {
         let (host, prefix) = (self.random.usize(..self.hosts.len()), PREFIXES[self.random.usize(..PREFIXES.len())]);
         let loads = (self.random.u8(..3) > 0).then_some(self.now_ms / 10);
+        self.change_rule(host, prefix, loads);
+    }
+
+    fn change_rule(&mut self, host: usize, prefix: &'static str, loads: Option<u64>) {
         self.look_at_clocks_of(host);
-        // A real node with seeds has no catalog until it has joined. The settings of these nodes have no seeds.
         let is_ready = |node: &&SimNode| {
-            self.is_running(host) && node.is_joined && node.node.cluster.catalog.read(Catalog::is_known)
+            self.is_running(host) && node.is_coordinating() && node.node.cluster.catalog.read(Catalog::is_known)
         };
         let Some(node) = self.hosts[host].node.as_ref().filter(is_ready) else { return };
         let line = loads.map_or(format!("SHIELD DEL {prefix}"), |loads| format!("SHIELD SET {prefix} LOADS {loads}"));
@@ -50,6 +55,18 @@ impl World {
             self.operator.changes.entry(prefix).or_default().push(change);
             self.note(&(host, line));
         }
+    }
+
+    /// Deletes all rules at a node, and then so many new ones that the node drops the first tombstones.
+    pub(in crate::simulation) fn churn_catalog(&mut self, host: usize) {
+        self.note(&("churn", host));
+        PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));
+        let node = self.hosts[host].node.as_ref().expect("a member");
+        for number in 0..1_100 {
+            node.run_alone(&format!("SHIELD SET {number}: LOADS 1"));
+            node.run_alone(&format!("SHIELD DEL {number}:"));
+        }
+        self.operator.has_dropped_tombstones = true;
     }
 
     pub(super) fn check_catalog(&mut self) {
@@ -62,14 +79,17 @@ impl World {
         let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
         // The catalog is not saved here, so it can end with the nodes that have it.
-        let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len();
+        let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
+            || self.options.has_dir && self.faults.ends >= self.hosts.len();
         for prefix in PREFIXES {
             let rules: Vec<Option<u64>> = self.nodes().map(|(_, node)| loads_of(node, prefix)).collect();
             let changes = self.operator.changes.remove(prefix).unwrap_or_default();
             let is_safe = |change: &&Change| change.node.is_none_or(|node| !self.faults.killed.contains(&node));
             let latest_ms = changes.iter().filter(is_safe).map(|change| change.at_ms).max().unwrap_or(0);
             let is_cause = |change: &Change| change.loads == rules[0] && change.at_ms + skew_ms >= latest_ms;
-            let is_explained = changes.iter().any(is_cause) || rules[0].is_none() && latest_ms == 0 || may_be_lost;
+            let is_explained = changes.iter().any(is_cause)
+                || rules[0].is_none() && (latest_ms == 0 || self.operator.has_dropped_tombstones)
+                || may_be_lost;
             if differ(self) || rules.iter().any(|rule| *rule != rules[0]) || !is_explained {
                 self.fail(&format!("the nodes have {rules:?} for {prefix} after {changes:?}"));
             }

@@ -39,6 +39,10 @@ pub(in crate::simulation) struct Faults {
     pub(super) killed: BTreeSet<Identity>,
     /// When the last of them ended.
     pub(super) killed_ms: u64,
+    /// How many nodes have ended in any way.
+    pub(super) ends: usize,
+    /// When nodes were frozen.
+    pub(super) freezes_ms: BTreeSet<u64>,
     /// Whether the network has failed.
     pub(super) has_cut: bool,
     /// Whether clients could write on both sides of a cut.
@@ -91,11 +95,16 @@ impl Faults {
         self.first_ms.is_none_or(|first_ms| at_ms + LAG_MS < first_ms)
     }
 
+    /// Whether a node has ended so soon after a write that a frozen replica without it may count as in sync.
+    pub(super) fn may_have_lagged(&self, write_ms: u64) -> bool {
+        !self.killed.is_empty() && self.killed_ms <= write_ms + UNNOTICED_MS
+    }
+
     /// Whether a write may have ended with the node that executed it: the exceptions of *no lie*.
     pub(in crate::simulation) fn may_have_buried(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
         // A node that was frozen knows that it lacks something.
-        let is_unknown = self.has_cut || self.killed.len() > 1 || self.killed_ms <= write_ms.end() + UNNOTICED_MS;
+        let is_unknown = self.has_cut || self.killed.len() > 1 || self.may_have_lagged(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
         is_unknown && !self.is_old(*write_ms.end()) && spans.any(overlaps)
     }

@@ -4,6 +4,7 @@ mod acts;
 mod carrying;
 mod catalog;
 mod faults;
+mod ledger;
 mod upgrade;
 mod verdict;
 
@@ -21,17 +22,21 @@ use rondache_cluster::{
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 use rondache_node::peers::bus::control::Control;
 use rondache_protocol::bus::{codec, identity::Identity};
-use rondache_system::clock::{simulated, simulated::Times};
+use rondache_system::{
+    clock::{simulated, simulated::Times},
+    disk::simulated::{MemoryDisk, mount},
+};
 use tokio::{runtime::Runtime, time::advance};
 use xxhash_rust::xxh3::Xxh3;
 
 pub(super) use self::faults::{Faults, Promise};
-use self::{catalog::Operator, verdict::Checks};
+use self::{catalog::Operator, ledger::Ledger, verdict::Checks};
 use super::{
     clients::{Application, Client, History, Role, look_aside::LookAside},
     node::{Now, SimNode},
     wires::{Signal, Wires},
 };
+use crate::runtime::snapshots::saving;
 
 const STEP_MS: u64 = 10;
 /// The cluster counts as settled if its state has been right for this long. By then, no node is suspected any more.
@@ -64,8 +69,8 @@ pub(super) struct Options {
     pub(super) read_from: ReadFrom,
     /// Whether a rule protects all keys, and the clients are those of [`LookAside`].
     pub(super) is_shielded: bool,
-    /// Whether a node's members are saved, so that the next node of its host can start the cluster again.
-    pub(super) saves_cluster: bool,
+    /// Whether the nodes keep files.
+    pub(super) has_dir: bool,
     /// Whether replicas are short of memory from time to time, and ask their owners to evict.
     pub(super) lacks_memory: bool,
     /// Whether the clients' database is whole. All keys are in slot 0 then.
@@ -94,7 +99,7 @@ impl Default for Options {
             asks: Asks::One,
             read_from: ReadFrom::Owner,
             is_shielded: false,
-            saves_cluster: false,
+            has_dir: false,
             lacks_memory: false,
             is_whole: false,
             forget_after: Tuning::default().forget_after,
@@ -117,6 +122,8 @@ pub(super) enum Situation {
     /// The nodes on one side of a cut forgot the others.
     Forgotten,
     Eviction,
+    /// A node loaded keys from a snapshot.
+    Restored,
     /// A read got the reply to an equal one.
     MergedRead,
     /// The cluster version rose after an upgrade.
@@ -131,8 +138,7 @@ pub(super) struct Host {
     inbox: Vec<What>,
     /// How much its Unix clock is ahead, and since when. In ascending order of time.
     skews_ms: Vec<(u64, i64)>,
-    /// The other members that its last node has saved.
-    saved: Vec<MemberInfo>,
+    pub(super) disk: MemoryDisk,
 }
 
 /// An event for a node.
@@ -143,9 +149,6 @@ pub(super) enum What {
     /// Another node asks to join.
     Join(Box<MemberInfo>),
     Welcome(Vec<MemberRecord>),
-    /// Another node asks whether this node sees it as a member. The number identifies its round of questions.
-    AskAlive(Identity, u64),
-    Alive(u64, bool),
     /// The address of that member refuses connections.
     Absent(Identity),
     Wire(u64, Signal),
@@ -167,6 +170,9 @@ pub(super) struct World {
     /// The faults of the present round.
     faults: Faults,
     operator: Operator,
+    ledger: Ledger,
+    /// A host that gets no messages of coordinators, although gossip reaches it.
+    unanswered: Option<usize>,
     /// The situations that the run has reached.
     pub(super) reached: BTreeSet<Situation>,
     pub(super) history: History,
@@ -200,6 +206,8 @@ impl World {
             is_strict: false,
             faults: Faults::default(),
             operator: Operator::default(),
+            ledger: Ledger::default(),
+            unanswered: None,
             reached: BTreeSet::new(),
             history: History::default(),
             look_aside: LookAside::default(),
@@ -240,7 +248,7 @@ impl World {
     }
 
     /// Runs while a condition holds, for `max_ms` at most.
-    fn run_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn run_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
         let until_ms = self.now_ms + max_ms;
         while holds(self) && self.now_ms < until_ms {
             self.step();
@@ -304,10 +312,11 @@ impl World {
         self.hosts[host].node.is_some() && self.now_ms >= self.hosts[host].frozen_until_ms
     }
 
-    /// Sets this thread's clocks to those of a host.
+    /// Sets this thread's clocks and disk to those of a host.
     pub(super) fn look_at_clocks_of(&self, host: usize) {
         let skew_ms = self.hosts[host].skews_ms.last().map_or(0, |(_, skew_ms)| *skew_ms);
         let unix_ms = (BEGAN_UNIX_MS + self.now_ms).saturating_add_signed(skew_ms);
+        mount(Some(self.hosts[host].disk.clone()));
         simulated::set(Some(Times { unix_ms, boot_ms: BEGAN_BOOT_MS + self.now_ms }));
     }
 
@@ -334,6 +343,7 @@ impl World {
         if self.are_clients_on && !self.options.is_shielded && self.random.u64(..catalog::CHANGE_MS / STEP_MS) == 0 {
             self.change_catalog();
         }
+        self.use_ledger();
         self.check_step();
     }
 
@@ -371,9 +381,10 @@ impl World {
         node.take_events(now);
         self.send_parcels(host, &mut node);
         let has_ended = node.ends_ms.is_some_and(|ends_ms| now.ms >= ends_ms);
+        let saved = (has_ended && self.options.has_dir).then(|| saving::finish(&node.node));
         self.hosts[host].node = Some(node);
         if has_ended {
-            self.note(&("has left", host));
+            self.note(&("has left", host, saved));
             self.end(host);
         }
     }
@@ -438,5 +449,6 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         simulated::set(None);
+        mount(None);
     }
 }

@@ -65,11 +65,12 @@ impl World {
 
     fn note_situations(&mut self) {
         let of_node = |(_, node): (usize, &SimNode)| {
-            let failovers = node.coordinator.progress().failovers;
+            let failovers = node.coordinator().failovers();
             [
                 (Situation::Failover, failovers.firm + failovers.provisional),
                 (Situation::EmptyBeginning, failovers.cold),
                 (Situation::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
+                (Situation::Restored, node.node.snapshots.state.lock().loaded_keys),
                 (Situation::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
                 (Situation::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
             ]
@@ -84,6 +85,7 @@ impl World {
         self.let_clients(false);
         self.run(500);
         self.check_catalog();
+        self.check_ledger();
         let (mut history, promise) = (std::mem::take(&mut self.history), self.faults.promise(&self.options));
         let elements = |slot: u16| match self.executor(slot).run_alone(&format!("LRANGE {} 0 -1", queue_of(slot))) {
             Value::Array(elements) => elements.iter().filter_map(value_of).collect::<Vec<i64>>(),
@@ -97,6 +99,7 @@ impl World {
         self.note(&("checked", promise));
         self.reached.insert(Situation::Checked(promise));
         (self.history, self.faults) = (history, Faults::among(self.nodes().count()));
+        self.fill_ledger();
         self.let_clients(true);
     }
 
@@ -105,7 +108,7 @@ impl World {
         self.owner(self.options.slot_of(tagged))
     }
 
-    fn owner(&self, slot: u16) -> &SimNode {
+    pub(super) fn owner(&self, slot: u16) -> &SimNode {
         let executes = |(host, node): &(usize, &SimNode)| {
             self.look_at_clocks_of(*host);
             node.executes(slot)
@@ -119,7 +122,7 @@ impl World {
     fn note_failovers(&mut self) {
         let mut taken = Vec::new();
         for (_, node) in self.nodes() {
-            let table = node.coordinator.table();
+            let table = node.coordinator().table();
             let is_taken = |slot: &u16| table.owner(*slot) == Some(node.identity) && table.is_provisional(*slot);
             taken.extend((0..self.options.slots).filter(is_taken).map(|slot| (slot, table.epoch(slot), node.identity)));
         }
@@ -133,7 +136,7 @@ impl World {
     fn check_owners(&mut self) {
         let mut owned = Vec::new();
         for node in self.hosts.iter().filter_map(|host| host.node.as_ref()).filter(|node| node.is_joined) {
-            let table = node.coordinator.table();
+            let table = node.coordinator().table();
             for slot in 0..self.options.slots {
                 if let Some(owner) = table.owner(slot) {
                     owned.push((slot, table.epoch(slot), owner));
@@ -157,7 +160,9 @@ impl World {
         let sees_rival = |node: &&SimNode| {
             nodes.iter().any(|rival| rival.identity != node.identity && node.view.is_alive(&rival.identity))
         };
-        let rivals = nodes.iter().copied().filter(sees_rival).filter(|node| node.view.has_quorum()).count();
+        let is_connected =
+            |node: &&SimNode| node.view.has_quorum() && self.unanswered != Some(self.places[&node.identity]);
+        let rivals = nodes.iter().copied().filter(sees_rival).filter(is_connected).count();
         let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
         executors.iter().for_each(|node| self.faults.note_executor(slot, *node, self.now_ms));
         self.reached.extend((executors.len() > 1).then_some(Situation::TwoOwners));
@@ -174,7 +179,7 @@ impl World {
         }
         let since_ms = *self.checks.idle_since_ms.entry(slot).or_insert(self.now_ms);
         if self.now_ms - since_ms > IDLE_MAX_MS {
-            let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator.table().row(slot))).collect();
+            let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator().table().row(slot))).collect();
             self.fail(&format!("nobody executes slot {slot} since {since_ms} ms: {rows:?}"));
         }
     }
@@ -193,23 +198,25 @@ impl World {
         };
         for (host, node) in self.nodes() {
             if !node.is_joined || node.is_leaving || !self.is_running(host) {
-                return Some(format!("host {host} is not there, or has not left: {:?}", node.coordinator.progress()));
+                return Some(format!("host {host} is not there, or has not left: {:?}", node.coordinator().progress()));
             }
             let live: Vec<Identity> = node.view.live().map(|member| member.info.identity).collect();
             if live != identities {
                 return Some(format!("host {host} sees {live:?} of {identities:?}"));
             }
-            let (table, others) = (node.coordinator.table(), first.coordinator.table());
+            let (table, others) = (node.coordinator().table(), first.coordinator().table());
             if !table.is_complete() || table.digest() != others.digest() {
                 return Some(format!("host {host} has another table than {:?}", first.identity));
             }
-            if node.coordinator.placement().map(Placement::rank) != first.coordinator.placement().map(Placement::rank) {
+            if node.coordinator().placement().map(Placement::rank)
+                != first.coordinator().placement().map(Placement::rank)
+            {
                 return Some(format!("host {host} has another plan than {:?}", first.identity));
             }
         }
-        let placement = first.coordinator.placement()?;
+        let placement = first.coordinator().placement()?;
         (0..self.options.slots)
-            .find_map(|slot| self.unsettled_slot(slot, placement, &first.coordinator.table().row(slot)?))
+            .find_map(|slot| self.unsettled_slot(slot, placement, &first.coordinator().table().row(slot)?))
     }
 
     fn unsettled_slot(&self, slot: u16, placement: &Placement, row: &Row) -> Option<String> {
@@ -236,13 +243,13 @@ impl World {
         let possible = self.options.replicas.min(self.nodes().count() - 1);
         for slot in 0..self.options.slots {
             let owner = self.owner(slot);
-            let row = owner.coordinator.table().row(slot);
+            let row = owner.coordinator().table().row(slot);
             let is_replica = |replica: &&Identity| {
                 self.nodes().any(|(_, node)| node.identity == **replica && node.node.cluster.routing.is_replica(slot))
             };
             let replicas = row.as_ref().map_or(0, |row| row.replicas.iter().filter(is_replica).count());
             if replicas < possible {
-                let progress = owner.coordinator.progress();
+                let progress = owner.coordinator().progress();
                 self.fail(&format!("slot {slot} has {replicas} replicas of {possible}: {row:?}, {progress:?}"));
             }
         }

@@ -1,7 +1,7 @@
 //! Checks [`step`](super::step) against the properties in `docs/ownership.md`, with the model checker `stateright`.
 //!
 //! One slot lives on two to four nodes. Without a fault, messages and events are handled in one fixed order, and timers
-//! fire in any order once nothing else is left. From every state the checker also tries every fault, every write of a
+//! fire in any order once nothing else is left. From every state the checker also tries every fault, a leave, every write of a
 //! client, and every *deviation*: another order, a timer that fires early, a lost message. It does so up to a bound for
 //! each of the three (delay-bounded scheduling: Emmi, Qadeer and Rakamarić, POPL 2011).
 //!
@@ -14,7 +14,7 @@ mod world;
 
 use stateright::{Checker, Model, Property};
 
-use self::world::{Link, Move, Nodes, World, has};
+use self::world::{Link, Move, Nodes, World, Write, has};
 use super::{
     Input,
     PartitionPolicy::{self, Available, Majority},
@@ -36,12 +36,14 @@ enum Planted {
     NoTimers,
     /// An owner ignores its rival.
     OwnersAreDeaf,
+    /// A slot without a proof keeps all its keys if it has a whole database.
+    WholeSlotStays,
 }
 
 impl Planted {
     fn breaks(self) -> &'static str {
         match self {
-            Self::NoMerge => NO_LIE,
+            Self::NoMerge | Self::WholeSlotStays => NO_LIE,
             Self::LoserDropsAll => NO_NEEDLESS_LOSS,
             Self::NoTimers => PROGRESS,
             Self::OwnersAreDeaf => ONE_WRITER,
@@ -55,6 +57,7 @@ struct Config {
     replicas: usize,
     policy: PartitionPolicy,
     write_acks: usize,
+    is_whole_database: bool,
     bounds: Bounds,
     planted: Option<Planted>,
 }
@@ -78,6 +81,7 @@ enum Action {
     Delete(usize),
     Crash(usize),
     Freeze(usize),
+    Leave(usize),
     Cut(Nodes),
     Heal,
 }
@@ -110,6 +114,7 @@ impl Model for Config {
         if *faults > 0 && world.running().count() > 1 {
             actions.extend(world.running().map(Action::Crash));
             actions.extend(world.running().filter(|_| is_whole).map(Action::Freeze));
+            actions.extend(world.running().filter(|_| world.leaving == 0).map(Action::Leave));
             let is_side = |side: &Nodes| side & world.crashed == 0 && side.count_ones() as usize * 2 <= self.nodes;
             actions.extend((1..1 << self.nodes).filter(|side| is_whole && is_side(side)).map(Action::Cut));
         }
@@ -121,15 +126,19 @@ impl Model for Config {
             Action::Usual(next) | Action::Deviate(next) => world.make(self, next),
             Action::Lose(link) => world.lose(*link),
             Action::Set(at) | Action::Delete(at) => world.write(self, *at, matches!(action, Action::Set(_))),
-            Action::Crash(node) => world.crash(*node),
+            Action::Crash(node) => {
+                world.faulty |= 1 << node;
+                world.crash(*node);
+            }
+            Action::Leave(node) => world.leaving = 1 << node,
             Action::Freeze(node) => world.frozen = 1 << node,
             Action::Cut(side) => world.cut = *side,
-            Action::Heal => world.heal(),
+            Action::Heal => world.heal(self),
         }
         world.faulty |= world.cut | world.frozen;
         deviations -= u8::from(matches!(action, Action::Deviate(_) | Action::Lose(_)));
         writes -= u8::from(matches!(action, Action::Set(_) | Action::Delete(_)));
-        faults -= u8::from(matches!(action, Action::Crash(_) | Action::Freeze(_) | Action::Cut(_)));
+        faults -= u8::from(matches!(action, Action::Crash(_) | Action::Freeze(_) | Action::Leave(_) | Action::Cut(_)));
         Some(State { world, left: Bounds(faults, writes, deviations) })
     }
 
@@ -145,6 +154,14 @@ impl Model for Config {
 impl Config {
     /// The property that does not hold in this state, or after it. Later states stand for one that is not quiet.
     fn violation(&self, world: &World) -> Option<&'static str> {
+        // A read in any state: a node that was frozen returns no value that was replaced meanwhile.
+        let reads_old = |at: usize| {
+            let has_slept = |number| later_writes(world, number).any(|write| has(write.sleepers, at));
+            world.executes(at) && world.nodes[at].storage.value.is_some_and(has_slept)
+        };
+        if (world.faulty & !world.crashed).count_ones() == 1 && world.running().any(reads_old) {
+            return Some(NO_LIE);
+        }
         if !world.prompt_moves(self).is_empty() {
             return None;
         }
@@ -153,7 +170,7 @@ impl Config {
         if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].storage.is_serving()).count() > 1 {
             return Some(ONE_WRITER);
         }
-        world.heal();
+        world.heal(self);
         world.run_out(self);
         if world.crashed != 0 {
             world.forgotten = world.crashed;
@@ -164,12 +181,7 @@ impl Config {
             return Some(PROGRESS);
         }
         let data = &world.nodes[world.running().next()?].storage;
-        // Whether an acknowledged write began after the one with this number had ended. 0 is the first value.
-        let is_outdated = |number: u8| {
-            let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };
-            let later = ended.map_or(&[][..], |ended| &world.writes[ended.into()..]);
-            later.iter().any(|write| write.acknowledged.is_some() && !write.is_excused)
-        };
+        let is_outdated = |number| later_writes(&world, number).next().is_some();
         if data.value.is_some_and(is_outdated) {
             return Some(NO_LIE);
         }
@@ -177,8 +189,14 @@ impl Config {
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
         // A node that is taken in drops the keys that differ, and a second fault may keep it from getting them again.
         let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
-        let lacks_write = faulty <= self.write_acks && data.value.is_none() && !is_deleted && !may_differ;
-        (faulty <= self.replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS)
+        let lacks_write = faulty <= self.write_acks
+            && (faulty == 0 || world.leaving == 0)
+            && data.value.is_none()
+            && !is_deleted
+            && !may_differ;
+        // Only the nodes that stay can hold replicas.
+        let replicas = self.replicas.min(self.nodes - 1 - world.leaving.count_ones() as usize);
+        (faulty <= replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS)
     }
 
     /// Returns the violated property with the way to it.
@@ -191,9 +209,20 @@ impl Config {
     }
 }
 
+/// The acknowledged writes that began after the one with this number had ended. 0 is the first value.
+fn later_writes(world: &World, number: u8) -> impl Iterator<Item = &Write> {
+    let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };
+    let later = ended.map_or(&[][..], |ended| &world.writes[ended.into()..]);
+    later.iter().filter(|write| write.acknowledged.is_some() && !write.is_excused)
+}
+
 fn check_all(nodes: usize, replicas: usize, bounds: Bounds) {
-    for (policy, write_acks) in [(Available, 0), (Available, 1), (Majority, 0), (Majority, 1)] {
-        if let Some(found) = (Config { nodes, replicas, policy, write_acks, bounds, planted: None }).check() {
+    for (policy, write_acks, is_whole_database) in
+        [(Available, 0, false), (Available, 0, true), (Available, 1, false), (Majority, 0, false), (Majority, 1, true)]
+    {
+        if let Some(found) =
+            (Config { nodes, replicas, policy, write_acks, is_whole_database, bounds, planted: None }).check()
+        {
             let (property, actions, world) = found;
             panic!("{property} does not hold after {actions:?}: {world:?}");
         }
@@ -232,10 +261,19 @@ fn planted_errors_are_found() {
     for (planted, nodes, write_acks, bounds) in [
         (Planted::NoMerge, 3, 0, Bounds(1, 1, 0)),
         (Planted::LoserDropsAll, 2, 0, Bounds(2, 0, 0)),
+        (Planted::WholeSlotStays, 2, 0, Bounds(2, 1, 0)),
         (Planted::NoTimers, 2, 0, Bounds(1, 0, 1)),
         (Planted::OwnersAreDeaf, 3, 0, Bounds(1, 0, 0)),
     ] {
-        let config = Config { nodes, replicas: 1, policy: Available, write_acks, bounds, planted: Some(planted) };
+        let config = Config {
+            nodes,
+            replicas: 1,
+            policy: Available,
+            write_acks,
+            is_whole_database: planted == Planted::WholeSlotStays,
+            bounds,
+            planted: Some(planted),
+        };
         assert_eq!(config.check().map(|found| found.0), Some(planted.breaks()), "{planted:?}");
     }
 }

@@ -1,5 +1,5 @@
 //! A model of the storage, with the store's rules for roles and streams. The slot has two keys: one that clients
-//! replace and delete, and an old one that no client touches.
+//! replace and delete, and an old one that no client touches. If the slot has a whole database, the old key is in it.
 
 use rondache_protocol::bus::{
     changes::{Change, ChangeList, History, Kind},
@@ -187,14 +187,15 @@ impl ModelStorage {
     fn own(&mut self, epoch: u64, start: Start, replicas: &[Identity], sent: &mut Sent) {
         let (before, data) = (self.list.at, self.data);
         self.stop(|(to, _)| !replicas.contains(to), sent);
-        if start == Start::Empty {
-            (self.value, self.has_old) = (None, false);
+        let is_flushed = matches!(start, Start::Empty | Start::WholeDatabase);
+        if is_flushed {
+            (self.value, self.has_old) = (None, self.has_old && start == Start::WholeDatabase);
         }
         if data != Data::Own {
             self.confirmed = self.confirmed.map(|_| before.seq);
         }
         self.begin_epoch(epoch);
-        if data == Data::Part || start == Start::Empty {
+        if data == Data::Part || is_flushed {
             self.list.at.seq += 1;
             self.list.complete_from = self.list.at.seq;
         }

@@ -14,7 +14,8 @@ use super::{
 use crate::{
     member::Standing,
     ownership::{Context, Input, Message, Output, PartitionPolicy, Slot, step},
-    storage::{Data, Event, Order, Storage},
+    proof::Witnesses,
+    storage::{Data, Event, Order, Start, Storage},
     table::{Claim, Row, supersedes},
 };
 
@@ -43,7 +44,7 @@ pub(super) struct Node {
     pub(super) storage: ModelStorage,
     /// The nodes that it takes for alive.
     sees: Nodes,
-    has_thawed: bool,
+    witnesses: Witnesses,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -67,6 +68,8 @@ pub(super) struct Write {
     /// The nodes that may go on without it if all that have it crash: the other holders, and nodes that no quorum has
     /// declared to be behind.
     heirs: Nodes,
+    /// The nodes that have frozen while they saw the executor, which took them for dead.
+    pub(super) sleepers: Nodes,
     /// The executor, and the replica that has confirmed it.
     witnesses: Nodes,
     /// How many writes had been executed when its client got the reply.
@@ -82,7 +85,10 @@ pub(super) enum Move {
     Deliver(Link),
     /// The first node notices that the second is dead, or alive.
     Notice(usize, usize),
+    /// The first node was frozen, and gets the row of the second.
+    Witness(usize, usize),
     Reconcile(usize),
+    Depart(usize),
     Timer(usize),
     /// The first node sends its row to the second, as in an exchange of tables.
     Gossip(usize, usize),
@@ -96,6 +102,7 @@ pub(super) struct World {
     /// The crashed nodes that an operator has forgotten.
     pub(super) forgotten: Nodes,
     pub(super) frozen: Nodes,
+    pub(super) leaving: Nodes,
     /// One side of a partition.
     pub(super) cut: Nodes,
     /// The nodes that have had a fault, or were too slow for a timer.
@@ -108,11 +115,25 @@ impl World {
     pub(super) fn new(config: &Config) -> Self {
         let row = Row::first(0, identity(0), Claim::firm(1));
         let storage = ModelStorage::new(config.write_acks);
-        let node =
-            Node { slot: Slot::default(), row: row.clone(), storage, sees: (1 << config.nodes) - 1, has_thawed: false };
+        let node = Node {
+            slot: Slot::default(),
+            row: row.clone(),
+            storage,
+            sees: (1 << config.nodes) - 1,
+            witnesses: Witnesses::default(),
+        };
         let (nodes, links) = (vec![node; config.nodes], BTreeMap::new());
-        let mut world =
-            Self { nodes, links, crashed: 0, forgotten: 0, frozen: 0, cut: 0, faulty: 0, writes: Vec::new() };
+        let mut world = Self {
+            nodes,
+            links,
+            crashed: 0,
+            forgotten: 0,
+            frozen: 0,
+            leaving: 0,
+            cut: 0,
+            faulty: 0,
+            writes: Vec::new(),
+        };
         let first = &mut world.nodes[0];
         first.storage.order(first.slot.found(&row), 0, &mut Vec::new());
         (first.storage.value, first.storage.has_old) = (Some(0), true);
@@ -141,9 +162,10 @@ impl World {
         self.nodes[node].sees.count_ones() as usize >= self.quorum()
     }
 
-    /// The placement: the first nodes that are alive.
+    /// The placement: the first nodes that are alive, and do not leave unless all do.
     fn planned(&self, config: &Config, node: usize) -> Vec<Identity> {
         let sees = self.nodes[node].sees;
+        let sees = if sees & !self.leaving == 0 { sees } else { sees & !self.leaving };
         (0..self.nodes.len()).filter(|other| has(sees, *other)).take(config.replicas + 1).map(identity).collect()
     }
 
@@ -166,7 +188,7 @@ impl World {
     pub(super) fn input(&mut self, config: &Config, at: usize, input: Input) {
         let (now, sees, forgotten, me) = (self.now(), self.nodes[at].sees, self.forgotten, identity(at));
         let all = 0..self.nodes.len();
-        let others: Vec<Identity> = all.clone().filter(|node| *node != at && has(sees, *node)).map(identity).collect();
+        let others = self.others(at);
         let context = Context {
             me,
             standing: &|node| match index(*node) {
@@ -179,30 +201,32 @@ impl World {
             misses_members: all.clone().any(|node| !has(sees | forgotten, node)),
             policy: config.policy,
             has_departed: false,
-            has_thawed: self.nodes[at].has_thawed,
-            known_before: &others,
+            witnesses: &self.nodes[at].witnesses.clone(),
             is_heir: self.planned(config, at)[0] == me,
-            is_whole_database: false,
+            is_whole_database: config.is_whole_database,
             held: At(&self.nodes[at].storage, now).held(0),
         };
         let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
         let before = node.row.clone();
-        node.has_thawed &= !matches!(input, Input::Event(Event::Admitted(_)));
-        let outputs = step(&mut node.slot, &mut node.row, input, &context);
+        let mut outputs = step(&mut node.slot, &mut node.row, input, &context);
+        // As in `Coordinator::flush`.
+        outputs.sort_by_key(|output| *output == Output::Broadcast);
+        if !node.slot.lacks_proof() {
+            node.witnesses = Witnesses::default();
+        }
         assert!(node.row.is_sound() && (node.row == before || supersedes(&node.row, &before)), "{before:?} {node:?}");
         if is_timer && before.owner != node.row.owner {
             // It has gone on without the holders that did not answer in time.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
         for output in outputs {
-            let Node { slot, row, storage, has_thawed, .. } = &mut self.nodes[at];
+            let Node { slot, row, storage, .. } = &mut self.nodes[at];
             let report = |to| slot.report(row, to, &At(storage, now), |node| has(sees, index(*node))).expect("no lock");
             let (to, message) = match output {
                 Output::Ask(to) => (to, Message::Ask(report(to))),
                 Output::Answer(to) => (to, Message::Answer(report(to))),
                 Output::Send(to, message) => (to, message),
                 Output::Order(order) => {
-                    *has_thawed &= !matches!(order, Order::Own { .. } | Order::Discard);
                     let mut sent = Vec::new();
                     config
                         .planted
@@ -236,7 +260,7 @@ impl World {
         let wanted = if is_here || is_survivor { &planned[..] } else { &planned[..1] };
         let missing = wanted.iter().find(|node| **node != row.owner && !row.replicas.contains(node));
         match missing {
-            _ if !slot.is_serving() || !may_move && !is_survivor => None,
+            _ if !slot.is_serving() || slot.lacks_proof() || !may_move && !is_survivor => None,
             Some(to) => (!row.names(to) && !slot.filling().contains(to)).then_some(Input::Replicate(*to)),
             None if is_survivor => None,
             None if is_here => {
@@ -255,8 +279,15 @@ impl World {
             moves.extend(
                 (has(self.nodes[at].sees, other) != self.reaches(at, other)).then_some(Move::Notice(at, other)),
             );
+            let (Node { slot, witnesses, sees, .. }, sees_back) = (&self.nodes[at], has(self.nodes[other].sees, at));
+            let is_asked = slot.lacks_proof() && at != other && !witnesses.answered.contains(&identity(other));
+            moves.extend(
+                (is_asked && has(*sees, other) && sees_back && self.reaches(at, other))
+                    .then_some(Move::Witness(at, other)),
+            );
         }
         moves.extend(self.running().filter(|at| self.reconciling(config, *at).is_some()).map(Move::Reconcile));
+        moves.extend(self.running().filter(|at| self.may_depart(*at)).map(Move::Depart));
         moves
     }
 
@@ -293,6 +324,17 @@ impl World {
                 }
                 self.links.retain(|_, queue| !queue.is_empty());
                 self.input(config, at, Input::Members);
+            }
+            Move::Witness(at, other) => {
+                self.input(config, at, Input::Row(identity(other), self.nodes[other].row.clone()));
+                self.nodes[at].witnesses.answered.push(identity(other));
+                self.input(config, at, Input::Timer(0));
+            }
+            Move::Depart(at) => {
+                self.crash(at);
+                self.forgotten |= 1 << at;
+                self.running().for_each(|other| self.nodes[other].sees &= !(1 << at));
+                self.running().for_each(|other| self.input(config, other, Input::Members));
             }
             Move::Reconcile(at) => self.input(config, at, self.reconciling(config, at).expect("it was possible")),
             Move::Timer(at) if self.nodes[at].slot.is_open() => self.input(config, at, Input::Timer(FOR_EVER_MS)),
@@ -355,7 +397,7 @@ impl World {
         let storage = &self.nodes[at].storage;
         let has_replica = !storage.is_in_doubt && storage.links.iter().any(|link| link.1);
         let is_allowed = config.policy == PartitionPolicy::Available || self.has_quorum(at);
-        storage.is_serving() && is_allowed && (config.write_acks == 0 || has_replica)
+        self.executes(at) && is_allowed && (config.write_acks == 0 || has_replica)
     }
 
     pub(super) fn write(&mut self, config: &Config, executor: usize, is_set: bool) {
@@ -363,12 +405,14 @@ impl World {
         let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
         self.nodes[executor].storage.write(value, number.into(), &mut sent);
         let is_heir = |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
+        let knowing = (0..self.nodes.len()).filter(|node| has(self.nodes[*node].sees, executor));
         self.writes.push(Write {
             value,
             executor,
             at: self.nodes[executor].storage.at(),
             firm: row.claim.firm,
             heirs: (0..self.nodes.len()).filter(is_heir).fold(0, |nodes, node| nodes | 1 << node),
+            sleepers: self.frozen & !self.nodes[executor].sees & knowing.fold(0, |nodes, node| nodes | 1 << node),
             witnesses: 1 << executor,
             acknowledged: (config.write_acks == 0).then_some(number),
             is_excused: false,
@@ -378,23 +422,46 @@ impl World {
 
     /// Ends a node. What it has sent may still arrive.
     pub(super) fn crash(&mut self, node: usize) {
-        (self.crashed, self.faulty) = (self.crashed | 1 << node, self.faulty | 1 << node);
+        self.crashed |= 1 << node;
         self.links.retain(|(_, _, to), _| *to != node);
         let left = || (0..self.nodes.len()).filter(|node| !has(self.crashed, *node));
         for write in self.writes.iter_mut().filter(|write| write.witnesses & !self.crashed == 0) {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
             let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
-            write.is_excused |= !is_known || left().any(may_go_on);
+            // A node that was frozen knows that it lacks something.
+            write.is_excused |= (!is_known || left().any(may_go_on)) && !left().all(|node| has(write.sleepers, node));
         }
     }
 
     /// Ends a cut or a freeze.
-    pub(super) fn heal(&mut self) {
-        for at in (0..self.nodes.len()).filter(|at| has(self.frozen, *at)) {
-            let was_missed = self.nodes.iter().any(|node| !has(node.sees, at));
-            self.nodes[at].has_thawed |= was_missed && self.nodes[at].storage.data != Data::Nothing;
+    pub(super) fn heal(&mut self, config: &Config) {
+        let frozen = std::mem::take(&mut self.frozen);
+        self.cut = 0;
+        for at in (0..self.nodes.len()).filter(|at| has(frozen, *at)) {
+            if self.nodes.iter().any(|node| !has(node.sees, at)) {
+                let (others, node) = (self.others(at), &mut self.nodes[at]);
+                let known_before = if node.slot.lacks_proof() { node.witnesses.known_before.clone() } else { others };
+                node.witnesses = Witnesses { known_before, ..Witnesses::default() };
+                self.input(config, at, Input::Thaw);
+            }
         }
-        (self.cut, self.frozen) = (0, 0);
+    }
+
+    /// The other nodes that a node takes for alive.
+    fn others(&self, at: usize) -> Vec<Identity> {
+        (0..self.nodes.len()).filter(|node| *node != at && has(self.nodes[at].sees, *node)).map(identity).collect()
+    }
+
+    /// Whether a node executes the slot's commands.
+    pub(super) fn executes(&self, at: usize) -> bool {
+        let Node { slot, storage, witnesses, .. } = &self.nodes[at];
+        storage.is_serving() && !(slot.lacks_proof() && witnesses.are_awaited(&self.others(at)))
+    }
+
+    /// Whether a node that leaves is needed no more.
+    fn may_depart(&self, at: usize) -> bool {
+        let Node { slot, row, .. } = &self.nodes[at];
+        has(self.leaving, at) && !slot.is_open() && !row.names(&identity(at))
     }
 
     /// Runs without further faults until nothing changes any more.
@@ -436,6 +503,9 @@ impl Planted {
         match (self, &order) {
             (Self::NoMerge, Order::Merge(_)) => Vec::new(),
             (Self::LoserDropsAll, Order::Follow { is_replica: false, .. }) => vec![order, Order::Discard],
+            (Self::WholeSlotStays, &Order::Own { epoch, start: Start::WholeDatabase, .. }) => {
+                vec![Order::Own { epoch, start: Start::Failover, replicas: Vec::new() }]
+            }
             _ => vec![order],
         }
     }

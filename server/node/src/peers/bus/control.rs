@@ -12,6 +12,7 @@ use rondache_cluster::{
         exchange::{Exchange, MemberRecord},
         seal::DatagramKey,
     },
+    restart::RestartMessage,
 };
 use rondache_protocol::bus::{
     changes::Change,
@@ -24,9 +25,7 @@ use rondache_script::busy::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
-use crate::peers::{
-    restart::RestartMessage, shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage, version,
-};
+use crate::peers::{shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage, version};
 
 /// The kind of the frames that carry a [`Control`].
 pub const CONTROL_KIND: u8 = KINDS_FROM;
@@ -137,8 +136,7 @@ pub enum Question {
     Outdate(Outdated),
     /// As [`Control::Datagram`], for a node to which there is no control link. It gets no answer.
     Datagram(Vec<u8>),
-    /// Whether the receiver currently sees this node, in this generation, as alive. The handshake on a new connection
-    /// makes sure that the answer is not an old one.
+    /// Whether the receiver currently sees this node, in this generation, as alive. Only release 0.1 asks this.
     IsAlive(Identity),
 }
 

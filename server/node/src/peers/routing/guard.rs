@@ -2,11 +2,10 @@
 //! requests before it knows whether it still owns its slots.
 //!
 //! The cluster's thread sends heartbeats. Before a worker executes a batch, it checks the age of the last heartbeat, by
-//! a clock that also runs while the machine sleeps. If it is too old, the first thread to notice that (a worker or the
-//! cluster thread) closes the guard. Requests then wait until another member has answered a question that was asked
-//! after the freeze.
+//! a clock that also runs while the machine sleeps. If it is too old, requests wait until the coordinator has
+//! checked the slots after the end of that gap.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
@@ -20,8 +19,9 @@ pub struct Guard {
     gap_max_ms: AtomicU64,
     /// The time of the last heartbeat, by the boot-time clock in ms.
     beat_ms: AtomicU64,
-    /// A freeze was detected, and no member has confirmed since then that this node is still a member.
-    is_closed: AtomicBool,
+    /// The heartbeat that has ended the latest gap, and the latest such end after which the slots were checked.
+    gap_end_ms: AtomicU64,
+    checked_ms: AtomicU64,
     opened: Notify,
     /// The last heartbeat before the latest long gap that has ended, and before the latest one that was taken.
     gap_from_ms: AtomicU64,
@@ -43,33 +43,23 @@ impl Guard {
     #[inline]
     #[must_use]
     pub fn may_run(&self, now_boot_ms: u64) -> bool {
-        if self.is_closed.load(Ordering::Acquire) {
-            return false;
-        }
-        if !self.has_gap(now_boot_ms) {
-            return true;
-        }
-        self.is_closed.store(true, Ordering::Release);
-        false
+        self.gap_max_ms.load(Ordering::Acquire) == 0
+            || !self.has_gap(now_boot_ms)
+                && self.gap_end_ms.load(Ordering::Acquire) <= self.checked_ms.load(Ordering::Acquire)
     }
 
-    /// As [`Guard::may_run`], without closing the guard.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn would_run(&self, now_boot_ms: u64) -> bool {
-        !self.is_closed.load(Ordering::Acquire) && !self.has_gap(now_boot_ms)
-    }
-
-    /// Records a heartbeat of the cluster's thread. Returns `false` if there was a gap or the guard is closed: the node
-    /// then has to ask whether it is still a member.
+    /// When the latest gap has ended. That is the present time as long as it lasts, and 0 if there was none.
     #[must_use]
-    pub fn beat(&self, now_boot_ms: u64) -> bool {
-        if self.has_gap(now_boot_ms) {
-            // Closed before the heartbeat is stored. Otherwise a worker could see a fresh heartbeat and an open guard.
-            self.is_closed.store(true, Ordering::Release);
-        }
+    pub fn gap_end_ms(&self, now_boot_ms: u64) -> u64 {
+        if self.has_gap(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
+    }
+
+    /// Records a heartbeat of the cluster's thread.
+    pub fn beat(&self, now_boot_ms: u64) {
+        // The heartbeat is stored last. Otherwise another thread could see it, and miss the gap.
         self.gap_from_ms.store(self.long_gap_from_ms(now_boot_ms), Ordering::Release);
+        self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);
         self.beat_ms.store(now_boot_ms, Ordering::Release);
-        !self.is_closed.load(Ordering::Acquire)
     }
 
     /// Returns `true` once for each gap of twice the limit. Others may have declared this node dead then. The caller may
@@ -86,27 +76,22 @@ impl Guard {
         if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
     }
 
-    /// Lets requests run. The node is still a member, and its routes are up to date.
-    pub fn open(&self) {
-        self.is_closed.store(false, Ordering::Release);
+    /// Lets requests run, unless there is a later gap than the one that has ended at this time. Call it with every tick.
+    pub fn open(&self, gap_end_ms: u64) {
+        self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();
     }
 
-    /// Waits while the guard is closed.
+    /// Waits until requests may run.
     pub async fn wait_open(&self) {
-        loop {
-            let opened = self.opened.notified();
-            tokio::pin!(opened);
-            opened.as_mut().enable();
-            if !self.is_closed.load(Ordering::Acquire) {
-                return;
-            }
-            opened.await;
+        while !self.may_run(rondache_system::clock::boot_ms()) {
+            self.opened.notified().await;
         }
     }
 
     /// Whether the last beat is so old that the node may have been failed over.
-    pub fn has_gap(&self, now_boot_ms: u64) -> bool {
+    #[inline]
+    fn has_gap(&self, now_boot_ms: u64) -> bool {
         let gap_max_ms = self.gap_max_ms.load(Ordering::Acquire);
         gap_max_ms > 0 && now_boot_ms.saturating_sub(self.beat_ms.load(Ordering::Acquire)) > gap_max_ms
     }
@@ -120,7 +105,6 @@ mod tests {
     fn guard_of_a_single_node_is_always_open() {
         let guard = Guard::default();
         assert!(guard.may_run(0) && guard.may_run(1_000_000));
-        assert!(guard.beat(2_000_000));
     }
 
     #[test]
@@ -129,9 +113,9 @@ mod tests {
         guard.arm(1200, 10_000);
         assert!(guard.may_run(11_200));
         assert!(!guard.may_run(11_201));
-        assert!(!guard.beat(11_202), "the cluster's thread is to ask");
+        guard.beat(11_202);
         assert!(!guard.may_run(11_203), "a fresh beat alone opens nothing");
-        guard.open();
+        guard.open(guard.gap_end_ms(11_203));
         assert!(guard.may_run(11_204));
     }
 
@@ -140,8 +124,10 @@ mod tests {
         let guard = Guard::default();
         guard.arm(600, 10_000);
         assert!(!guard.take_long_gap(11_200) && guard.take_long_gap(15_000));
-        assert!(!guard.beat(15_001) && !guard.take_long_gap(15_002));
-        assert!(!guard.beat(20_000) && guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
+        guard.beat(15_001);
+        assert!(!guard.take_long_gap(15_002));
+        guard.beat(20_000);
+        assert!(guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
     }
 
     #[test]
@@ -153,10 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn worker_that_runs_after_the_cluster_thread_finds_the_guard_closed() {
+    fn check_after_an_earlier_gap_does_not_open_the_guard() {
         let guard = Guard::default();
         guard.arm(1200, 10_000);
-        assert!(!guard.beat(20_000));
+        guard.beat(15_000);
+        guard.beat(20_000);
+        guard.open(15_000);
         assert!(!guard.may_run(20_000));
     }
 }

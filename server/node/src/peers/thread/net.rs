@@ -1,29 +1,16 @@
 //! The part of the cluster thread that other threads use.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use rondache_cluster::member::{MemberInfo, View};
-use rondache_protocol::bus::{
-    hello::{HelloError, Refusal},
-    identity::NodeId,
-};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    task::JoinSet,
-    time::timeout,
-};
+use rondache_protocol::bus::identity::NodeId;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::peers::bus::{
-    control::{Answer, Introduction, Outdated, Question},
+    control::{Answer, Introduction, Outdated},
     credentials::{ClusterFacts, Credentials},
-    dial::{DialError, ask},
     links::ControlLinks,
 };
-
-/// How many members are asked whether this node is still a member.
-const WITNESSES: usize = 3;
-/// Limit for their answers.
-const WITNESS_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Commands to the driver.
 pub(super) enum Command {
@@ -39,19 +26,6 @@ pub enum Merge {
     Yield(Introduction),
     /// A node of a cluster that yields to this one sends its changes, and waits for the answer.
     Outdate(Outdated, oneshot::Sender<Answer>),
-}
-
-/// How the other members currently see this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// There are no other members.
-    Alone,
-    /// At least one member sees it as alive, and no member that replied in time sees it as dead.
-    Member,
-    /// A member sees it as dead: others may have taken over its slots.
-    Dead,
-    /// No member replies: this node may be cut off, or all others are gone.
-    Unknown,
 }
 
 /// The cluster that the node is in.
@@ -119,37 +93,5 @@ impl ClusterNet {
         if self.commands.send(Command::Depart(sender)).await.is_ok() {
             let _ = told.await;
         }
-    }
-
-    /// Asks other members whether this node is still a member. The frozen-node guard needs to know. Takes at most 0.5
-    /// s. Can be used on any thread with a runtime.
-    pub async fn confirm_membership(&self) -> Standing {
-        let me = self.credentials.identity();
-        let others: Vec<_> = {
-            let view = self.view();
-            let others = view.live().filter(|member| member.info.identity != me);
-            others.map(|member| (member.info.addrs.bus, member.info.identity)).collect()
-        };
-        if others.is_empty() {
-            return Standing::Alone;
-        }
-        let mut asked = JoinSet::new();
-        for (addr, who) in fastrand::choose_multiple(others, WITNESSES) {
-            let credentials = self.credentials.clone();
-            asked.spawn(async move { ask(addr, &credentials, Some(who), &Question::IsAlive(me)).await });
-        }
-        let mut standing = Standing::Unknown;
-        let gathered = timeout(WITNESS_DEADLINE, async {
-            while let Some(answered) = asked.join_next().await {
-                match answered {
-                    Ok(Ok((_, Answer::IsAlive(true)))) => standing = Standing::Member,
-                    Ok(Ok((_, Answer::IsAlive(false))))
-                    | Ok(Err(DialError::Hello(HelloError::Refused(Refusal::DeadIdentity)))) => return true,
-                    _ => {}
-                }
-            }
-            false
-        });
-        if gathered.await.unwrap_or(false) { Standing::Dead } else { standing }
     }
 }

@@ -18,7 +18,7 @@ use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Options, Started, bind, joining::Search, net::Standing, seeds::Seed, start};
+use super::{Options, Started, bind, joining::Search, seeds::Seed, start};
 use crate::peers::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -181,24 +181,6 @@ async fn node_with_the_wrong_secret_does_not_join() {
     first.sees_live(2).await;
     second.sees_live(2).await;
     assert_eq!(*stranger.started.net.joined.borrow(), None);
-}
-
-#[tokio::test]
-async fn node_can_ask_others_whether_it_is_still_a_member() {
-    let first = node(1, "s", &[]);
-    assert_eq!(first.started.net.confirm_membership().await, Standing::Alone);
-    let second = node(2, "s", &[first.seed()]);
-    first.sees_live(2).await;
-    second.sees_live(2).await;
-    assert_eq!(first.started.net.confirm_membership().await, Standing::Member);
-    // A second run of the first node, after which the earlier run is dead.
-    let shutdown = CancellationToken::new();
-    let (mut options, bus) = options(1, "s", &shutdown);
-    options.me.identity.generation += 1;
-    options.search.seeds = vec![second.seed()];
-    let reborn = begin(options, &shutdown, bus);
-    second.sees(|view| view.is_alive(&reborn.me.identity)).await;
-    assert_eq!(first.started.net.confirm_membership().await, Standing::Dead);
 }
 
 #[tokio::test]

@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_cluster::member::MemberInfo;
 use rondache_protocol::{
     bus::{
         identity::{ClusterId, Identity},
@@ -18,6 +17,8 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::member::{MemberInfo, Standing, View};
 
 /// A set of slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,15 +79,17 @@ pub struct Header {
 
 impl Header {
     /// Whether a node may have served clients after the snapshot. Clocks are compared only if it was no member then.
-    pub fn is_outdated_by(&self, offer: &Offer) -> bool {
+    pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
         let has_gone_on = |run| {
             self.absent.contains(&run)
                 && !offer.stayed.is_empty()
-                && !offer.stayed.iter().any(|stayed| self.members.contains(stayed))
+                && !offer.stayed.iter().any(|stayed| self.members.iter().any(|member| member.dir_id == stayed.dir_id))
         };
+        let has_run_again =
+            |run: Run| self.absent.iter().filter(|it| it.dir_id == run.dir_id).max().is_some_and(|it| *it < run);
         offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
             Some(member) => run.generation > member.generation,
-            None => offer.was_cut_off || has_gone_on(run) || run.generation > self.saved_ms,
+            None => offer.was_cut_off || has_gone_on(run) || has_run_again(run) || run.generation > self.saved_ms,
         })
     }
 }
@@ -135,13 +138,30 @@ impl<'a> Sources<'a> {
         Self { offers, usable: headers.filter(|(_, header)| !header.is_of_stop || !is_void(header)).collect() }
     }
 
-    /// Whether this node's snapshot may be loaded.
-    pub fn uses(&self, node: Identity) -> bool {
+    #[cfg(test)]
+    fn uses(&self, node: Identity) -> bool {
         self.usable.iter().any(|(of, _)| *of == node)
     }
 
-    /// The members that the cluster waits for: each may have a snapshot, or know that one is void.
-    pub fn awaited(&self) -> BTreeSet<Run> {
+    /// The members that the cluster still waits for. A member is known by its `dir`, not by its address.
+    pub fn missing(&self, view: &View) -> BTreeSet<Run> {
+        let has_served =
+            |info: &MemberInfo| self.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
+        let is_of_former_member = |bus| view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
+        let mut missing = self.awaited();
+        for (member, standing) in view.standings() {
+            missing.retain(|run| match standing {
+                Standing::Alive => member.info.dir_id != Some(run.dir_id),
+                // It was forgotten, or replaced by a node with a new `dir`.
+                Standing::Gone if !is_of_former_member(member.info.addrs.bus) => Run::of(&member.info) != Some(*run),
+                _ => true,
+            });
+        }
+        missing
+    }
+
+    /// The members that may have a snapshot, or know that one is void.
+    pub(crate) fn awaited(&self) -> BTreeSet<Run> {
         let knows_stop = self.usable.iter().any(|(_, header)| header.is_of_stop);
         let saved = self.usable.iter().filter(|(_, header)| header.is_of_stop == knows_stop);
         let stayed = self.offers.values().filter(|_| !knows_stop).flat_map(|offer| &offer.stayed);

@@ -1,0 +1,112 @@
+//! After a freeze: gathers the [`Witnesses`] from which each slot gets its [verdict](crate::proof).
+//!
+//! ```text
+//! this node                                 each live member
+//!     ── Fence, until it is answered ─────► answers once it sees this node alive
+//!     ── Digest, and a second Fence ──────► sends the rows that differ, and then answers
+//! ```
+//! The first answer shows that the links work again, so that the rows are not lost with a connection from before.
+
+use std::collections::BTreeMap;
+
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Coordinator, Io, message::CoordinatorMessage};
+use crate::{ownership::Input, proof::Witnesses};
+
+/// How long a live member may stay silent. It may be slow just because it is taking over this node's slots.
+const PATIENCE_MS: u64 = 7_000;
+/// A member is asked for its rows at most once in this time.
+const REPEAT_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Thaw {
+    pub(super) witnesses: Witnesses,
+    /// The number of the first fence. The second has the next number.
+    round: u64,
+    /// When the wait began. `None`: it has ended.
+    began_ms: Option<u64>,
+    /// When the first fence is sent next.
+    due_ms: u64,
+    /// When each member was last asked for its rows.
+    asked_ms: BTreeMap<Identity, u64>,
+    holds_requests: bool,
+}
+
+impl Thaw {
+    /// Begins the wait again. A member that comes back may have the proof that some slots still lack.
+    pub(super) fn await_witnesses(&mut self, now_ms: u64) {
+        (self.began_ms, self.due_ms, self.witnesses.is_overdue) = (Some(now_ms), now_ms, false);
+    }
+}
+
+impl Coordinator {
+    /// Call this first when the node continues after a freeze. `is_long`: members may have taken it for its death.
+    pub fn thaw(&mut self, io: &mut Io<'_>, is_long: bool) {
+        let known_before =
+            if self.slots.unproven == 0 { &self.members.others } else { &self.thaw.witnesses.known_before };
+        let witnesses = Witnesses { known_before: known_before.clone(), ..Witnesses::default() };
+        self.thaw = Thaw { witnesses, round: self.thaw.round + 2, holds_requests: true, ..Thaw::default() };
+        self.thaw.await_witnesses(io.now_ms);
+        if is_long {
+            (0..self.settings.slots).for_each(|slot| self.input(io, slot, Input::Thaw));
+        }
+    }
+
+    /// Whether the node must execute no request, because it does not know yet which slots it has lost.
+    #[must_use]
+    pub fn is_thawing(&self) -> bool {
+        self.thaw.holds_requests
+    }
+
+    pub(super) fn tick_thaw(&mut self, io: &mut Io<'_>) {
+        let thaw = &mut self.thaw;
+        if !thaw.holds_requests && self.slots.unproven == 0 {
+            return;
+        }
+        let waited_ms = thaw.began_ms.map_or(PATIENCE_MS, |began_ms| io.now_ms - began_ms);
+        // As long as a freeze of the cluster's thread lasts, the wait begins anew with each input.
+        if waited_ms == 0 {
+            return;
+        }
+        if io.now_ms >= thaw.due_ms {
+            thaw.due_ms = io.now_ms + waited_ms / 8;
+            let silent = self.members.others.iter().filter(|node| !thaw.witnesses.answered.contains(node));
+            silent.for_each(|node| io.send(*node, CoordinatorMessage::Fence { round: thaw.round }));
+        }
+        thaw.witnesses.is_overdue = waited_ms >= PATIENCE_MS;
+        if !thaw.witnesses.are_awaited(&self.members.others) && thaw.began_ms.take().is_some() {
+            thaw.holds_requests = false;
+            for slot in 0..self.settings.slots {
+                if self.slots.get(slot).lacks_proof() {
+                    self.input(io, slot, Input::Timer(0));
+                }
+            }
+        }
+    }
+
+    /// Only a node that was frozen sends fences. The answer also says that no failover against it is about to begin.
+    pub(super) fn on_fence(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
+        let thaw = &mut self.thaw;
+        if !self.view.is_alive(&from) {
+            return;
+        }
+        if thaw.holds_requests && !thaw.witnesses.also_frozen.contains(&from) {
+            thaw.witnesses.also_frozen.push(from);
+            // The sender has to know the same before it counts the answer.
+            io.send(from, CoordinatorMessage::Fence { round: thaw.round });
+        }
+        io.send(from, CoordinatorMessage::Fenced { round });
+    }
+
+    pub(super) fn on_fenced(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
+        let thaw = &mut self.thaw;
+        if round == thaw.round && thaw.asked_ms.get(&from).is_none_or(|at_ms| io.now_ms >= at_ms + REPEAT_MS) {
+            thaw.asked_ms.insert(from, io.now_ms);
+            self.send_digest(io, from);
+            io.send(from, CoordinatorMessage::Fence { round: round + 1 });
+        } else if round == thaw.round + 1 && !thaw.witnesses.answered.contains(&from) {
+            thaw.witnesses.answered.push(from);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! May this node serve the data that it has? One pure function decides that: [`prove`].
+//!
+//! A node that runs without a gap follows its slots' rows, and needs no further proof. After a gap, other nodes may have
+//! served its slots, and their clients may have deleted keys.
+//!
+//! ```text
+//! a freeze ──── the rows of the members ──────┐            ┌─► Serve
+//! a stop ────── which members have parked ────┼─► prove ───┼─► Wait:  requests wait, and the caller asks again
+//! a restart ─── the files of the members ─────┘            └─► Flush: the data is dropped, and the loss is reported
+//! ```
+
+#[cfg(test)]
+mod model;
+
+use rondache_protocol::bus::identity::{ClusterId, Identity};
+
+use crate::{
+    ownership::{Context, PartitionPolicy},
+    restart::{Header, Offer},
+    table::Row,
+};
+
+/// What a node does with its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It may serve the data.
+    Serve(Proof),
+    /// A proof may still arrive.
+    Wait,
+    /// It must not serve the data. Only a whole database in memory is kept, because its jobs are nowhere else.
+    Flush(Doubt),
+}
+
+/// Why data may be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The members have shown that the node is still the owner, or a replica in sync.
+    InSync,
+    /// No other node can have executed writes.
+    Alone,
+    /// The node has compared its changes with those of a live owner.
+    Admitted,
+    /// The snapshot is of a planned stop, and no member is known to have served since.
+    Restored,
+    /// The operator has asked for old data: by a `dump.rdb`, or by `save`.
+    Configured,
+}
+
+/// Why data may be outdated. The text completes a message to the operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts describe the variants")]
+pub enum Doubt {
+    #[error("a node has served clients since")]
+    ServedSince,
+    #[error("another member may be serving its slots")]
+    NoWitness,
+    #[error("other nodes have the cluster's keys")]
+    NotVacant,
+    #[error("its age is more than restore-max-age")]
+    TooOld,
+    #[error("another snapshot in the same folder is newer")]
+    NewerFile,
+    #[error("it belongs to another cluster, or the .cluster file beside it is missing")]
+    OtherCluster,
+    #[error("a member of a cluster loads it only if it has written it as a member, and 'save' is set")]
+    NotConfigured,
+}
+
+/// What a node knows about its data.
+#[derive(Clone, Copy)]
+pub enum Facts<'a> {
+    /// A slot's data was in memory while the node was frozen.
+    Thawed {
+        /// The members, and their answers.
+        context: &'a Context<'a>,
+        /// The best row that the node knows.
+        row: &'a Row,
+        /// Whether the node is the row's owner and knows no rival, or is its replica and has all keys.
+        is_in_sync: bool,
+        /// See [`Proof::Admitted`].
+        is_admitted: bool,
+    },
+    /// The whole cluster stops, and the data is about to be saved.
+    Stopping {
+        /// Whether every live member has stopped serving.
+        have_all_parked: bool,
+        /// Whether the node has no quorum, and a member may only be frozen or unreachable.
+        is_cut_off: bool,
+    },
+    /// The data is in a file, or was loaded from one.
+    Saved {
+        /// The file.
+        file: &'a File,
+        /// The node's cluster.
+        cluster: Option<ClusterId>,
+        /// What the members have reported about their last runs.
+        offers: &'a [&'a Offer],
+        /// Whether some slot has no owner yet.
+        is_vacant: bool,
+        /// Whether a member is still expected to report.
+        awaits_members: bool,
+    },
+}
+
+/// A snapshot, as a node has found it at its start.
+#[derive(Clone, Debug, Default)]
+pub struct File {
+    /// `None`: it is the `dump.rdb` of a single node, or of another program.
+    pub header: Option<Header>,
+    /// Whether it was older than `restore-max-age`.
+    pub is_too_old: bool,
+    /// Whether its folder has a later snapshot of the same keys.
+    pub has_successor: bool,
+    /// Whether the node has neither seeds nor former members.
+    pub is_node_alone: bool,
+    /// Whether `save` is set.
+    pub has_save_points: bool,
+}
+
+/// What the members have said since this node's last freeze.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Witnesses {
+    /// The other members that were alive before the freeze. A node that has started since has not seen the whole gap.
+    pub known_before: Vec<Identity>,
+    /// The members that see this node alive again, and have sent it their rows.
+    pub answered: Vec<Identity>,
+    /// The members that were frozen at the same time, and so have not seen the gap either.
+    pub also_frozen: Vec<Identity>,
+    /// Whether the wait for the silent members has run out.
+    pub is_overdue: bool,
+}
+
+impl Witnesses {
+    /// Whether one of the other live members may still answer.
+    #[must_use]
+    pub fn are_awaited(&self, others: &[Identity]) -> bool {
+        !self.is_overdue && others.iter().any(|node| !self.answered.contains(node))
+    }
+}
+
+/// Decides whether a node may serve its data. Reads no clock and does no I/O.
+#[must_use]
+pub fn prove(facts: Facts<'_>) -> Verdict {
+    use Verdict::{Flush, Serve, Wait};
+    match facts {
+        Facts::Thawed { is_admitted: true, .. } => Serve(Proof::Admitted),
+        Facts::Thawed { context, row, is_in_sync, .. } => {
+            let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
+            let has_answered = |node: &Identity| answered.contains(node);
+            let has_quorum = answered.len() + 1 >= context.quorum;
+            // A failover is made by a holder, and confirmed by a quorum. So either would know of one.
+            let mut holders = row.holders().filter(|node| known_before.contains(node));
+            let are_enough = has_answered(&row.owner) || holders.all(has_answered) || has_quorum;
+            let writes_need_quorum = context.policy == PartitionPolicy::Majority;
+            let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
+            // Nodes that have all slept vouch for each other only if no other node could write meanwhile.
+            let is_gap_covered = known_before.iter().all(has_answered)
+                || known_before
+                    .iter()
+                    .any(|node| has_answered(node) && (writes_need_quorum || !also_frozen.contains(node)));
+            match is_in_sync {
+                _ if context.witnesses.are_awaited(context.others) => Wait,
+                false => Flush(Doubt::ServedSince),
+                true if known_before.is_empty() || is_irreplaceable => Serve(Proof::Alone),
+                true if are_enough && is_gap_covered => Serve(Proof::InSync),
+                true if writes_need_quorum && !has_quorum => Wait,
+                true => Flush(Doubt::NoWitness),
+            }
+        }
+        Facts::Stopping { have_all_parked: true, is_cut_off: false } => Serve(Proof::Alone),
+        Facts::Stopping { .. } => Flush(Doubt::NoWitness),
+        Facts::Saved { file, cluster, offers, is_vacant, awaits_members } => {
+            let proof = match &file.header {
+                _ if file.has_successor => Err(Doubt::NewerFile),
+                None if file.is_node_alone => Ok(Proof::Configured),
+                Some(header) if Some(header.cluster) != cluster => Err(Doubt::OtherCluster),
+                Some(header) if header.is_of_stop && !file.is_too_old => {
+                    let is_outdated = offers.iter().any(|offer| header.is_outdated_by(offer));
+                    if is_outdated { Err(Doubt::ServedSince) } else { Ok(Proof::Restored) }
+                }
+                Some(_) if file.has_save_points && !file.is_node_alone => Ok(Proof::Configured),
+                Some(header) if header.is_of_stop => Err(Doubt::TooOld),
+                Some(_) | None => Err(Doubt::NotConfigured),
+            };
+            match proof {
+                Err(doubt) => Flush(doubt),
+                Ok(_) if !is_vacant => Flush(Doubt::NotVacant),
+                Ok(_) if awaits_members => Wait,
+                Ok(proof) => Serve(proof),
+            }
+        }
+    }
+}

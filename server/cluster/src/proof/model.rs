@@ -1,0 +1,168 @@
+//! Checks [`prove`] and [`Sources`] for every sequence of starts, leaves, stops and crashes up to a bound.
+//!
+//! Three nodes hold one key. Clients replace it whenever the cluster serves, so only the latest run of the cluster knows
+//! its true value. The network is whole, and the nodes act in lockstep. The simulation covers the moments in between.
+
+use std::collections::BTreeMap;
+
+use rondache_protocol::bus::identity::{ClusterId, Identity, NodeId};
+
+use super::{Facts, File, Verdict, prove};
+use crate::restart::{Header, Offer, Run, SlotBits, Sources};
+
+const NODES: usize = 3;
+const CLUSTER: ClusterId = ClusterId(1);
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Start(usize),
+    Crash(usize),
+    Leave(usize),
+    StopAll,
+    CrashAll,
+    /// The running nodes begin to serve, after `restore-wait` if a member is missing.
+    Open,
+}
+
+#[derive(Clone, Default)]
+struct Node {
+    run: Option<Run>,
+    /// Its `.run` file and its snapshot. A crash can keep the snapshot from being deleted, so it never is.
+    disk: Offer,
+    /// The value in its snapshot.
+    saved: Option<u64>,
+}
+
+#[derive(Clone, Default)]
+struct World {
+    nodes: [Node; NODES],
+    past: Vec<Action>,
+    is_serving: bool,
+    /// The cached value, and the true one.
+    value: Option<u64>,
+    truth: u64,
+    loaded: Option<File>,
+    /// Whether a node has crashed, or was given up.
+    may_lose: bool,
+    /// The planted error: a run is not recorded.
+    forgets_runs: bool,
+}
+
+fn is_served(file: &File, offers: &[&Offer]) -> bool {
+    let facts = Facts::Saved { file, cluster: Some(CLUSTER), offers, is_vacant: true, awaits_members: false };
+    matches!(prove(facts), Verdict::Serve(_))
+}
+
+impl World {
+    fn runs(&self) -> Vec<Run> {
+        self.nodes.iter().filter_map(|node| node.run).collect()
+    }
+
+    fn is_lying(&self) -> bool {
+        self.is_serving && self.value.is_some_and(|value| value != self.truth)
+    }
+
+    /// A cluster that has restored an old value only waits for the late members: see the limits in the guarantees.
+    fn actions(&self) -> Vec<Action> {
+        let (up, down): (Vec<usize>, Vec<usize>) = (0..NODES).partition(|at| self.nodes[*at].run.is_some());
+        let mut actions = Vec::from_iter(down.into_iter().map(Action::Start));
+        if !self.is_serving {
+            actions.extend(up.first().map(|_| Action::Open));
+        } else if !self.is_lying() {
+            actions.extend([Action::StopAll, Action::CrashAll]);
+            actions.extend(up.iter().filter(|_| up.len() > 1).flat_map(|at| [Action::Crash(*at), Action::Leave(*at)]));
+        }
+        actions
+    }
+
+    fn act(&mut self, action: Action) {
+        self.past.push(action);
+        let (now, runs) = (self.past.len() as u64, self.runs());
+        match action {
+            Action::Start(at) => {
+                self.nodes[at].run = Some(Run { dir_id: at as u64, generation: now });
+                if self.loaded.take_if(|file| !is_served(file, &[&self.nodes[at].disk])).is_some() {
+                    self.value = None;
+                }
+            }
+            Action::Crash(at) => (self.nodes[at].run, self.may_lose) = (None, true),
+            Action::Leave(at) => {
+                self.nodes[at].run = None;
+                self.nodes[at].disk.stayed = self.runs();
+            }
+            Action::StopAll => {
+                let (held, members) = (SlotBits::of(|slot| slot == 0), runs.clone());
+                let header = Header {
+                    cluster: CLUSTER,
+                    saved_ms: now,
+                    is_of_stop: true,
+                    members,
+                    absent: Vec::new(),
+                    owned: held.clone(),
+                    held,
+                };
+                for node in self.nodes.iter_mut().filter(|node| node.run.is_some()) {
+                    (node.run, node.saved) = (None, self.value);
+                    (node.disk.snapshot, node.disk.stayed) = (Some(header.clone()), runs.clone());
+                }
+            }
+            Action::CrashAll => {
+                self.nodes.iter_mut().for_each(|node| node.run = None);
+                self.may_lose = true;
+            }
+            Action::Open => self.open(),
+        }
+        self.is_serving &= !self.runs().is_empty();
+        for node in self.nodes.iter_mut().filter(|node| self.is_serving && node.run.is_some() && !self.forgets_runs) {
+            (node.disk.served, node.disk.stayed) = (node.run, Vec::new());
+        }
+    }
+
+    fn open(&mut self) {
+        let identity = |run: Run| Identity { generation: run.generation, id: NodeId(run.dir_id.into()) };
+        let offers: BTreeMap<_, _> =
+            self.nodes.iter().filter_map(|node| Some((identity(node.run?), node.disk.clone()))).collect();
+        let sources = Sources::of(&offers);
+        self.may_lose |= sources.awaited().iter().any(|run| self.nodes[run.dir_id as usize].run.is_none());
+        let claimant = &self.nodes[sources.claimant(0).expect("a node runs").0.id.0 as usize];
+        let file = File { header: claimant.disk.snapshot.clone(), ..File::default() };
+        self.loaded = is_served(&file, &Vec::from_iter(offers.values())).then_some(file);
+        (self.value, self.is_serving) = (self.loaded.as_ref().and(claimant.saved), true);
+    }
+
+    /// Returns the way to a lie or to a needless loss.
+    fn search(mut self, steps: usize) -> Option<(&'static str, Vec<Action>)> {
+        if self.is_lying() && self.runs().len() == NODES {
+            return Some(("a lie", self.past));
+        }
+        if self.is_serving && !self.is_lying() {
+            if self.value.is_none() && !self.may_lose {
+                return Some(("a needless loss", self.past));
+            }
+            self.truth += 1;
+            (self.value, self.loaded) = (Some(self.truth), None);
+        }
+        self.actions().into_iter().filter(|_| steps > 0).find_map(|action| {
+            let mut next = self.clone();
+            next.act(action);
+            next.search(steps - 1)
+        })
+    }
+}
+
+fn search(forgets_runs: bool) -> Option<(&'static str, Vec<Action>)> {
+    let mut world = World { is_serving: true, value: Some(0), forgets_runs, ..World::default() };
+    (0..NODES).for_each(|at| world.act(Action::Start(at)));
+    world.search(9)
+}
+
+#[test]
+fn restarts_neither_lie_nor_lose_without_need() {
+    let found = search(false);
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
+fn run_that_is_not_recorded_is_found() {
+    assert!(matches!(search(true), Some(("a lie", _))));
+}

@@ -1,0 +1,61 @@
+//! Reports what failovers and partitions have cost. A fault hits thousands of slots, and gets one report.
+
+use std::{mem::replace, sync::atomic::Ordering::Relaxed};
+
+use rondache_cluster::coordinator::progress::Failovers;
+use rondache_node::peers::problems::Loss;
+
+use super::coordination::Coordination;
+
+/// The counts at the last look, and at the last report.
+#[derive(Debug, Default)]
+pub(super) struct Counted {
+    seen: [u64; 6],
+    reported: [u64; 6],
+}
+
+impl Coordination {
+    /// Reports the counts once they have stopped changing, or at once if the node ends.
+    pub(super) fn report_losses(&mut self, is_last: bool) {
+        let Failovers { firm, provisional, cold, unproven, lost } = self.coordinator.failovers();
+        let outdated_keys = self.replication.stats.outdated_keys.load(Relaxed);
+        let counts = [firm + provisional, cold, unproven, lost, outdated_keys, self.storage.doubtful_keys];
+        if replace(&mut self.counted.seen, counts) != counts && !is_last || self.counted.reported == counts {
+            return;
+        }
+        let reported = replace(&mut self.counted.reported, counts);
+        let [slots, begun_empty, unproven, given_up, deleted_keys, doubtful] =
+            std::array::from_fn(|at| counts[at].saturating_sub(reported[at]));
+        if slots > 0 {
+            tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
+        }
+        if given_up + deleted_keys > 0 {
+            tracing::warn!(
+                given_up,
+                deleted_keys,
+                "other nodes have served the same slots as this one; the conflicts are settled"
+            );
+        }
+        // A slot can begin empty twice, when its next owner dies as well.
+        let begun_empty = begun_empty.min(self.coordinator.table().slots().into());
+        let problems = &self.node.cluster.problems;
+        problems.raise_loss(
+            Loss::EmptySlots,
+            begun_empty,
+            &format!("{begun_empty} of 16384 slots began empty, because no node with their latest keys could be reached"),
+            "expect more loads, unless such a node comes back; raise 'replicas', or spread the nodes over more machines",
+        );
+        problems.raise_loss(
+            Loss::OldDatabases,
+            unproven,
+            &format!("{unproven} whole databases went on with data that may be old, after a freeze of this node"),
+            "jobs of that time may be lost or run again; check your queues",
+        );
+        problems.raise_loss(
+            Loss::DoubtfulKeys,
+            doubtful,
+            &format!("{doubtful} keys were deleted, because a node has served apart from this one, and cannot list its changes"),
+            "expect more loads; in a partition 'partition-policy majority' avoids that, and in a restart a longer restore-wait",
+        );
+    }
+}

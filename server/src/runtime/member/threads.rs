@@ -1,0 +1,110 @@
+//! The loops that run a [`Coordination`] and its heartbeat on a real node.
+
+use std::{iter::from_fn, sync::Arc, time::Duration};
+
+use rondache_cluster::storage::Event;
+use rondache_node::{
+    Node,
+    peers::{bus::control::Control, routing::guard::BEAT_INTERVAL_MS, thread::net::ClusterNet},
+    state::progress::StallWatch,
+};
+use rondache_protocol::bus::identity::Identity;
+use rondache_system::clock;
+use tokio::{
+    sync::mpsc,
+    time::{MissedTickBehavior, interval, sleep},
+};
+
+use super::{
+    coordination::{BEAT_TICKS, Coordination, Output, TICK},
+    status::Statuses,
+};
+use crate::runtime::limits;
+
+/// Events of the storage that are handled before other work.
+const TAKEN_AT_ONCE: usize = 64;
+
+impl Coordination {
+    /// Runs until the node shuts down.
+    pub(super) async fn run(
+        mut self,
+        mut net: ClusterNet,
+        mut control: mpsc::Receiver<(Identity, Control)>,
+        mut events: mpsc::UnboundedReceiver<(u16, Event)>,
+    ) {
+        let (node, mut statuses) = (self.node.clone(), Statuses::default());
+        if !self.has_entered {
+            let joined = tokio::select! {
+                () = node.shutdown.cancelled() => return,
+                // No other node knows this one yet, so it can simply end.
+                () = ordered_to_leave(&node) => return node.shutdown.cancel(),
+                joined = net.joined.wait_for(Option::is_some) => joined.ok().and_then(|joined| *joined),
+            };
+            let Some(joined) = joined else { return };
+            self.enter(joined, net.view());
+        }
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            for output in self.finish_batch() {
+                match output {
+                    Output::Send(to, message) => _ = net.links.send_all(to, &message),
+                    Output::Change(change) => net.change(change).await,
+                    Output::Forget(member) => net.forget(member).await,
+                    Output::Job(job) => drop(tokio::task::spawn_blocking(job)),
+                    Output::Depart => {
+                        net.depart().await;
+                        tracing::info!("left the cluster");
+                        return node.shutdown.cancel();
+                    }
+                }
+            }
+            tokio::select! {
+                () = node.shutdown.cancelled() => return,
+                Ok(()) = net.view.changed() => self.view_changed(net.view()),
+                Some(first) = events.recv() => {
+                    let batch = [first].into_iter().chain(from_fn(|| events.try_recv().ok()));
+                    batch.take(TAKEN_AT_ONCE).for_each(|event| self.storage_event(event));
+                }
+                // One message has up to a thousand slots, so its answers leave before the next is read.
+                Some((from, message)) = control.recv() => self.message(from, message),
+                () = node.cluster.control.changed() => self.handle_control_requests(),
+                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
+                _ = tick.tick() => {
+                    self.tick();
+                    self.publish(&mut statuses, &net);
+                }
+            }
+        }
+    }
+
+    /// Makes the report for the other members and the status for operators, if they are due.
+    pub(super) fn publish(&mut self, statuses: &mut Statuses, net: &ClusterNet) {
+        if self.ticks.is_multiple_of(BEAT_TICKS) {
+            limits::raise_problems(&self.node, self.view.live().count());
+        }
+        if let Some(report) =
+            self.has_entered.then(|| self.reports.due(&self.node, &self.replication, &self.view)).flatten()
+        {
+            self.send(None, Control::Report(Box::new(report)));
+        }
+        let cluster_id = net.credentials.facts().map(|facts| facts.id.to_string()).unwrap_or_default();
+        statuses.publish(&self.node, &self.view, &self.coordinator, (&self.replication, &self.reports), cluster_id);
+    }
+}
+
+async fn ordered_to_leave(node: &Node) {
+    while !node.cluster.control.is_leaving() {
+        node.cluster.control.changed().await;
+    }
+}
+
+/// Shows the guard that the cluster's thread is running.
+pub(super) async fn beat(node: Arc<Node>) {
+    let mut stalls = StallWatch::default();
+    loop {
+        stalls.stand_still_while_stalled(&node);
+        node.cluster.guard.beat(clock::boot_ms());
+        sleep(Duration::from_millis(BEAT_INTERVAL_MS)).await;
+    }
+}

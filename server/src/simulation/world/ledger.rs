@@ -1,0 +1,137 @@
+//! Keys of every type in a spread database. Each is written once before the faults of a round. Some are then outdated
+//! once, by a random command at any node that executes their slot. So a key that comes back stays until it is noticed.
+
+use rondache_protocol::resp::value::Value;
+
+use super::{Promise, STEP_MS, World};
+use crate::simulation::{clients::tag_of, node::SimNode};
+
+/// The clients use database 0. If that is whole, it shares slot 0 with this one.
+const DB: usize = 1;
+const KEYS: usize = 150;
+/// The mean time between two commands.
+const COMMAND_MS: u64 = 80;
+
+/// The commands that create a key `K` with the value `old`, and that read it.
+const TYPES: [(&str, &str); 5] = [
+    ("SET K old", "GET K"),
+    ("HSET K f old", "HGET K f"),
+    ("RPUSH K old", "LINDEX K 0"),
+    ("SADD K old", "SRANDMEMBER K"),
+    ("ZADD K 1 old", "ZRANDMEMBER K"),
+];
+/// The commands after which the old value must be gone, unless they fail with an error.
+const OUTDATING: [&str; 8] = [
+    "DEL K",
+    "UNLINK K",
+    "PEXPIRE K 1",
+    "EXPIRE K 0",
+    "SET K new",
+    "SET K new XX",
+    "SUNIONSTORE K Knone",
+    "DELIFEQ K old",
+];
+
+#[derive(Debug)]
+struct Key {
+    name: String,
+    slot: u16,
+    read: &'static str,
+    /// The command that has outdated it, and when.
+    outdated: Option<(&'static str, u64)>,
+}
+
+impl Key {
+    /// A key with a deadline does not count, because the clocks of nodes differ.
+    fn is_old_at(&self, node: &SimNode) -> bool {
+        let run = |line: &str| node.run_now(DB, &line.replace(" K", &format!(" {}", self.name)));
+        run(self.read).as_bytes() == Some(b"old") && run("TTL K") == Value::Integer(-1)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    keys: Vec<Key>,
+    /// Hosts, each with a key that was outdated while the host was frozen. It is read there as soon as that is possible.
+    missed: Vec<(usize, usize)>,
+    /// Each node's latest loss before the round.
+    losses_before_ms: Vec<u64>,
+}
+
+impl World {
+    /// Begins a round. Its commands wait for no replica, so there are none if clients do.
+    pub(in crate::simulation) fn fill_ledger(&mut self) {
+        self.ledger = Ledger { losses_before_ms: self.last_losses_ms().collect(), ..Ledger::default() };
+        for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
+            let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
+            let (name, (write, read)) =
+                (format!("{}{}-{number}", tag_of(slot), self.now_ms), TYPES[number % TYPES.len()]);
+            let key = Key { name, slot, read, outdated: None };
+            if self.owner(slot).run_now(DB, &write.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
+                self.ledger.keys.push(key);
+            }
+        }
+    }
+
+    fn last_losses_ms(&self) -> impl Iterator<Item = u64> {
+        self.nodes().map(|(_, node)| node.node.cluster.problems.losses().last_ms).filter(|at_ms| *at_ms > 0)
+    }
+
+    /// The host's node, if it executes the slot's commands now.
+    fn executing(&self, host: usize, slot: u16) -> Option<&SimNode> {
+        self.look_at_clocks_of(host);
+        self.hosts[host].node.as_ref().filter(|node| self.is_running(host) && node.executes(slot))
+    }
+
+    fn check_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
+        let is_safe = key.outdated.is_some_and(|(_, at_ms)| !is_excused(at_ms));
+        if is_safe && key.is_old_at(node) {
+            self.fail(&format!("{:?} serves the old value of {key:?}", node.identity));
+        }
+    }
+
+    pub(super) fn use_ledger(&mut self) {
+        // Each side of a partition serves its own values, and a second freeze can hide a write for as long as it lasts.
+        let mut missed = std::mem::take(&mut self.ledger.missed);
+        missed.retain(|&(host, at)| {
+            let (key, may_be_old) = (&self.ledger.keys[at], self.faults.has_cut || self.faults.freezes_ms.len() > 1);
+            !may_be_old
+                && self
+                    .executing(host, key.slot)
+                    .map(|node| self.check_gone(key, node, |at_ms| self.faults.may_have_lagged(at_ms)))
+                    .is_none()
+        });
+        self.ledger.missed = missed;
+        if self.ledger.keys.is_empty() || !self.are_clients_on || self.random.u64(..COMMAND_MS / STEP_MS) > 0 {
+            return;
+        }
+        // The last third is never outdated.
+        let (at, line) =
+            (self.random.usize(..=self.ledger.keys.len() * 2 / 3), OUTDATING[self.random.usize(..OUTDATING.len())]);
+        let mut hosts: Vec<usize> = (0..self.hosts.len()).filter(|host| !self.avoided.contains(host)).collect();
+        self.random.shuffle(&mut hosts);
+        let key = &self.ledger.keys[at];
+        let node = hosts.into_iter().find_map(|host| self.executing(host, key.slot));
+        let Some(node) = node.filter(|node| key.outdated.is_none() && node.coordinator().may_write()) else { return };
+        if node.run_now(DB, &line.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
+            self.note(&(node.identity, line, key.name.clone()));
+            self.ledger.keys[at].outdated = Some((line, self.now_ms));
+            let frozen = self.hosts.iter().enumerate().filter(|(_, host)| self.now_ms < host.frozen_until_ms);
+            self.ledger.missed.extend(frozen.map(|(host, _)| (host, at)));
+        }
+    }
+
+    /// Ends a round: no outdated key is back, no other is lost without need, and a node has reported each loss.
+    pub(super) fn check_ledger(&self) {
+        let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
+        // Evictions are no losses, and a report ends with its node.
+        let may_be_silent = self.options.lacks_memory || self.faults.ends > 1;
+        let may_be_lost = self.faults.promise(&self.options) == Promise::NoLie && (is_reported || may_be_silent);
+        for key in &self.ledger.keys {
+            self.check_gone(key, self.owner(key.slot), |at_ms| self.faults.may_have_buried(key.slot, at_ms..=at_ms));
+            if key.outdated.is_none() && !may_be_lost && !key.is_old_at(self.owner(key.slot)) {
+                self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
+            }
+        }
+    }
+}

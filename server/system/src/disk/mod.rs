@@ -1,0 +1,147 @@
+//! The files that must outlast a crash. A change is durable when its function returns.
+//!
+//! The simulation replaces the machine's disk by one in memory, which loses what was not synced.
+
+#[cfg(feature = "testing")]
+pub mod simulated;
+
+use std::{
+    fs,
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    time::UNIX_EPOCH,
+};
+
+/// Only the node's own user may read its files. They hold keys, and hashes of passwords.
+const MODE: u32 = 0o600;
+
+/// A file that is being written.
+pub trait NewFile {
+    /// Adds bytes at the end.
+    fn append(&self, bytes: &[u8]) -> io::Result<()>;
+    /// Makes the content durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+impl Write for &dyn NewFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The size and the age of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Metadata {
+    /// In bytes.
+    pub len: u64,
+    /// The Unix time of its last change.
+    pub modified_us: u64,
+}
+
+/// The system calls. Only `sync_folder` makes the names of files durable.
+trait Disk {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn Read>>;
+    fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
+    fn metadata(&self, path: &Path) -> io::Result<Metadata>;
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    fn remove(&self, path: &Path) -> io::Result<()>;
+    fn sync_folder(&self, path: &Path) -> io::Result<()>;
+}
+
+fn disk() -> Box<dyn Disk> {
+    #[cfg(feature = "testing")]
+    if let Some(disk) = simulated::mounted() {
+        return Box::new(disk);
+    }
+    Box::new(Machine)
+}
+
+/// Opens a file for reading.
+pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    disk().open(path)
+}
+
+/// Reads a file of UTF-8.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(open(path)?)
+}
+
+/// Returns the size and the age of a file.
+pub fn metadata(path: &Path) -> io::Result<Metadata> {
+    disk().metadata(path)
+}
+
+/// Whether there is such a file.
+pub fn exists(path: &Path) -> bool {
+    metadata(path).is_ok()
+}
+
+/// Renames a file within its folder, and replaces a file that has the new name.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    disk().rename(from, to).and_then(|()| disk().sync_folder(to))
+}
+
+/// Deletes a file, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    if exists(path) { disk().remove(path).and_then(|()| disk().sync_folder(path)) } else { Ok(()) }
+}
+
+/// Replaces a file by what `write` puts into `temporary`. After a crash the file has either its old or its new content.
+pub fn replace<T>(path: &Path, temporary: &Path, write: impl FnOnce(&dyn NewFile) -> io::Result<T>) -> io::Result<T> {
+    let replaced = disk().create(temporary).and_then(|file| {
+        let written = write(&*file)?;
+        file.sync()?;
+        rename(temporary, path).map(|()| written)
+    });
+    replaced.inspect_err(|_| drop(disk().remove(temporary)))
+}
+
+/// As [`replace`], with a text.
+pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
+    replace(path, &path.with_added_extension(std::process::id().to_string()), |file| file.append(text.as_bytes()))
+}
+
+struct Machine;
+
+impl Disk for Machine {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn Read>> {
+        Ok(Box::new(fs::File::open(path)?))
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(fs::File::options().write(true).create(true).truncate(true).mode(MODE).open(path)?))
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let file = fs::metadata(path)?;
+        let modified = file.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok(Metadata { len: file.len(), modified_us: modified.as_micros() as u64 })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
+    }
+
+    fn sync_folder(&self, path: &Path) -> io::Result<()> {
+        fs::File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl NewFile for fs::File {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        (&*self).write_all(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_all()
+    }
+}
