@@ -38,7 +38,7 @@ use crate::{
     member::Standing,
     proof::{Facts, Proof, Verdict, Witnesses, prove},
     storage::{Data, Event, Held, Order, Start, Storage},
-    table::{Row, supersedes},
+    table::{Claim, Row, supersedes},
 };
 
 /// Questions are repeated after this time, and then after twice as long each time …
@@ -203,6 +203,8 @@ pub struct Slot {
     lacks_proof: bool,
     /// Whether a question was open at that freeze. An admission may then be older than the gap.
     was_open_at_freeze: bool,
+    /// The best claim against the owner that a replica without a proof has seen. The owner has to outbid it.
+    rival_claim: Option<Claim>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -375,6 +377,7 @@ impl Step<'_> {
             }
         }
         self.slot.lacks_proof &= self.data != Some(Data::Nothing) && !matches!(self.verdict(), Verdict::Serve(_));
+        self.slot.rival_claim.take_if(|_| !self.slot.lacks_proof);
         self.slot.was_open_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.awaited_by_owner() } else { self.awaited_by_follower() } {
             None => self.restart_wait(),
@@ -398,6 +401,7 @@ impl Step<'_> {
             true => !self.slot.is_disputed(),
             false => self.data == Some(Data::Whole) && self.row.replicas.contains(&self.context.me),
         };
+        let is_in_sync = is_in_sync && self.slot.rival_claim < Some(self.row.claim);
         prove(Facts::Thawed { context: self.context, row: self.row, is_in_sync, is_admitted: self.is_admitted })
     }
 
@@ -416,6 +420,8 @@ impl Step<'_> {
             // A claimant that leaves has handed its contested claim to this node. Only that one can settle it.
             self.follow(row.resigned());
             self.out.push(Output::Broadcast);
+        } else if supersedes(&row, self.row) {
+            self.slot.rival_claim = self.slot.rival_claim.max(Some(row.claim));
         }
     }
 
@@ -481,7 +487,7 @@ impl Step<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{simulation::info, table::Claim};
+    use crate::simulation::info;
 
     #[test]
     fn handoff_of_a_contested_claim_is_declined() {

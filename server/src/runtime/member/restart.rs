@@ -282,7 +282,7 @@ impl Coordination {
         if count > 0 {
             self.begin_serving();
         }
-        if count == 0 || self.node.shutdown.is_cancelled() {
+        if count == 0 || self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
         if was_keeping_keys && !has_keys {

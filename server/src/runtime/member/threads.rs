@@ -21,7 +21,7 @@ use super::{
 };
 use crate::runtime::limits;
 
-/// Events of the storage that are handled before other work.
+/// Messages or events that are handled before other work.
 const TAKEN_AT_ONCE: usize = 64;
 
 impl Coordination {
@@ -46,18 +46,9 @@ impl Coordination {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            for output in self.finish_batch() {
-                match output {
-                    Output::Send(to, message) => _ = net.links.send_all(to, &message),
-                    Output::Change(change) => net.change(change).await,
-                    Output::Forget(member) => net.forget(member).await,
-                    Output::Job(job) => drop(tokio::task::spawn_blocking(job)),
-                    Output::Depart => {
-                        net.depart().await;
-                        tracing::info!("left the cluster");
-                        return node.shutdown.cancel();
-                    }
-                }
+            self.carry_out(&net).await;
+            if node.shutdown.is_cancelled() {
+                return;
             }
             tokio::select! {
                 () = node.shutdown.cancelled() => return,
@@ -66,13 +57,39 @@ impl Coordination {
                     let batch = [first].into_iter().chain(from_fn(|| events.try_recv().ok()));
                     batch.take(TAKEN_AT_ONCE).for_each(|event| self.storage_event(event));
                 }
-                // One message has up to a thousand slots, so its answers leave before the next is read.
-                Some((from, message)) = control.recv() => self.message(from, message),
+                Some(first) = control.recv() => {
+                    let batch = [first].into_iter().chain(from_fn(|| control.try_recv().ok()));
+                    let mut sent = clock::instant();
+                    for (from, message) in batch.take(TAKEN_AT_ONCE) {
+                        self.message(from, message);
+                        // One message has up to a thousand slots. Its answers do not wait for the end of a long batch.
+                        if clock::since(sent) >= TICK {
+                            self.carry_out(&net).await;
+                            sent = clock::instant();
+                        }
+                    }
+                }
                 () = node.cluster.control.changed() => self.handle_control_requests(),
                 () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
                 _ = tick.tick() => {
                     self.tick();
                     self.publish(&mut statuses, &net);
+                }
+            }
+        }
+    }
+
+    async fn carry_out(&mut self, net: &ClusterNet) {
+        for output in self.finish_batch() {
+            match output {
+                Output::Send(to, message) => _ = net.links.send_all(to, &message),
+                Output::Change(change) => net.change(change).await,
+                Output::Forget(member) => net.forget(member).await,
+                Output::Job(job) => drop(tokio::task::spawn_blocking(job)),
+                Output::Depart => {
+                    net.depart().await;
+                    tracing::info!("left the cluster");
+                    return self.node.shutdown.cancel();
                 }
             }
         }
