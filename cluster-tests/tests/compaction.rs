@@ -125,6 +125,7 @@ fn nothing_is_compressed_if_that_is_off() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/ignored alone"]
 fn pages_are_freed_when_values_grow_and_some_small_ones_stay() {
     let bytes = |seed: u32, len| {
         let mut bytes = vec![0; len];

@@ -33,6 +33,7 @@ async fn leaving_under_load_causes_no_error_and_loses_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/ignored long"]
 async fn death_among_nodes_with_partners_causes_no_error_and_loses_no_key() {
     let plan = Plan { nodes: 8, before: REQUESTS_PER_S / 2, ..Plan::new(Change::Kill, KEYS, REQUESTS_PER_S) };
     assert_unnoticed(&change::run(&plan).await.expect("every node serves"));
