@@ -103,8 +103,10 @@ impl Faults {
     /// Whether a write may have ended with the node that executed it: the exceptions of *no lie*.
     pub(in crate::simulation) fn may_have_buried(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
+        let may_be_unsent = self.freezes_ms.range(*write_ms.start()..=write_ms.end() + LAG_MS).next().is_some();
         // A node that was frozen knows that it lacks something.
-        let is_unknown = self.has_cut || self.killed.len() > 1 || self.may_have_lagged(*write_ms.end());
+        let is_unknown =
+            may_be_unsent || self.has_cut || self.killed.len() > 1 || self.may_have_lagged(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
         is_unknown && !self.is_old(*write_ms.end()) && spans.any(overlaps)
     }
