@@ -35,6 +35,7 @@ impl Step<'_> {
     pub(super) fn follow(&mut self, row: Row) {
         let me = self.context.me;
         let before = std::mem::replace(self.row, row);
+        self.slot.has_seen_rival &= self.row.claim == before.claim;
         let has_new_epoch = before.epoch != self.row.epoch;
         if has_new_epoch {
             self.set_role(Role::Follower);

@@ -38,7 +38,7 @@ use crate::{
     member::Standing,
     proof::{Facts, Proof, Verdict, Witnesses, prove},
     storage::{Data, Event, Held, Order, Start, Storage},
-    table::{Claim, Row, supersedes},
+    table::{Row, supersedes},
 };
 
 /// Questions are repeated after this time, and then after twice as long each time …
@@ -203,9 +203,12 @@ pub struct Slot {
     lacks_proof: bool,
     /// Whether a question was open at that freeze. An admission may then be older than the gap.
     was_open_at_freeze: bool,
-    /// The best claim against the owner that a replica without a proof has seen. The owner has to outbid it.
-    rival_claim: Option<Claim>,
+    /// Whether a replica without a proof has seen a claim against its owner, which the owner has not outbid yet.
+    has_seen_rival: bool,
 }
+
+// A node has 16384 of them, and they count against `maxmemory`.
+const _: () = assert!(size_of::<Slot>() <= 32);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Role {
@@ -377,7 +380,7 @@ impl Step<'_> {
             }
         }
         self.slot.lacks_proof &= self.data != Some(Data::Nothing) && !matches!(self.verdict(), Verdict::Serve(_));
-        self.slot.rival_claim.take_if(|_| !self.slot.lacks_proof);
+        self.slot.has_seen_rival &= self.slot.lacks_proof;
         self.slot.was_open_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.awaited_by_owner() } else { self.awaited_by_follower() } {
             None => self.restart_wait(),
@@ -401,7 +404,7 @@ impl Step<'_> {
             true => !self.slot.is_disputed(),
             false => self.data == Some(Data::Whole) && self.row.replicas.contains(&self.context.me),
         };
-        let is_in_sync = is_in_sync && self.slot.rival_claim < Some(self.row.claim);
+        let is_in_sync = is_in_sync && !self.slot.has_seen_rival;
         prove(Facts::Thawed { context: self.context, row: self.row, is_in_sync, is_admitted: self.is_admitted })
     }
 
@@ -421,7 +424,7 @@ impl Step<'_> {
             self.follow(row.resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {
-            self.slot.rival_claim = self.slot.rival_claim.max(Some(row.claim));
+            self.slot.has_seen_rival = true;
         }
     }
 
@@ -487,7 +490,7 @@ impl Step<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::info;
+    use crate::{simulation::info, table::Claim};
 
     #[test]
     fn handoff_of_a_contested_claim_is_declined() {
