@@ -80,7 +80,7 @@ pub struct Context<'a> {
     pub policy: PartitionPolicy,
     /// Whether this node has announced its end, and so accepts no slot.
     pub has_departed: bool,
-    /// What the members have said since this node's last freeze.
+    /// The members' answers since this node's last freeze.
     pub witnesses: &'a Witnesses,
     /// Whether this node begins the slot empty if no holder is left. That is the owner in the placement.
     pub is_heir: bool,
@@ -201,7 +201,7 @@ pub struct Slot {
     waited_ms: u32,
     has_timer: bool,
     lacks_proof: bool,
-    /// Whether a question was open at that freeze. An admission may then be older than the gap.
+    /// Whether a question was open when the node froze. An admission may then be older than the gap.
     was_open_at_freeze: bool,
     /// Whether a replica without a proof has seen a claim against its owner, which the owner has not outbid yet.
     has_seen_rival: bool,

@@ -38,7 +38,7 @@ pub(super) enum Wait {
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
     /// The owner of this row has to take this node in, or yield to it.
     Dispute(Row),
-    /// The data lacks a proof that only dead members can give.
+    /// The data lacks a proof, and fewer members than a quorum have answered.
     Proof,
 }
 

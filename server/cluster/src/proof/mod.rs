@@ -20,7 +20,7 @@ use crate::{
     table::Row,
 };
 
-/// What a node does with its data.
+/// The decision about a node's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It may serve the data.
@@ -66,7 +66,7 @@ pub enum Doubt {
     NotConfigured,
 }
 
-/// What a node knows about its data.
+/// The origin of a node's data, and the evidence about it.
 #[derive(Clone, Copy)]
 pub enum Facts<'a> {
     /// A slot's data was in memory while the node was frozen.
@@ -93,7 +93,7 @@ pub enum Facts<'a> {
         file: &'a File,
         /// The node's cluster.
         cluster: Option<ClusterId>,
-        /// What the members have reported about their last runs.
+        /// The members' reports of their last runs.
         offers: &'a [&'a Offer],
         /// Whether some slot has no owner yet.
         is_vacant: bool,
@@ -117,7 +117,7 @@ pub struct File {
     pub has_save_points: bool,
 }
 
-/// What the members have said since this node's last freeze.
+/// The members' answers since this node's last freeze.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Witnesses {
     /// The other members that were alive before the freeze. A node that has started since has not seen the whole gap.

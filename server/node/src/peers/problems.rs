@@ -43,7 +43,7 @@ pub struct Problems {
     losses: Mutex<Losses>,
 }
 
-/// What a fault has cost. Each kind is counted in the unit that its name says.
+/// A kind of loss. Its name gives the unit of its count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Slots that began without their keys, or with only some.
