@@ -323,6 +323,7 @@ fn restored_values_are_deleted_when_a_late_node_shows_that_they_are_outdated() {
     let mut wire = cluster.nodes[0].wire();
     until("the values are deleted", || wire.text("DBSIZE") == "0");
     wire.call("SELECT 9|LLEN jobs", "+OK|:2|");
+    until("the loss is reported", || cluster.nodes.iter().any(|node| node.log().contains("cannot list its changes")));
 }
 
 #[test]

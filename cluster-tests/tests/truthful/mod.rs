@@ -265,3 +265,25 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
         .for_each(|node| node.wait_until("has reported its loss", |node| node.log().contains("began empty")));
     assert_eq!(count(&frozen[0], keys, "old"), 0);
 }
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
+    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
+    wait_agreed(&mut cluster.nodes);
+    let [frozen, others @ ..] = &mut cluster.nodes[..] else { unreachable!() };
+    on_keys(frozen, "MSET", 0..1_000, Some("old"));
+    frozen.freeze();
+    others.iter_mut().for_each(|node| wait_for_live(node, 2));
+    on_keys(&others[0], "DEL", 0..1_000, None);
+    // Neither may record that it has lost its quorum.
+    others.iter().for_each(NodeProcess::freeze);
+    others.iter_mut().for_each(NodeProcess::kill);
+    frozen.thaw();
+    wait_for_live(frozen, 1);
+    frozen.terminate();
+    frozen.wait();
+    (0..3).for_each(|at| cluster.restart(at));
+    wait_agreed(&mut cluster.nodes);
+    assert_eq!(count(&cluster.nodes[0], 0..1_000, "old"), 0);
+}

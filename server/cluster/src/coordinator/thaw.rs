@@ -59,6 +59,12 @@ impl Coordinator {
         self.thaw.holds_requests
     }
 
+    /// Whether a slot that this node owns has had no proof since a freeze.
+    #[must_use]
+    pub fn awaits_proof(&self) -> bool {
+        (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).lacks_proof())
+    }
+
     pub(super) fn tick_thaw(&mut self, io: &mut Io<'_>) {
         let thaw = &mut self.thaw;
         if !thaw.holds_requests && self.slots.unproven == 0 {

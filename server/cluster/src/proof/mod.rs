@@ -52,7 +52,7 @@ pub enum Proof {
 pub enum Doubt {
     #[error("a node has served clients since")]
     ServedSince,
-    #[error("another member may be serving its slots")]
+    #[error("another member may have served its slots")]
     NoWitness,
     #[error("other nodes have the cluster's keys")]
     NotVacant,
@@ -86,6 +86,8 @@ pub enum Facts<'a> {
         have_all_parked: bool,
         /// Whether the node has no quorum, and a member may only be frozen or unreachable.
         is_cut_off: bool,
+        /// Whether one of its own slots still waits for a proof after a freeze.
+        awaits_proof: bool,
     },
     /// The data is in a file, or was loaded from one.
     Saved {
@@ -167,7 +169,7 @@ pub fn prove(facts: Facts<'_>) -> Verdict {
                 true => Flush(Doubt::NoWitness),
             }
         }
-        Facts::Stopping { have_all_parked: true, is_cut_off: false } => Serve(Proof::Alone),
+        Facts::Stopping { have_all_parked: true, is_cut_off: false, awaits_proof: false } => Serve(Proof::Alone),
         Facts::Stopping { .. } => Flush(Doubt::NoWitness),
         Facts::Saved { file, cluster, offers, is_vacant, awaits_members } => {
             let proof = match &file.header {

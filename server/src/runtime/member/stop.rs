@@ -132,10 +132,9 @@ impl Coordination {
         true
     }
 
-    fn end_stop(&mut self, have_parked: bool) {
-        if let Verdict::Flush(doubt) =
-            prove(Facts::Stopping { have_all_parked: have_parked, is_cut_off: self.stop.is_cut_off })
-        {
+    fn end_stop(&mut self, have_all_parked: bool) {
+        let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
+        if let Verdict::Flush(doubt) = prove(Facts::Stopping { have_all_parked, is_cut_off, awaits_proof }) {
             return tracing::warn!("this node saves no snapshot, because {doubt}");
         }
         self.node.cluster.routing.close();

@@ -262,6 +262,8 @@ impl Remains {
             is_vacant: true,
             awaits_members: false,
         }) {
+            // The operator has brought a newer `dump.rdb`, so nothing is lost.
+            Verdict::Flush(proof::Doubt::NewerFile) if !is_dump => set_stop_aside(settings),
             Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
             verdict => {
                 file.header

@@ -14,6 +14,8 @@ const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
 pub(super) const CHANGE_MS: u64 = 1_500;
 /// How long the catalogs of a settled cluster may differ.
 const EQUAL_AFTER_MS: u64 = 15_000;
+/// More than the tombstones that a catalog keeps.
+const CHURNED_RULES: u64 = 1_100;
 
 /// An acknowledged change of a rule.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +64,7 @@ impl World {
         self.note(&("churn", host));
         PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));
         let node = self.hosts[host].node.as_ref().expect("a member");
-        for number in 0..1_100 {
+        for number in 0..CHURNED_RULES {
             node.run_alone(&format!("SHIELD SET {number}: LOADS 1"));
             node.run_alone(&format!("SHIELD DEL {number}:"));
         }
@@ -78,6 +80,8 @@ impl World {
         self.run_while(EQUAL_AFTER_MS, differ);
         let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
+        // Each change advances the catalog's clock by a millisecond, and the churn takes no virtual time.
+        let skew_ms = skew_ms + if self.operator.has_dropped_tombstones { 2 * CHURNED_RULES } else { 0 };
         // The catalog is not saved here, so it can end with the nodes that have it.
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
             || self.options.has_dir && self.faults.ends >= self.hosts.len();
