@@ -44,6 +44,7 @@ async fn client_sends_requests_to_owners_and_finds_every_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/ignored alone"]
 async fn death_of_the_only_seed_causes_no_error() {
     let mut cluster = ClusterProcess::start(3, &[]);
     let client = client_of(&cluster, &[0]).await;

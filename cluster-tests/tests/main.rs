@@ -12,6 +12,7 @@ mod differential;
 mod embedded;
 mod faults;
 mod frameworks;
+mod growing;
 mod harmless;
 mod leaving;
 mod memory;

@@ -34,6 +34,9 @@ services:
     environment:
       RONDACHE_JOIN: rondache
       RONDACHE_MAXMEMORY: ${MAXMEMORY:-256mb}
+      # With SENTINEL_PORT=26379, containers of this network find a node by Sentinel's protocol.
+      RONDACHE_SENTINEL_PORT: ${SENTINEL_PORT:-0}
+      RONDACHE_SENTINEL_NAME: ${SENTINEL_NAME:-mymaster}
       RONDACHE_REQUIREPASS_FILE: /secrets/password
       RONDACHE_CLUSTER_SECRET_FILE: /secrets/cluster-secret
     # Each node gets a free port of the host: see `docker compose ps`.

@@ -112,7 +112,8 @@ class Chart(Case):
 
     def test_node_reads_the_configuration_of_the_chart(self):
         values = ["config.write-acks=1", "config.maxmemory=3000000000", "config.shield-rules=page: LOADS 20"]
-        config = block(render(*values, "config.audit-log-keys=true", only="config.yaml").stdout, "  rondache.toml: |")
+        config = block(render(*values, "config.audit-log-keys=true", "sentinel.enabled=true", only="config.yaml").stdout, "  rondache.toml: |")
+        self.assertIn("sentinel-port = 26379", config)
         secret = self.file("cluster-secret", run(PROGRAM, "secret"))
         run(PROGRAM, "check", "--config", self.file("rondache.toml", config.replace("/secrets", str(secret.parent))))
 

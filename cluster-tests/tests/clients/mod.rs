@@ -15,5 +15,6 @@ mod redis_py;
 mod redis_rs;
 mod remember;
 mod secured;
+mod sentinel;
 mod shared;
 mod tracking;

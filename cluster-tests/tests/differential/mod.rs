@@ -3,6 +3,7 @@
 //! | module | generates |
 //! |---|---|
 //! | [`sessions`] | commands of several connections |
+//! | [`moving`] | every command on keys, while slots move |
 //! | [`lua`] | calls of Lua's libraries |
 //!
 //! Each test runs for `TEST_SECONDS` (default 5), and begins with `TEST_SEED` (default 1). `TEST_SESSIONS` limits the
@@ -11,6 +12,7 @@
 mod accepted;
 mod cache;
 mod lua;
+mod moving;
 mod sessions;
 mod valkey;
 

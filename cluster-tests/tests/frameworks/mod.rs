@@ -14,7 +14,7 @@ use std::{
 };
 
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess},
+    process::{ClusterProcess, NodeProcess, binary},
     programs,
 };
 
@@ -184,4 +184,29 @@ fn spread_queues_lose_no_job_when_their_owner_is_killed() {
 #[ignore = ".ci/ignored long"]
 fn queues_in_a_whole_database_lose_no_job_when_its_owner_is_killed() {
     kill_owners_of_queues(WHOLE_DB);
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
+    let (celery, mut cluster) = (Application::new("python/celery_app.py"), ClusterProcess::start(1, &[]));
+    let node = &mut cluster.nodes[0];
+    let Some(result) = celery.run(&url(node, SPREAD_DB), &[], || ()) else { return };
+    assert_eq!(result, Ok(()));
+    let doctor = |node: &NodeProcess| {
+        let output = programs::run(Command::new(binary()).args(["doctor", "--node", &node.addr().to_string()]), b"");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    node.wait_until("names the remedy", |node| doctor(node).contains("--whole-databases 0,8-15"));
+    let keys = node.wire().text("DBSIZE");
+    node.wire().query(&["SHUTDOWN", "SAVE"]);
+    node.wait();
+    node.start_again(&["--whole-databases=0,8-15".to_owned()]);
+    node.wait_ready();
+    assert!(doctor(node).contains("Can I add a node? Yes"));
+    (0..2).for_each(|_| _ = cluster.add());
+    cluster.wait_settled(3);
+    let results = cluster.nodes[2].wire().text("EVAL return(#redis.call('KEYS','celery-task-meta-*')) 0");
+    assert!(results.parse::<u32>().is_ok_and(|results| results > 40), "{results} of {keys} keys");
+    assert_eq!(celery.run(&url(&cluster.nodes[2], SPREAD_DB), &[], || ()), Some(Ok(())));
 }

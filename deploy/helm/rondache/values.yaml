@@ -38,6 +38,11 @@ tls:
   # Whether clients need a certificate that `ca.crt` of the same secret has signed.
   authClients: false
 
+# For clients that are configured for Sentinel: the Service then answers as one at the port 26379.
+sentinel:
+  enabled: false
+  name: mymaster
+
 # Replicas are placed in other zones than their owners. A pod takes its zone from its own label
 # topology.kubernetes.io/zone, which Kubernetes copies from the machine since version 1.35.
 zone:

@@ -300,7 +300,14 @@ impl CommandSpec {
     /// Whether the command empties all slots.
     #[must_use]
     pub const fn is_flush(&self) -> bool {
-        matches!(self.spread, Spread::AllNodes(Merge::Flushed))
+        matches!(self.spread, Spread::AllSlots(Merge::Flushed))
+    }
+
+    /// Whether the command covers the whole cluster at the redirect port, too. A cluster client does not send Rondache's
+    /// own commands to all nodes, and its flush of one node after another would miss the slots that move meanwhile.
+    #[must_use]
+    pub const fn spans_cluster_at_any_port(&self) -> bool {
+        matches!(self.spread, Spread::AllSlots(Merge::Flushed) | Spread::AllNodes(Merge::Replicas | Merge::Report))
     }
 
     /// Whether equal calls at the same moment may share one reply: it reads one key, and draws nothing.

@@ -14,8 +14,10 @@ pub enum Spread {
     SplitCounted(Merge),
     /// It waits until one of its keys has an element, and takes that. Its last argument is the timeout.
     FirstReady,
-    /// It runs on the entry node and on every owner.
+    /// It concerns the nodes themselves, so it runs on the entry node and on every owner.
     AllNodes(Merge),
+    /// It concerns all keys, so it runs once for each slot, at the slot's owner.
+    AllSlots(Merge),
     /// It runs at the owner of the slot in its cursor, the first argument.
     Cursor,
     /// It runs only on a node that is alone.
@@ -46,8 +48,7 @@ pub enum Merge {
     Counts,
     /// The first reply that is not null (RANDOMKEY).
     First,
-    /// Each part returns the slots that it has emptied (FLUSHALL). Together they must be all slots. A number of
-    /// keys may follow in eight bytes, which is added up (INVALIDATE).
+    /// OK (FLUSHALL), or the sum of the deleted keys (INVALIDATE).
     Flushed,
     /// The smallest number of replicas that have the connection's writes (WAIT). A part that failed counts as zero.
     Replicas,

@@ -58,12 +58,14 @@ function withCommands(remedy) {
   return html("p.muted", {}, parts.map((part, at) => (at % 3 === 0 ? part : part && command(part))));
 }
 
-function health({ health, problems }) {
-  const item = ({ members, what, remedy }) =>
+function health({ health, problems, growth }) {
+  const item = ({ members = [], what, remedy }) =>
     html("li", {}, html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what), withCommands(remedy));
   return note(health.level,
     html("h2", { "aria-live": "polite" }, status(health.level, health.sentence)),
-    problems.length > 0 && html("ul.problems", {}, problems.map(item)));
+    problems.length > 0 && html("ul.problems", {}, problems.map(item)),
+    growth && html("p", {}, growth.answer),
+    growth?.obstacles.length > 0 && html("ul.problems", {}, growth.obstacles.map(item)));
 }
 
 function memberTable(members) {

@@ -12,6 +12,7 @@ use std::{
 };
 
 use rondache_node::peers::{
+    obstacles,
     problems::{Problem, of_cluster, problem},
     status::{ClusterStatus, MemberState, MemberStatus},
 };
@@ -61,6 +62,11 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     for ((what, remedy), names) in &problems {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
+    }
+    if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching()) {
+        let _ = writeln!(text, "\n{}", obstacles::answer(obstacles));
+        obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
+        text.push('\n');
     }
     let _ = writeln!(io::stdout(), "{text}{}", if problems.is_empty() { "no problems" } else { "" });
     if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }

@@ -71,6 +71,10 @@ pub struct ClusterSettings {
     pub is_new: bool,
     /// `whole-databases`. The node that starts a cluster chooses them.
     pub whole_databases: WholeDatabases,
+    /// `sentinel-port`. 0: none.
+    pub sentinel_port: u16,
+    /// `sentinel-name`
+    pub sentinel_name: String,
     /// Whether the node saves its cluster's members in a file in `dir`. Only a node with its own process does.
     pub is_saved: bool,
     /// `node-name`
@@ -137,6 +141,8 @@ impl Default for ClusterSettings {
             nodes_expected: 1,
             is_new: false,
             whole_databases: WholeDatabases::default(),
+            sentinel_port: 0,
+            sentinel_name: "mymaster".to_owned(),
             is_saved: false,
             node_name: String::new(),
             name: "rondache".to_owned(),

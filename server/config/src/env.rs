@@ -48,6 +48,6 @@ pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
 fn is_service_link(name: &str, value: &str) -> bool {
     name == "SERVICE_HOST"
         || name.starts_with("SERVICE_PORT")
-        || name == "PORT" && value.contains("://")
+        || name.ends_with("PORT") && value.contains("://")
         || name.strip_prefix("PORT_").is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
 }

@@ -122,6 +122,13 @@ impl Settings {
         given_or_beside(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
     }
 
+    /// The addresses for clients of Sentinel. They use TLS if the node has any port with TLS.
+    #[must_use]
+    pub fn sentinel_addrs(&self) -> Vec<SocketAddr> {
+        let (main, port) = (self.client_ports(!self.tls_ports().main.is_empty()).main, self.cluster.sentinel_port);
+        main.iter().filter(|_| port != 0).map(|addr| SocketAddr::new(addr.ip(), port)).collect()
+    }
+
     /// The addresses of the admin HTTP server.
     #[must_use]
     pub fn admin_addrs(&self) -> Vec<SocketAddr> {

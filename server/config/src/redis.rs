@@ -129,7 +129,7 @@ fn translate(Directive { name, words, .. }: &Directive, redis: &mut AsRedis) -> 
                 "nodes form a cluster by --join; 'rondache import' copies the keys of a Redis Cluster".to_owned()
             );
         }
-        ("sentinel", _) => return Err("nodes that --join each other replace a dead one themselves".to_owned()),
+        ("sentinel", _) => return Err("nodes that --join each other replace a dead one themselves, and answer as Sentinels at their sentinel-port".to_owned()),
         ("loadmodule", _) => return Err("there are no modules; remove the line if no application uses it".to_owned()),
         ("min-replicas-to-write" | "min-slaves-to-write", _) if value != "0" => {
             return Err("use write-acks in a cluster instead".to_owned());

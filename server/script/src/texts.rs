@@ -86,6 +86,8 @@ pub struct Script {
     is_known: AtomicBool,
     /// Whether it comes from SCRIPT LOAD.
     is_loaded: AtomicBool,
+    /// Whether EVALSHA has named it.
+    is_named: AtomicBool,
     /// The value of [`Texts::newest`] at the last use.
     used_at: AtomicU64,
 }
@@ -117,6 +119,8 @@ pub struct Texts {
     /// Counts the new scripts, as a clock for [`Script::used_at`]. Uses write nothing as long as no script is added.
     newest: AtomicU64,
     evicted: AtomicU64,
+    /// See [`Texts::must_share`].
+    shared: AtomicU64,
 }
 
 impl Default for Texts {
@@ -127,6 +131,7 @@ impl Default for Texts {
             by_digest: Mutex::default(),
             newest: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
+            shared: AtomicU64::new(0),
         }
     }
 }
@@ -140,6 +145,16 @@ impl Texts {
     /// The script with that digest.
     pub fn find(&self, digest: &Digest) -> Option<Arc<Script>> {
         self.by_digest.lock().get(digest).cloned()
+    }
+
+    /// Records an EVALSHA. Returns whether it is the first of a script from EVAL: its client relies on the digest, so the
+    /// next owner needs the script, too. That holds for `EVALUATED_MAX` scripts, because other nodes never drop them.
+    #[inline]
+    pub fn must_share(&self, script: &Script) -> bool {
+        !script.is_named.load(Relaxed)
+            && !script.is_named.swap(true, Relaxed)
+            && !script.is_loaded.load(Relaxed)
+            && self.shared.fetch_add(1, Relaxed) < EVALUATED_MAX as u64
     }
 
     /// Records that a script is used.
@@ -170,6 +185,7 @@ impl Texts {
             of_texts: self.id,
             is_known: AtomicBool::new(true),
             is_loaded: AtomicBool::new(loaded),
+            is_named: AtomicBool::new(false),
             used_at: AtomicU64::new(self.newest.fetch_add(1, Relaxed) + 1),
         });
         scripts.insert(digest, script.clone());

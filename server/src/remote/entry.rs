@@ -14,7 +14,7 @@ use rondache_commands::{
         execute::{Detour, Executor, Planned, Served},
         place::Place,
     },
-    handlers::{generic, registry},
+    handlers::{generic, registry, timing},
 };
 use rondache_config::settings::Settings;
 use rondache_node::{
@@ -38,7 +38,7 @@ use rondache_protocol::{
         identity::WriteId,
         replicate::SlotPosition,
     },
-    command::{CommandSpec, ConnectionEffect, Flags, Merge},
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
     resp::{
         request::{RequestLimits, RequestParser},
         writer::{ReplyLimit, RespVersion},
@@ -58,7 +58,6 @@ use super::{
     batch::{
         Kind, NO_SLOT, NewRequest, Plain, REPLIES_HELD_MAX, Reads, RemoteBatch, RemoteRequest, Schedule, State, Target,
         blocking::Blocking,
-        everywhere::Everywhere,
         first_ready::FirstReady,
         transaction::{Transaction, Units},
         wait::WaitFor,
@@ -110,10 +109,14 @@ impl<'e> EntryNode<'e> {
         let input = Input { parser, buf, from };
         let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
         remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
+        self.session.remote.preface.take_if(|_| !matches!(end, BatchEnd::Before(_)));
         if remote.is_empty() && remote.unacked.is_empty() {
             worker.links.give_back(remote);
             return (end, None);
         }
+        let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
+        // The owner may log even the quickest commands. A client with a name wants to be recognised there, too.
+        remote.client = (remote.is_timed || !name.is_empty()).then_some((client.addr, name));
         if self.session.read_wait.is_over {
             remote.end_read_wait();
         }
@@ -136,7 +139,9 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            if !remote.gathers.is_empty() {
+            // The next round may name the same dead owner, so its pause and its deadline come first.
+            let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
+            if !remote.gathers.is_empty() && is_due && !routing.is_late(remote.schedule.deadline, now) {
                 remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
             if remote.unresolved == 0 && !remote.unacked.is_empty() {
@@ -182,8 +187,7 @@ impl<'e> EntryNode<'e> {
                 remote.give_up(|item| why_waiting(&node.cluster, item));
                 continue;
             }
-            let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now) || remote.has_new_route(routing);
-            if !is_due || !remote.has_waiting() {
+            if !is_due && !remote.has_new_route(routing) || !remote.has_waiting() {
                 return Progress::Waiting;
             }
             let mut here = std::mem::take(&mut self.worker.here);
@@ -199,12 +203,15 @@ impl<'e> EntryNode<'e> {
         let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
         let Some(remote) = links.remote(key) else { return false };
         match remote.kind {
-            Kind::Plain(_) | Kind::Blocking(_) => return false,
+            Kind::Plain(_) | Kind::Blocking(_) | Kind::Everywhere => return false,
             Kind::Transaction(_) => return remote.start_stage(),
-            Kind::Everywhere(_) => match remote.ask_again(now, || owners(routing)) {
-                true => links.pause(key, now),
-                false => return false,
-            },
+            Kind::AllSlots(_) => {
+                let Some(has_progress) = remote.cover_again(routing) else { return false };
+                if has_progress {
+                    (remote.schedule.deadline, remote.schedule.tries) = (Some(now + patience), 0);
+                }
+                links.pause(key, now);
+            }
             Kind::Wait(wait) => {
                 let at = remote.count_again(now, !routing.has_others());
                 let Some(remote) = at.and_then(|at| links.ask_anew(key, at)) else { return false };
@@ -273,6 +280,7 @@ impl<'e> EntryNode<'e> {
         // Its scripts run with the client's permissions. The calls themselves were checked before.
         session.login.user.clone_from(&self.session.login.user);
         session.take_manner(&manner, worker.links.origin());
+        session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
         session.pushes.tracking = self.session.pushes.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
@@ -386,7 +394,7 @@ impl Collector for RemoteBatch {
         let is_last = is_blocking
             || keeps_watch
             || selects.is_some()
-            || matches!(place, Place::Everywhere(_) | Place::Units | Place::FirstReady);
+            || matches!(place, Place::Everywhere(_) | Place::AllSlots(_) | Place::Units | Place::FirstReady);
         // The replies of earlier requests must not wait for a blocked one.
         if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(Delay::Replies));
@@ -420,6 +428,7 @@ impl Collector for RemoteBatch {
             Some(spec) if executor.ks.is_shielding() => for_reader(executor, spec, planned, new_request, self),
             _ => new_request,
         };
+        self.is_timed |= spec.is_some_and(|spec| timing::is_timed(executor.settings, spec));
         let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             Place::Here => {}
@@ -427,7 +436,7 @@ impl Collector for RemoteBatch {
                 let new_request = NewRequest { slot, ..new_request };
                 let new_request = if reads_replica { to_replica(executor, new_request, self) } else { new_request };
                 if is_blocking {
-                    self.kind = Kind::Blocking(Blocking::new(timeout(), clock::instant()));
+                    self.kind = Kind::Blocking(Blocking::new(timeout(), session.earlier_turn(), clock::instant()));
                 }
                 executor.scratch.refused.insert(slot);
                 if is_watch {
@@ -467,12 +476,23 @@ impl Collector for RemoteBatch {
                     WaitFor::of(&planned.args, new_request, clock::instant()).map(Kind::Wait).unwrap_or_default();
                 push_count(&executor.node.cluster.routing, session, new_request, self);
             }
-            Place::Everywhere(merge) => {
+            Place::AllSlots(merge) => {
                 if merge == Merge::Flushed {
                     session.remote.written.get_or_insert_default().note_all();
                 }
-                self.kind = Kind::Everywhere(Everywhere::default());
-                push_everywhere(&executor.node.cluster.routing, &planned.args, merge, new_request, self);
+                self.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
+                self.gathers.push(Gather {
+                    merge,
+                    parts: 1,
+                    places: Vec::new(),
+                    is_resp3: new_request.manner.is_resp3,
+                });
+                self.begin_covering(&executor.node.cluster.routing);
+            }
+            Place::Everywhere(merge) => {
+                self.kind = Kind::Everywhere;
+                let group = spec.map_or(Group::Server, |spec| spec.group);
+                push_everywhere(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
             }
         }
         is_last.then_some(BatchEnd::Flush)
@@ -634,15 +654,22 @@ fn push_split(
 fn push_everywhere(
     routing: &Routing,
     args: &Args<'_>,
-    merge: Merge,
+    (group, merge): (Group, Merge),
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
-    let targets = std::iter::once(Target::Here).chain(owners(routing).into_iter().map(Target::Node));
+    let (owners, peers) = (owners(routing), routing.peers());
+    let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
+    // A node has subscribers before its first slot, and needs all code by then. But it may not have the catalog yet, so
+    // its reply to a change of code is ignored.
+    let others = live.filter(|at| matches!(group, Group::PubSub | Group::Scripting) && !owners.contains(at));
+    let targets = std::iter::once((Target::Here, new_request.is_silent))
+        .chain(owners.iter().map(|at| (Target::Node(*at), false)))
+        .chain(others.map(|at| (Target::Node(at), group == Group::Scripting)));
     let gather = remote.gathers.len() as u16;
     let mut parts = 0;
-    for target in targets {
-        remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| match target {
+    for (target, is_silent) in targets {
+        remote.push(NewRequest { target, is_silent, ..new_request }, Some(gather), |requests| match target {
             // Only this section of other nodes' reports is needed.
             Target::Node(_) if merge == Merge::Keyspace => {
                 write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
@@ -686,7 +713,7 @@ pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewR
 }
 
 /// The peers that own slots.
-pub(crate) fn owners(routing: &Routing) -> Vec<PeerIndex> {
+fn owners(routing: &Routing) -> Vec<PeerIndex> {
     let mut owners = Vec::new();
     for slot in 0..rondache_protocol::slot::SLOTS {
         if let Route::Peer(peer) = routing.route(slot)

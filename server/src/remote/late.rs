@@ -33,8 +33,14 @@ pub(super) fn write_written(id: u64, written: &[Written], out: &mut Vec<u8>) {
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 
-/// Appends a frame with the form in which the entry node must send a blocked request again, if it is another one.
-pub(super) fn write_rewritten(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
+/// Appends what the entry node needs to send a blocked request to the next owner: its turn, and its form if that has
+/// changed.
+pub(super) fn write_blocked(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
+    if !blocked.yields_to_input() {
+        let begun = frame::begin(out, kind::TURN, 0);
+        forward::encode_turn(id, blocked.turn(), out);
+        let _ = frame::finish(out, begun, FRAME_LEN_MAX);
+    }
     if !blocked.is_resolved() {
         return;
     }

@@ -9,11 +9,10 @@ use rondache_protocol::{
         value::split_value,
         writer::{ReplyWriter, RespVersion},
     },
-    slot::SLOTS,
 };
 use rondache_request::{encode::header, failure::ForwardFailure};
 
-use super::batch::{Kind, RemoteBatch};
+use super::batch::RemoteBatch;
 
 /// A command whose parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
@@ -26,15 +25,6 @@ pub(crate) struct Gather {
     pub(crate) is_resp3: bool,
 }
 
-/// The result of FLUSHALL, FLUSHDB or INVALIDATE at several nodes.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Flushed {
-    /// One bit for each slot that is done.
-    slots: Vec<u8>,
-    /// The number of deleted keys, if the command counts them.
-    keys: Option<i64>,
-}
-
 impl Gather {
     /// Appends the combined reply to `out`. `first` is the index of the first part. The first error among the parts
     /// becomes the error of the whole command.
@@ -42,21 +32,10 @@ impl Gather {
         if self.merge == Merge::Replicas {
             return ReplyWriter::new(out, RespVersion::V2).integer(self.least(remote, first));
         }
-        let parts = first..first + self.parts;
+        let parts =
+            (first..first + self.parts).filter(|index| remote.items.get(*index).is_none_or(|part| !part.is_silent));
         let replies: Vec<Result<&[u8], ForwardFailure>> = parts.map(|index| remote.reply(index)).collect();
-        let is_write = remote.items.get(first).is_some_and(|part| part.is_write) || self.merge == Merge::Flushed;
-        // A flush is repeated until it has reached all slots. This node's part can fail only in such a repetition.
-        let is_cut_short =
-            self.has_gaps(remote, first) || matches!(replies.first(), Some(Err(ForwardFailure::Unreachable)));
-        if self.merge == Merge::Flushed && is_cut_short {
-            return self.write_parts(&[Err(ForwardFailure::OutcomeUnknown)], is_write, out);
-        }
-        if self.merge == Merge::Flushed
-            && replies.iter().all(|reply| reply.is_ok_and(is_done))
-            && let Some(keys) = self.flushed(remote, first).keys
-        {
-            return ReplyWriter::new(out, RespVersion::V2).integer(keys);
-        }
+        let is_write = remote.items.get(first).is_some_and(|part| part.is_write);
         self.write_parts(&replies, is_write, out);
     }
 
@@ -92,40 +71,15 @@ impl Gather {
         (first..first + self.parts).map(count).min().unwrap_or(0)
     }
 
-    /// Whether a flush missed slots: they moved from a node that had not run it yet to one that had.
-    pub(crate) fn has_gaps(&self, remote: &RemoteBatch, first: usize) -> bool {
-        if self.merge != Merge::Flushed {
-            return false;
-        }
-        // A part that failed decides the reply, so gaps do not matter.
-        let has_slots = |index| remote.reply(index).is_ok_and(|reply| reply.starts_with(b"$"));
-        (first..first + self.parts).all(has_slots)
-            && self.flushed(remote, first).slots.iter().any(|bits| *bits != u8::MAX)
-    }
-
-    /// What the parts of a flush have done, together with its earlier rounds.
-    pub(crate) fn flushed(&self, remote: &RemoteBatch, first: usize) -> Flushed {
-        let mut all =
-            if let Kind::Everywhere(earlier) = &remote.kind { earlier.flushed.clone() } else { Flushed::default() };
-        all.slots.resize(usize::from(SLOTS) / 8, 0);
-        let parts = (first..first + self.parts).filter_map(|index| remote.reply(index).ok());
-        for (_, part) in
-            parts.filter(|reply| self.merge == Merge::Flushed && reply.starts_with(b"$")).filter_map(header)
-        {
-            all.slots.iter_mut().zip(part).for_each(|(all, of_node)| *all |= of_node);
-            if let Some(keys) = part.get(all.slots.len()..).and_then(<[u8]>::first_chunk) {
-                *all.keys.get_or_insert(0) += i64::from_le_bytes(*keys);
-            }
-        }
-        all
-    }
-
     fn merge(&self, replies: &[&[u8]], reply: &mut ReplyWriter<'_>) {
         match self.merge {
-            Merge::AllOk | Merge::AnyOk | Merge::Flushed => reply.ok(),
+            Merge::AllOk | Merge::AnyOk => reply.ok(),
+            Merge::Flushed if replies.iter().all(|part| part.starts_with(b"+")) => reply.ok(),
             // Handled in `write`, which knows which parts failed.
             Merge::Replicas | Merge::Keyspace => reply.integer(0),
-            Merge::Sum => reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum()),
+            Merge::Sum | Merge::Flushed => {
+                reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum())
+            }
             Merge::Same => reply.raw(replies.first().copied().unwrap_or_default()),
             Merge::HotKeys => hotkeys::merge(replies, reply),
             Merge::First => {

@@ -223,6 +223,9 @@ impl Entering {
         let queued = self.worker.links.queued(PEER).to_vec();
         let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
         self.worker.links.sent(PEER, len);
+        if frame.kind == kind::PREFACE {
+            return self.take_requests();
+        }
         let forward = Forward::decode(frame.payload).unwrap();
         let group = forward.groups().next().unwrap().unwrap();
         (forward.id, group.requests.to_vec())

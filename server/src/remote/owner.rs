@@ -29,7 +29,9 @@ use rondache_node::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{self, ChannelKind, Forward, Group, Invalidation, Manner, Publish, ReplyEncoder, Status, kind},
+        forward::{
+            self, ChannelKind, Forward, Group, Invalidation, Manner, Preface, Publish, ReplyEncoder, Status, kind,
+        },
         frame::{self, Frame},
     },
     resp::request::{RequestLimits, RequestParser},
@@ -184,7 +186,13 @@ impl Serving {
         match frame.kind {
             kind::FORWARD => {
                 let forward = Forward::decode(frame.payload).map_err(io::Error::other)?;
-                self.run_frame(worker, &forward, out)
+                let result = self.run_frame(worker, &forward, out);
+                self.session.remote.preface = None;
+                result
+            }
+            kind::PREFACE => {
+                self.session.remote.preface = Preface::decode(frame.payload).ok().map(Arc::new);
+                Ok(())
             }
             kind::RELEASE => {
                 let client = forward::decode_release(frame.payload).map_err(io::Error::other)?;
@@ -247,7 +255,7 @@ impl Serving {
                 if let Some(blocked) = self.blocked.take() {
                     if count == 1 {
                         out.truncate(start);
-                        late::write_rewritten(forward.id, &blocked, out);
+                        late::write_blocked(forward.id, &blocked, out);
                         self.reply_later(forward.id, &group.manner, blocked);
                         return Ok(());
                     }
@@ -325,6 +333,7 @@ impl Serving {
                 Box::new(Session::new(client, Caller::Node))
             })
         });
+        own.iter_mut().for_each(|own| own.remote.preface.clone_from(&self.session.remote.preface));
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
         session.take_manner(manner, group.first.origin);
         session.login.user = user;
@@ -483,7 +492,7 @@ mod tests {
             wire.take_requests(kind::FORWARD, &payload).unwrap()
         };
         let pop = b"*3\r\n$5\r\nBLPOP\r\n$1\r\nq\r\n$1\r\n0\r\n";
-        assert!(send(1, false, pop).is_empty());
+        assert_eq!(frame::decode(&send(1, false, pop), FRAME_LEN_MAX).unwrap().unwrap().0.kind, kind::TURN);
         send(2, false, b"*3\r\n$5\r\nRPUSH\r\n$1\r\nq\r\n$3\r\njob\r\n");
         assert!(send(1, true, pop).windows(3).any(|bytes| bytes == b"job"));
     }

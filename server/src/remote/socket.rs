@@ -149,6 +149,7 @@ pub(crate) fn take_frame(
         kind::REPLY => links.take_reply(peer, frame.payload, now).map_err(io::Error::other),
         kind::WRITTEN => links.take_written(frame.payload).map_err(io::Error::other),
         kind::REWRITTEN => links.take_rewritten(peer, frame.payload).map_err(io::Error::other),
+        kind::TURN => links.take_turn(frame.payload).map_err(io::Error::other),
         kind::INVALIDATE => {
             let tracking = &node.hub.tracking;
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {

@@ -41,7 +41,7 @@ use rondache_store::{
     keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb,
-    replicate::{EMPTY_EFFECT, control::SlotControl},
+    replicate::{EMPTY_EFFECT, control::SlotControl, filling::limits_for},
 };
 use rondache_system::clock;
 
@@ -77,6 +77,35 @@ struct Scratch {
     refused: Vec<u16>,
     /// The effects of the current frame that are evictions.
     deleted: usize,
+    arriving: Arriving,
+}
+
+/// The keys of a copy that have just gone into one table. They come in hash order, so in a table that only grows when it
+/// is full they would pile up at the front, and each insertion would search the whole pile.
+#[derive(Default)]
+struct Arriving {
+    /// The shard and the database.
+    table: (usize, usize),
+    /// The upper half of the first key's hash.
+    first: u64,
+    count: u64,
+}
+
+impl Arriving {
+    /// Counts a new key. Now and then returns how many more are to be expected, by the density of the hashes so far.
+    fn add(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
+        const EVERY: u64 = 128;
+        let position = hash >> 32;
+        if self.table != table || position < self.first {
+            *self = Self { table, first: position, count: 0 };
+        }
+        self.count += 1;
+        self.count.is_multiple_of(EVERY).then(|| {
+            // One standard deviation less, and no more than a multiple of what has come: too large a table would stay.
+            let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
+            expected.min(self.count * EVERY) as usize
+        })
+    }
 }
 
 impl Drop for Applier {
@@ -412,7 +441,7 @@ impl Frame<'_, '_, '_> {
         if self.replication.node.memory.is_breached() {
             return Err(Refusal::NoReplica);
         }
-        let limits = &self.executor.settings.encoding;
+        let limits = &limits_for(entry, &self.executor.settings.encoding);
         let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {
             tracing::debug!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
@@ -422,8 +451,16 @@ impl Frame<'_, '_, '_> {
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         ks.begin(Circumstances { db: usize::from(entry.db), ..AS_REPLICA });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
+        let (shard, db) = (key.shard(), usize::from(entry.db));
+        let len = |ks: &mut Keyspace<'_>| ks.shard_mut(shard).db(db).map_or(0, |db| db.table.len());
+        let before = len(ks);
         ks.put_restored(&key, value, ttl);
         ks.set_history(&key, entry.access);
+        if len(ks) > before
+            && let Some(expected) = self.scratch.arriving.add((shard, db), key.hash)
+        {
+            ks.shard_mut(shard).reserve(db, before + expected);
+        }
         Ok(())
     }
 }
@@ -441,4 +478,19 @@ fn keys_are_of(
         return key.slot == slot;
     }
     slots_of(db, spec, args, |_| {}) == Slots::One(slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn size_of_a_table_is_known_early_from_keys_in_hash_order() {
+        let (mut rng, mut arriving) = (fastrand::Rng::with_seed(1), Arriving::default());
+        let mut hashes = Vec::from_iter((0..20_000).map(|_| rng.u64(..)));
+        hashes.sort_unstable();
+        let totals = hashes.iter().enumerate().filter_map(|(len, hash)| Some(len + arriving.add((1, 0), *hash)?));
+        let totals = Vec::from_iter(totals.skip(1));
+        assert!(totals.len() > 100 && totals.iter().all(|total| (16_000..23_000).contains(total)), "{totals:?}");
+    }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
-use rondache_store::replicate::filling::FillStep;
+use rondache_store::{SHARDS, replicate::filling::FillStep};
 use rondache_system::clock;
 
 use super::Replication;
@@ -19,18 +19,16 @@ use super::Replication;
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// After this many bytes a slot goes to the end of the queue, so that a whole database does not delay the others.
-const TURN_BYTES_MAX: usize = 1024 * 1024;
+const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The mover works for this long at a time. Then it rests for a multiple of the time that the work took, because
 /// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
 /// rest.
 const WORK_MAX: Duration = Duration::from_micros(500);
-/// The multiple on an idle node.
-const REST_FACTOR_MIN: u32 = 2;
-/// How many commands per second raise the multiple by one.
-const COMMANDS_PER_FACTOR: u64 = 500;
+/// The multiple is 1 at this many commands per second, and in proportion to them.
+const COMMANDS_PER_FACTOR: u32 = 20_000;
 /// The largest multiple.
-const REST_FACTOR_MAX: u32 = 20;
+const REST_FACTOR_MAX: u32 = 10;
 /// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
 const REST_MAX: Duration = Duration::from_millis(50);
 
@@ -43,6 +41,8 @@ const FULL_REST_MS: u64 = 20;
 const CARE_MS: u64 = 100;
 /// Abandoned replicas are dropped once in this many checks: about once a second.
 const ABANDONED_EVERY: u64 = 10;
+/// How many shards lose their discarded keys in each check. A round takes about three seconds.
+const SWEPT_SHARDS: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour.
 const COMPARED_SLOTS: u16 = 2;
@@ -109,6 +109,10 @@ impl Mover {
         if self.cares.is_multiple_of(ABANDONED_EVERY) {
             self.replication.drop_abandoned();
         }
+        let swept = (0..SWEPT_SHARDS).map(|at| ((self.cares * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
+        swept
+            .filter(|slot| *slot < slots)
+            .for_each(|slot| self.replication.node.store.control(slot, |control| control.sweep()));
         let first = self.compared;
         self.replication.compare((first..slots).take(usize::from(COMPARED_SLOTS)), now_ms);
         self.compared = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
@@ -164,12 +168,32 @@ impl Mover {
             match began {
                 Some(true) => {
                     self.replication.stats.copies_begun.fetch_add(1, Relaxed);
+                    self.begin_rest_of_shard(slot, to, now_ms);
                     return Some((slot, to));
                 }
                 // It was started earlier, and was put back into the queue.
                 Some(false) => return Some((slot, to)),
                 None => self.replication.lost_before_it_began(slot, to),
             }
+        }
+    }
+
+    /// Starts the queued replicas of the same shard on the same node, which then share the slot's chunks. A slot that
+    /// writes wait for goes alone.
+    fn begin_rest_of_shard(&self, slot: u16, to: Identity, now_ms: u64) {
+        let Replication { node, fills, stats, .. } = &*self.replication;
+        if node.cluster.awaited.contains(slot) {
+            return;
+        }
+        let is_sibling = |(other, of): &(u16, Identity)| usize::from(other ^ slot) % SHARDS == 0 && *of == to;
+        let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
+        for (other, _) in siblings {
+            let outgoing = self.replication.outgoing(to, other);
+            // The coordinator cancels a fill under the shard's lock, too.
+            let is_new = node.store.control(other, |control| {
+                fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
+            });
+            stats.copies_begun.fetch_add(is_new.into(), Relaxed);
         }
     }
 
@@ -221,9 +245,8 @@ impl Mover {
 
 /// How long to rest after work that took `worked`, on a node that executes this many commands per second.
 fn rest_after(worked: Duration, commands_per_s: u64) -> Duration {
-    let busy = u32::try_from(commands_per_s / COMMANDS_PER_FACTOR).unwrap_or(u32::MAX);
-    let factor = busy.saturating_add(REST_FACTOR_MIN).min(REST_FACTOR_MAX);
-    worked.saturating_mul(factor).min(REST_MAX)
+    let commands = commands_per_s.min((COMMANDS_PER_FACTOR * REST_FACTOR_MAX).into()) as u32;
+    (worked.saturating_mul(commands) / COMMANDS_PER_FACTOR).min(REST_MAX)
 }
 
 impl Replication {
@@ -302,10 +325,10 @@ mod tests {
 
     #[test]
     fn the_rest_grows_with_the_work_and_the_load_but_not_without_end() {
-        assert_eq!(rest_after(Duration::from_millis(1), 0), Duration::from_millis(2));
-        assert_eq!(rest_after(Duration::from_millis(1), 1_000), Duration::from_millis(4));
-        assert_eq!(rest_after(Duration::from_millis(1), u64::MAX), Duration::from_millis(20));
-        assert_eq!(rest_after(Duration::from_secs(3600), 0), REST_MAX);
+        assert_eq!(rest_after(Duration::from_millis(1), 0), Duration::ZERO);
+        assert_eq!(rest_after(Duration::from_millis(1), 40_000), Duration::from_millis(2));
+        assert_eq!(rest_after(Duration::from_millis(1), u64::MAX), Duration::from_millis(10));
+        assert_eq!(rest_after(Duration::from_secs(3600), 1_000), REST_MAX);
     }
 
     #[test]

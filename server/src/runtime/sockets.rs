@@ -42,6 +42,10 @@ impl Sockets {
         };
         let plain = bind_clients(plain, false)?;
         let tls = bind_clients(tls, true)?;
+        let (purpose, uses_tls) = (PortKind::Sentinel, !tls.main.is_empty());
+        let (sentinel, _) =
+            bind(&settings.sentinel_addrs(), backlog, |addr, source| refused(addr, purpose, uses_tls, source))?;
+        clients.extend(sentinel.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
         clients.extend(bind_unix(settings)?);
         let (admin, admin_addrs) = bind(&settings.admin_addrs(), backlog, |addr, source| StartError::BindBeside {
             addr,
@@ -79,6 +83,7 @@ fn refused(addr: SocketAddr, purpose: PortKind, uses_tls: bool, source: io::Erro
         (PortKind::Redirect, true) => ("cluster clients with TLS", "tls-redirect-listen"),
         (PortKind::Replica, false) => ("reads from replicas", "replica-listen"),
         (PortKind::Replica, true) => ("reads from replicas with TLS", "tls-replica-listen"),
+        (PortKind::Sentinel, _) => ("clients of Sentinel", "sentinel-port"),
     };
     StartError::BindBeside { addr, purpose, flag, source }
 }

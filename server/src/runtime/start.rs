@@ -384,7 +384,7 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
         return Ok(None);
     }
     let path = saved::file_name(port);
-    let before = match SavedCluster::read(&path) {
+    let mut before = match SavedCluster::read(&path) {
         _ if settings.cluster.is_new => None,
         Ok(before) => before.filter(|before| before.name == settings.cluster.name),
         Err(source) if settings.cluster.join.is_empty() => return Err(StartError::Saved { path, source }),
@@ -393,6 +393,12 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
             None
         }
     };
+    // No other node depends on the slots of a single node's keys, and loading a snapshot computes them anew.
+    if let Some(single) = before.as_mut().filter(|before| before.members.is_empty())
+        && settings.cluster.configured.contains(&"whole-databases")
+    {
+        single.facts.whole_databases = settings.cluster.whole_databases;
+    }
     Ok(Some(SavedAt { path, before }))
 }
 
@@ -492,6 +498,10 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
         for addr in &ports.replica {
             tracing::info!("cluster clients{with} read from replicas on {addr}");
         }
+    }
+    for addr in settings.sentinel_addrs() {
+        let (name, with) = (&settings.cluster.sentinel_name, if tls.main.is_empty() { "" } else { " with TLS" });
+        tracing::info!("clients of Sentinel{with} find the master '{name}' on {addr}");
     }
     let scheme = if settings.tls.is_for_admin { "https" } else { "http" };
     for addr in settings.admin_addrs() {

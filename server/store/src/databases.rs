@@ -9,6 +9,7 @@ use super::{
     replicate::{ShardSlots, append_flush, changes::Listed, content::Dropped},
     shard::{Db, Shard},
     shield::load::Moment,
+    slots::SlotMask,
     waiters::WatchFlag,
 };
 
@@ -24,13 +25,11 @@ const FREED_INLINE_MAX: usize = 10_000;
 pub struct Flushed {
     databases: Vec<Db>,
     entries: Vec<EntryBox>,
-    /// See [`Flushed::slots`].
-    slots: Vec<u8>,
 }
 
 impl From<Dropped> for Flushed {
     fn from(Dropped { databases, entries, .. }: Dropped) -> Self {
-        Self { databases, entries, slots: Vec::new() }
+        Self { databases, entries }
     }
 }
 
@@ -42,7 +41,7 @@ impl std::fmt::Debug for Flushed {
 
 impl Flushed {
     pub(crate) fn of_entry(entry: EntryBox) -> Self {
-        Self { databases: Vec::new(), entries: vec![entry], slots: Vec::new() }
+        Self { databases: Vec::new(), entries: vec![entry] }
     }
 
     /// Whether there are many keys, or a large collection.
@@ -58,12 +57,6 @@ impl Flushed {
         self.len() > FREED_INLINE_MAX
             || self.entries.iter().any(|entry| entry.as_ref().value().is_slow_to_free())
             || self.databases.iter().filter(|db| db.table.len() > 0).any(has_large)
-    }
-
-    /// The slots whose keys were removed: one bit per slot, 16 bits per shard in the shards' order.
-    #[must_use]
-    pub fn slots(&self) -> &[u8] {
-        &self.slots
     }
 
     /// The number of keys to free.
@@ -155,22 +148,20 @@ impl Keyspace<'_> {
         sizes
     }
 
-    /// Empties one database, or all, in the slots that this node owns. Aborts transactions that watch one of the keys,
+    /// Empties one database, or all, in these slots. Aborts transactions that watch one of the keys,
     /// and invalidates the keys that clients have cached. Clients that wait for one of the keys are served.
-    pub fn flush(&mut self, db: Option<usize>) -> Flushed {
+    pub fn flush(&mut self, db: Option<usize>, mask: &mut SlotMask) -> Flushed {
         let mut dropped = Dropped::default();
         let now_ms = self.now_ms();
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
-        let mut flushed_slots = Vec::with_capacity(SHARDS * size_of::<u16>());
         // A whole database is emptied with its shard locked, maybe in a transaction. So its effect is recorded like that
         // of any other command, in its place among theirs.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
         self.for_each_shard_of(db, |shard_index, shard| {
-            let slots = shard.served_slots();
-            flushed_slots.extend_from_slice(&slots.bits().to_le_bytes());
+            let slots = mask.keep_owned(shard_index, shard);
             if db.is_none() {
                 compaction.note_flush();
             }
@@ -201,7 +192,7 @@ impl Keyspace<'_> {
                 }
             }
             if !is_whole {
-                append_flush(shard, shard_index, db, now_ms, &mut wakes);
+                append_flush(shard, (shard_index, slots), db, now_ms, &mut wakes);
             }
         });
         self.store().sampler.note_flush(db);
@@ -211,7 +202,7 @@ impl Keyspace<'_> {
             self.observer.invalidated_all(self.circumstances.client_id, db);
         }
         self.counts.changes += dropped.len as u64;
-        Flushed { slots: flushed_slots, ..Flushed::from(dropped) }
+        dropped.into()
     }
 
     /// Swaps two databases. A watched key counts as changed if it exists in one of the two. Clients that wait for such a
@@ -332,9 +323,9 @@ mod tests {
         let store = Store::new(1);
         let mut ks = keyspace(&store);
         (0..100).for_each(|index| put(&mut ks, index % 3, &index.to_string()));
-        assert_eq!(ks.flush(Some(1)).len(), 33);
+        assert_eq!(ks.flush(Some(1), &mut SlotMask::all()).len(), 33);
         assert_eq!((ks.db_size(0).keys, ks.db_size(1).keys, ks.db_size(2).volatile), (34, 0, 33));
-        assert_eq!(ks.flush(None).len(), 67);
+        assert_eq!(ks.flush(None, &mut SlotMask::all()).len(), 67);
         // The empty tables stay.
         let nothing = |size: DbSize| DbSize { table_bytes: 0, ..size } == DbSize::default();
         assert!(nothing(ks.db_size(0)) && nothing(ks.db_size(2)));
@@ -365,7 +356,7 @@ mod tests {
                 shard.watchers.get_or_insert_default().insert((0, name.as_bytes().into()), vec![flag.clone()]);
             });
         }
-        drop(ks.flush(None));
+        drop(ks.flush(None, &mut SlotMask::all()));
         assert_eq!((there.is_raised(), missing.is_raised()), (true, false));
     }
 }

@@ -6,6 +6,7 @@ use super::{
     SHARDS,
     entry::EntryRef,
     keyspace::{ExpiryRole, Keyspace},
+    replicate::ShardSlots,
 };
 
 /// The number of buckets that are read before a shard is unlocked. That takes a few µs.
@@ -99,50 +100,46 @@ impl Keyspace<'_> {
         let shards = self.shards_of(self.circumstances.db);
         at.shard = at.shard.max(shards.start);
         while at.shard < shards.end && budget.entries > 0 && budget.buckets > 0 {
-            at = self.scan_chunk(at, &mut budget, &mut visit);
+            at = self.scan_chunk(at, ShardSlots::ALL, &mut budget, &mut visit);
         }
         if at.shard < shards.end { at.pack() } else { 0 }
     }
 
-    /// As [`Keyspace::scan`], but slot by slot. `owns` returns whether a slot belongs to this node.
+    /// As [`Keyspace::scan`], but slot by slot. Slots that are not `wanted` count as those of another node.
     pub fn scan_slots(
         &mut self,
         from: SlotCursor,
         count: usize,
         foreign: Foreign,
-        owns: impl Fn(u16) -> bool,
+        wanted: impl Fn(u16) -> bool,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> u64 {
-        let (db, database) = (self.circumstances.db, self.database());
-        let mut at = from;
+        let (db, mut at, mut is_stopped) = (self.circumstances.db, from, false);
         let mut budget = Budget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
-        while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 {
+        while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
             let (slot, shard) = (at.slot, usize::from(at.slot) % SHARDS);
-            let after = SlotCursor { slot: slot + 1, position: 0 };
-            if !owns(slot) {
+            let (after, is_held) = (SlotCursor { slot: slot + 1, position: 0 }, self.holds(shard));
+            // One lock for the check and the visit. A slot that left in between would look empty.
+            if !is_held {
+                self.hold_one(shard);
+            }
+            let locked = self.shard(shard);
+            let own = if foreign == Foreign::Stop { locked.owned_slots() } else { locked.served_slots() };
+            if !own.has(slot) || !wanted(slot) {
                 match foreign {
-                    Foreign::Stop => break,
+                    Foreign::Stop => is_stopped = true,
                     Foreign::Skip => at = after,
                 }
-                continue;
+            } else if locked.db(db).is_none_or(|db| db.slot_count(slot) == 0) {
+                (at, budget.buckets) = (after, budget.buckets - 1);
+            } else {
+                let from = Cursor { shard, position: at.position };
+                let next = self.scan_chunk(from, ShardSlots::of(slot), &mut budget, &mut visit);
+                at = if next.shard == shard { SlotCursor { slot, position: next.position } } else { after };
             }
-            if self.with_shard(shard, |shard| shard.db(db).is_none_or(|db| db.slot_count(slot) == 0)) {
-                budget.buckets = budget.buckets.saturating_sub(1);
-                at = after;
-                continue;
+            if !is_held {
+                self.release();
             }
-            // The shard also contains other slots, whose keys do not count.
-            let mut wanted = 0;
-            let mut chunk = Budget { entries: usize::MAX, buckets: budget.buckets };
-            let next = self.scan_chunk(Cursor { shard, position: at.position }, &mut chunk, &mut |entry| {
-                if database.slot_of(entry.key()) == slot {
-                    wanted += 1;
-                    visit(entry);
-                }
-            });
-            budget.buckets = chunk.buckets;
-            budget.entries = budget.entries.saturating_sub(wanted);
-            at = if next.shard == shard { SlotCursor { slot, position: next.position } } else { after };
         }
         at.pack()
     }
@@ -150,21 +147,32 @@ impl Keyspace<'_> {
     /// Visits every entry of the selected database, except expired ones.
     pub fn for_each_entry(&mut self, mut visit: impl FnMut(EntryRef<'_>)) {
         for shard in self.shards_of(self.circumstances.db) {
-            self.for_each_entry_of_shard(shard, &mut visit);
+            self.for_each_entry_of_shard(shard, ShardSlots::ALL, &mut visit);
         }
     }
 
-    /// Visits every entry of the selected database in one shard, except expired ones.
-    pub(super) fn for_each_entry_of_shard(&mut self, shard: usize, mut visit: impl FnMut(EntryRef<'_>)) {
+    /// Visits every entry of the selected database in some slots of one shard, except expired ones.
+    pub(super) fn for_each_entry_of_shard(
+        &mut self,
+        shard: usize,
+        slots: ShardSlots,
+        mut visit: impl FnMut(EntryRef<'_>),
+    ) {
         let mut at = Cursor { shard, position: 0 };
         while at.shard == shard {
-            at = self.scan_chunk(at, &mut Budget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
+            at = self.scan_chunk(at, slots, &mut Budget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
         }
     }
 
     /// Visits entries of one shard. Limited by the budget, and by a number of buckets so that the lock is held for a
     /// few µs.
-    fn scan_chunk(&mut self, at: Cursor, budget: &mut Budget, visit: &mut impl FnMut(EntryRef<'_>)) -> Cursor {
+    fn scan_chunk(
+        &mut self,
+        at: Cursor,
+        slots: ShardSlots,
+        budget: &mut Budget,
+        visit: &mut impl FnMut(EntryRef<'_>),
+    ) -> Cursor {
         let now_ms = self.now_ms();
         let mut due: Vec<Box<[u8]>> = Vec::new();
         let is_held = self.holds(at.shard);
@@ -174,7 +182,7 @@ impl Keyspace<'_> {
         let mut next = Some(at.position);
         // An empty shard counts as one bucket.
         budget.buckets = budget.buckets.saturating_sub(1);
-        let served = self.shard(at.shard).served_slots();
+        let served = self.shard(at.shard).served_slots().and(slots);
         match self.shard(at.shard).db(self.circumstances.db) {
             Some(db) if db.table.len() > 0 && !served.is_empty() => {
                 for _ in 0..CHUNK_BUCKETS {
@@ -237,7 +245,7 @@ impl Keyspace<'_> {
             let mut at = Cursor { shard, position: 0 };
             while at.shard == shard && found.is_none() {
                 let mut budget = Budget { entries: 1, buckets: usize::MAX };
-                at = self.scan_chunk(at, &mut budget, &mut |entry| found = Some(entry.key().to_vec()));
+                at = self.scan_chunk(at, ShardSlots::ALL, &mut budget, &mut |entry| found = Some(entry.key().to_vec()));
             }
             if found.is_some() {
                 return found;

@@ -4,10 +4,93 @@ use rondache_protocol::slot::SLOTS;
 
 use super::{
     SHARDS,
+    entry::EntryRef,
     keyspace::{ExpiryRole, Keyspace},
+    replicate::ShardSlots,
+    shard::Shard,
 };
 
+/// The slots of a command on all keys. The command removes those that this node does not own when it reaches their
+/// shard, so afterwards the mask has exactly the slots that were covered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotMask(Vec<[u8; 2]>);
+
+impl SlotMask {
+    /// The length of [`SlotMask::as_bytes`].
+    pub const BYTES: usize = SLOTS as usize / 8;
+
+    /// All slots.
+    #[must_use]
+    pub fn all() -> Self {
+        Self(vec![[u8::MAX; 2]; SHARDS])
+    }
+
+    /// No slot.
+    #[must_use]
+    pub fn none() -> Self {
+        Self(vec![[0; 2]; SHARDS])
+    }
+
+    /// Reads the beginning of `bytes`. `None`: there are too few.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Some(Self(bytes.get(..Self::BYTES)?.as_chunks().0.to_vec()))
+    }
+
+    /// One bit per slot: 16 bits for each shard in turn, little-endian.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_flattened()
+    }
+
+    /// Adds a slot.
+    pub fn insert(&mut self, slot: u16) {
+        let shard = usize::from(slot) % SHARDS;
+        self.0[shard] = (self.of_shard(shard).0 | ShardSlots::of(slot).0).to_le_bytes();
+    }
+
+    /// Removes the slots of another mask.
+    pub fn remove_all(&mut self, other: &Self) {
+        self.0.as_flattened_mut().iter_mut().zip(other.as_bytes()).for_each(|(own, other)| *own &= !other);
+    }
+
+    /// The slots, in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        (0..SLOTS).filter(|slot| self.of_shard(usize::from(*slot) % SHARDS).has(*slot))
+    }
+
+    pub(crate) fn of_shard(&self, index: usize) -> ShardSlots {
+        ShardSlots(u16::from_le_bytes(self.0[index]))
+    }
+
+    /// Removes the shard's slots that this node does not own, or has parked. Returns the shard's remaining slots.
+    pub(crate) fn keep_owned(&mut self, index: usize, shard: &Shard) -> ShardSlots {
+        self.0[index] = self.of_shard(index).and(shard.owned_slots()).0.to_le_bytes();
+        self.of_shard(index)
+    }
+}
+
 impl Keyspace<'_> {
+    /// The number of keys of the selected database in these slots, including expired ones that are still in memory.
+    pub fn len_in(&mut self, slots: &mut SlotMask) -> usize {
+        let (db, mut len) = (self.circumstances.db, 0);
+        self.for_each_shard(|index, shard| {
+            let slots = slots.keep_owned(index, shard);
+            len += shard.db(db).map_or(0, |db| db.len_of(slots));
+        });
+        len
+    }
+
+    /// Visits the entries of the selected database in these slots, except expired ones. No shard may be locked. Each
+    /// stays locked for its whole visit, so that no slot leaves halfway.
+    pub fn for_each_entry_in(&mut self, slots: &mut SlotMask, mut visit: impl FnMut(EntryRef<'_>)) {
+        for index in 0..SHARDS {
+            self.hold_one(index);
+            self.for_each_entry_of_shard(index, slots.keep_owned(index, self.shard(index)), &mut visit);
+            self.release();
+        }
+    }
+
     /// The number of keys of the selected database in a slot, without expired ones.
     pub fn count_keys_in_slot(&mut self, slot: u16) -> usize {
         let mut count = 0;
@@ -39,7 +122,7 @@ impl Keyspace<'_> {
     fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
         let database = self.database();
         let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);
-        self.for_each_entry_of_shard(shard, |entry| visit(database.slot_of(entry.key()), entry.key()));
+        self.for_each_entry_of_shard(shard, ShardSlots::ALL, |entry| visit(database.slot_of(entry.key()), entry.key()));
         self.circumstances.role = role;
     }
 }

@@ -44,14 +44,16 @@ impl Equivalent<(usize, Box<[u8]>)> for KeyOf<'_> {
     }
 }
 
-/// A blocked client's position in the queues. Tickets are assigned in ascending order.
+/// Identifies a blocked command on its node.
 pub type Ticket = u64;
 
 /// A client in the queue of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Its position.
+    /// Its command.
     pub ticket: Ticket,
+    /// Lower turns are served first. A client keeps its turn when the key moves to another node.
+    pub turn: u64,
     /// Whether its command removes what it finds, so that the next client does not get the same.
     pub takes: bool,
 }
@@ -69,7 +71,7 @@ impl Waiters {
     pub fn join(&mut self, db: usize, key: &[u8], waiter: Waiter) {
         let line = self.lines.entry((db, key.into())).or_default();
         if !line.contains(&waiter) {
-            line.push_back(waiter);
+            line.insert(line.partition_point(|other| other.turn <= waiter.turn), waiter);
         }
     }
 
@@ -136,10 +138,10 @@ mod tests {
     #[test]
     fn queue_keeps_its_order_when_clients_leave() {
         let mut waiters = Waiters::default();
-        for ticket in [5, 3, 9, 3] {
-            waiters.join(0, b"k", Waiter { ticket, takes: ticket == 9 });
+        for (ticket, turn) in [(9, 30), (5, 10), (3, 20), (3, 20)] {
+            waiters.join(0, b"k", Waiter { ticket, turn, takes: ticket == 9 });
         }
-        waiters.join(1, b"k", Waiter { ticket: 7, takes: false });
+        waiters.join(1, b"k", Waiter { ticket: 7, turn: 1, takes: false });
         assert!(waiters.has_takers(0, b"k") && !waiters.has_takers(1, b"k"));
         assert_eq!(waiters.line(0, b"k"), [5, 3, 9]);
         waiters.leave(0, b"k", 3);

@@ -108,3 +108,12 @@ fn expiry_is_sent_even_to_the_client_that_caused_it() {
     wire.call("SET k v PX 1|GET k", "+OK|$1|v|");
     wire.expect(INVALID_K);
 }
+
+#[test]
+fn invalidation_precedes_the_reply_that_a_later_push_causes() {
+    let node = NodeProcess::alone(&["--threads", "1"]);
+    let (mut reader, mut writer) = (tracking(&node, ""), node.wire());
+    reader.call("GET k|BLPOP q 0", "_|");
+    writer.call("SET k 1|RPUSH q job", "+OK|:1|");
+    reader.expect(&format!("{INVALID_K}*2|$1|q|$3|job|"));
+}

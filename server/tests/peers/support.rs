@@ -101,7 +101,14 @@ impl Cluster {
 
     /// Sets a node's route of a slot.
     pub(crate) fn set(&self, at: usize, slot: u16, route: Route) {
-        self.routing(at).set(slot, route, false);
+        self.nodes[at].node().store.control(slot, |control| {
+            if route == Route::Mine {
+                _ = control.unpark()
+            } else {
+                control.park(0)
+            }
+            self.routing(at).set(slot, route, false);
+        });
         self.routing(at).publish();
     }
 

@@ -34,6 +34,9 @@ tls: 6380
 tls-redirect: 7380
 tls-replica: 9380
 {{- end }}
+{{- if (.Values.sentinel).enabled }}
+sentinel: 26379
+{{- end }}
 {{- end -}}
 
 {{/* The data of the chart's secret. Random values are made once for each rendering, and upgrades keep them. */}}
@@ -70,6 +73,9 @@ tls-replica: 9380
   {{- $_ := set $own "tls-auth-clients" (ternary "yes" "no" .Values.tls.authClients) -}}
   {{- if .Values.tls.authClients }}{{ $_ := set $own "tls-ca-cert-file" "/tls/ca.crt" }}{{ end -}}
   {{- if not .Values.tls.keepPlainPorts }}{{ $_ := set $own "port" "0" }}{{ end -}}
+{{- end -}}
+{{- if (.Values.sentinel).enabled -}}
+  {{- $own = merge $own (dict "sentinel-port" 26379 "sentinel-name" .Values.sentinel.name) -}}
 {{- end -}}
 {{- range $name, $value := .Values.config }}{{ $_ := set $own $name $value }}{{ end -}}
 {{- range $name, $value := $own }}

@@ -10,17 +10,21 @@
 //! PUBLISH  kind u8 · channel_len u32 · channel · message
 //! WRITTEN  id u64 · [ slot u16 · epoch u64 · seq u64 ]
 //! REWRITTEN  id u64 · request
+//! PREFACE  turn u64 · ip u128 · port u16 · name_len u8 · name · slots
+//! TURN     id u64 · turn u64
 //! ```
 //! Numbers are little-endian. A group has a user only if its flag says so. Requests and replies are RESP, as clients send and read them: nodes copy them and never
 //! translate them. Encoding appends to the link's buffer in place; decoding borrows from the received frame, allocates
 //! nothing, and returns [`ForwardError`] for malformed input.
 
+mod preface;
 mod reply;
 mod request;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
+    preface::{Preface, decode_turn, encode_turn},
     reply::{Reply, ReplyEncoder, Status, set_reply_status},
     request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Manner, Patience},
 };
@@ -47,6 +51,10 @@ pub mod kind {
     /// The request of a [`FORWARD`] frame, which is blocked at the peer, in the form in which another node must run it:
     /// arguments that depend on the time of their first execution are replaced by their values.
     pub const REWRITTEN: u8 = 0x18;
+    /// The [`Preface`](super::Preface) of the next [`FORWARD`] frame.
+    pub const PREFACE: u8 = 0x19;
+    /// The [turn](super::Preface::turn) that the blocked request of a [`FORWARD`] frame has got.
+    pub const TURN: u8 = 0x1a;
 }
 
 /// A frame's payload is malformed.

@@ -123,6 +123,7 @@ pub struct KeyRecord<'a> {
     /// When the key expires (Unix time in ms).
     pub deadline_ms: Option<u64>,
     /// Its access time or frequency for eviction, in 24 bits. Above them what the owner's shield knows of the value.
+    /// The two highest bits describe a collection's encoding. Release 0.1 ignores them.
     pub access: u32,
     /// The key.
     pub key: &'a [u8],

@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
-        .spread(Spread::AllNodes(Merge::Concat))
+        .spread(Spread::AllSlots(Merge::Concat))
         .docs("Lists the keys whose names match a pattern.", "O(N) for a keyspace of N keys"),
     command("move", 3, "1.0.0")
         .syntax("key db")
@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::TOUCHES_ARBITRARY_KEYS, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
-        .spread(Spread::AllNodes(Merge::First))
+        .spread(Spread::AllSlots(Merge::First))
         .docs("Returns a random key.", "O(1)"),
     command("rename", 3, "1.0.0")
         .syntax("key newkey")

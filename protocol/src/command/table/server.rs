@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
-        .spread(Spread::AllNodes(Merge::Sum))
+        .spread(Spread::AllSlots(Merge::Sum))
         .docs("Counts the keys of the database.", "O(1)"),
     command("debug", -2, "1.0.0")
         .syntax("subcommand [argument]…")
@@ -46,14 +46,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .databases(DatabaseArgs::All)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .spread(Spread::AllNodes(Merge::Flushed))
+        .spread(Spread::AllSlots(Merge::Flushed))
         .docs("Removes all keys of all databases.", "O(N) for N keys"),
     command("flushdb", -1, "1.0.0")
         .syntax("[ASYNC | SYNC]")
         .flags(&[F::WRITE, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .spread(Spread::AllNodes(Merge::Flushed))
+        .spread(Spread::AllSlots(Merge::Flushed))
         .docs("Removes all keys of the database.", "O(N) for N keys"),
     command("hotkeys", -2, "9.2.0")
         .docs("Container for the commands about the most used keys.", "By subcommand")

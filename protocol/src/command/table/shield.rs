@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("prefix")
         .flags(&[F::WRITE, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT, F::WHOLE_KEYSPACE, F::AUDITED])
         .acl(&[C::KEYSPACE, C::DANGEROUS])
-        .spread(Spread::AllNodes(Merge::Flushed))
+        .spread(Spread::AllSlots(Merge::Flushed))
         .docs("Deletes all keys that begin with a prefix, in small steps.", "O(N) for all N keys of the database"),
     command("release", -3, Group::String)
         .syntax("key token [ABSENT seconds]")

@@ -17,7 +17,7 @@ use rondache_node::{
     Node,
     advice::{Advice, Level},
     peers::{
-        problems,
+        obstacles, problems,
         problems::Problem,
         status::{ClusterStatus, MemberState, MemberStatus},
         survey::RuleCounts,
@@ -191,6 +191,7 @@ async fn overview(State(console): State<Arc<Console>>, visitor: Visitor) -> Json
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
+        "growth": status.obstacles.as_ref().map(|all| json!({ "answer": obstacles::answer(all), "obstacles": all })),
         "members": Vec::from_iter(members), "owners": owners, "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(),
     }))

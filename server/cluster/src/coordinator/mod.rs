@@ -355,7 +355,7 @@ impl Coordinator {
         self.publishing.put_off(now_ms);
     }
 
-    /// Sets how many slots may be parked at once.
+    /// Sets how many handoffs may begin in one tick.
     pub fn set_handoffs_max(&mut self, handoffs_max: usize) {
         self.settings.handoffs_max = handoffs_max;
     }

@@ -18,10 +18,12 @@ use crate::{
     table::{HOLDERS_MAX, Row},
 };
 
-/// How often this node's share of the parked slots is computed.
+/// How often this node's share of the handoffs is computed.
 const HANDOFFS_SHARED_MS: u64 = 200;
-/// An owner may always hand off this many slots at once.
+/// An owner may always begin this many handoffs in a tick …
 const HANDOFFS_MIN: usize = 4;
+/// … unless this many of its slots are parked already.
+const PARKED_MAX: usize = 768;
 
 /// The owner's work that is under way.
 #[derive(Debug, Default)]
@@ -34,7 +36,9 @@ pub(super) struct Reconcile {
     /// Nodes that get nothing new for a while, and until when. They have just lost a replica, or handed off a slot that
     /// the placement wants on them.
     paused_until_ms: BTreeMap<Identity, u64>,
-    /// How many slots may be parked at once, and until when that holds.
+    /// The handoffs that have begun in this tick. A limit for those under way would tie their pace to the round trip.
+    handoffs_begun: usize,
+    /// How many may begin in a tick, and until when that holds.
     handoffs_max: usize,
     handoffs_due_ms: u64,
     /// Living members that this node cannot reach although others can.
@@ -87,6 +91,7 @@ impl Coordinator {
 
     pub(super) fn tick_reconcile(&mut self, io: &mut Io<'_>) {
         self.reconcile.paused_until_ms.retain(|_, until_ms| io.now_ms < *until_ms);
+        self.reconcile.handoffs_begun = 0;
         if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now_ms) && !self.is_leaving) {
             return;
         }
@@ -97,21 +102,25 @@ impl Coordinator {
         let slots = self.reconcile.todo.some_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
         for slot in slots {
             self.reconcile.cursor = slot.wrapping_add(1);
+            let filling = self.slots.get(slot).filling().len();
             self.step_todo(io, slot);
+            if self.slots.get(slot).filling().len() > filling {
+                self.slots_of_shard(slot).for_each(|other| self.step_todo(io, other));
+            }
         }
     }
 
     /// Compares these slots with the placement before all others.
     pub(super) fn reconcile_first(&mut self, io: &mut Io<'_>, slots: &[u16]) {
-        for slot in slots.iter().take(self.settings.steps_per_tick_max) {
-            if self.reconcile.todo.contains(*slot) {
-                self.step_todo(io, *slot);
-            }
-        }
+        slots.iter().take(self.settings.steps_per_tick_max).for_each(|slot| self.step_todo(io, *slot));
+    }
+
+    fn slots_of_shard(&self, slot: u16) -> impl Iterator<Item = u16> + use<> {
+        (slot % self.settings.shards..self.settings.slots).step_by(self.settings.shards.into())
     }
 
     fn step_todo(&mut self, io: &mut Io<'_>, slot: u16) {
-        if self.must_wait(io.now_ms, slot) {
+        if !self.reconcile.todo.contains(slot) || self.must_wait(io.now_ms, slot) {
             return;
         }
         self.reconcile.todo.remove(slot);
@@ -140,23 +149,22 @@ impl Coordinator {
 
     /// Whether the replica is neither being made nor can be started now.
     fn must_wait_to_copy(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        !self.slots.get(slot).filling().contains(to) && !self.has_room(now_ms, to)
+        !self.slots.get(slot).filling().contains(to) && !self.has_room(now_ms, slot, to)
     }
 
     /// Whether another replica can be started on the node now.
-    fn has_room(&self, now_ms: u64, to: &Identity) -> bool {
+    fn has_room(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
         let under_way = self.reconcile.per_peer.get(to).copied().unwrap_or_default();
-        // A node that may hand off more slots at once is idle.
-        under_way < self.settings.copying_per_peer_max.max(self.settings.handoffs_max)
-            && !self.reconcile.is_paused(to, now_ms)
+        let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).filling().contains(to));
+        (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
     }
 
     /// Whether no further slot may be parked now.
     fn has_no_handoff_left(&self) -> bool {
-        self.slots.handoffs >= self.reconcile.handoffs_max
+        self.reconcile.handoffs_begun >= self.reconcile.handoffs_max || self.slots.handoffs >= PARKED_MAX
     }
 
-    /// This node's share of the slots that may be parked at once. All owners with slots to hand off share them evenly.
+    /// This node's share of the handoffs of a tick. All owners with slots to hand off share them evenly.
     fn handoffs_max(&self) -> usize {
         let owners = if self.is_leaving { 1 } else { self.survey().owners_with_slots_to_move().max(1) };
         (self.settings.handoffs_max / owners).max(HANDOFFS_MIN)
@@ -266,6 +274,7 @@ impl Coordinator {
         }
         // Its learners would have to start again.
         if self.is_leaving || row.learners.is_empty() {
+            self.reconcile.handoffs_begun += 1;
             self.input(io, row.slot, Input::HandOff(new_owner));
         }
         true
@@ -282,7 +291,7 @@ impl Coordinator {
             self.drop_unplanned_replicas(io, row);
             return false;
         }
-        let has_room = self.has_room(io.now_ms, &to);
+        let has_room = self.has_room(io.now_ms, row.slot, &to);
         if has_room {
             self.input(io, row.slot, Input::Replicate(to));
         }

@@ -31,9 +31,10 @@ pub struct Settings {
     pub hand_back_pause_ms: u64,
     /// The largest number of replicas that are being made on one member.
     pub copying_per_peer_max: usize,
-    /// The largest number of slots in the whole cluster whose commands wait for a handoff at the same time. With fewer
-    /// slots at once, each of them waits less long. The owners share this number evenly. A leaving node may use all of
-    /// it.
+    /// The number of the store's shards. Slots that are a multiple of it apart share a shard, and are copied together.
+    pub shards: u16,
+    /// The largest number of handoffs that begin in the whole cluster in one tick. The owners share it evenly. A leaving
+    /// node may use all of it.
     pub handoffs_max: usize,
     /// The largest number of own slots that are compared with the placement in one tick.
     pub steps_per_tick_max: usize,
@@ -53,7 +54,8 @@ impl Default for Settings {
             digest_ms: 1_000,
             avoid_ms: 200,
             hand_back_pause_ms: 1_000,
-            copying_per_peer_max: 128,
+            copying_per_peer_max: 768,
+            shards: SLOTS,
             handoffs_max: 64,
             steps_per_tick_max: 1_024,
         }

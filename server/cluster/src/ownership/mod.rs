@@ -45,8 +45,8 @@ use crate::{
 const REPEAT_MS_MIN: u32 = 100;
 /// … up to this.
 const REPEAT_MS_MAX: u32 = 1_000;
-/// How long a slot's commands wait for replicas to catch up.
-const CATCH_UP_MS: u32 = 200;
+/// How long a slot's commands wait for replicas to catch up. No handoff succeeds over a longer round trip.
+const CATCH_UP_MS: u32 = 400;
 /// How long a node waits for another one that should answer, before it goes on without it.
 const ANSWER_MS: u32 = 800;
 /// How long a node that a row names may be unknown. It may have joined a moment ago. After that it counts as forgotten.

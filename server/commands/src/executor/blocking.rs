@@ -54,6 +54,7 @@ pub(super) fn enroll(
     let waiting = BlockedCommand {
         circumstances: Circumstances { client_id: client.id, ..*executor.ks.circumstances() },
         client,
+        turn: executor.node.blocked.take_turn(session.earlier_turn()),
         resp: session.resp,
         tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
         command,
@@ -181,7 +182,7 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
     (session.db, session.resp, session.pushes.tracked_by) =
         (waiting.circumstances.db, waiting.resp, waiting.tracked_by);
     session.refresh_mode();
-    let mut reply = Vec::new();
+    let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received());
     executor.ks.forget_written();
     let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
     match called {
@@ -194,13 +195,18 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
             if executor.terms.guards_writes {
                 executor.await_acks(0..reply.len(), false);
             }
-            Served::Answered(Answer { reply, unacked: executor.scratch.unacked.split_off(own), written })
+            Served::Answered(Answer {
+                reply,
+                unacked: executor.scratch.unacked.split_off(own),
+                written,
+                messages_before,
+            })
         }
         (Err(error), _) => {
             executor.stats.count_failure(command.index, &error);
             reply.clear();
             ReplyWriter::new(&mut reply, waiting.resp).error(error.to_string());
-            Served::Answered(Answer { reply, ..Answer::default() })
+            Served::Answered(Answer { reply, messages_before, ..Answer::default() })
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
+    peers::obstacles::Cause,
     report::audit::Event,
     session::{
         Session,
@@ -43,6 +44,9 @@ impl Executor<'_, '_> {
     ) -> Result<Option<Outcome>, CommandError> {
         let spec = command.spec;
         self.check_login(session, spec)?;
+        if session.caller.is_on_sentinel_port() {
+            return Ok(None);
+        }
         if let Some(refusal) = self.node.scripts.busy.refusal(spec.flags | named_subcommand(spec, args).flags) {
             if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
                 // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
@@ -130,9 +134,12 @@ impl Executor<'_, '_> {
             return Err(CommandError::OutOfMemory);
         }
         let db = self.node.store.database(session.queueing_db());
-        if self.terms.is_clustered && !session.is_redirected(&self.node.store) {
-            self.check_queued(db, spec, args)?;
-            self.check_mixed(session, db, spec, args)?;
+        if !session.is_redirected(&self.node.store) || spec.is_flush() {
+            let queued = self.check_queued(db, spec, args).inspect_err(|_| self.note_refusal(session, spec, args));
+            let checked = queued.and_then(|()| self.check_mixed(session, db, spec, args));
+            if self.terms.is_clustered {
+                checked?;
+            }
         }
         if session.is_redirected(&self.node.store) {
             self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
@@ -161,8 +168,11 @@ impl Executor<'_, '_> {
         let Some(transaction) = &mut session.transaction else { return Ok(()) };
         let changes_session = changes_session(named_subcommand(spec, args));
         transaction.changes_session |= changes_session;
-        transaction.has_keys |= is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
+        transaction.has_keys =
+            transaction.has_keys || is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
         if transaction.has_keys && transaction.changes_session {
+            let name = "a transaction with keys that changes its connection's state";
+            self.node.note_obstacle(session, session.db, name, Cause::NeedsOneNode);
             return Err(CommandError::err(
                 "a transaction with keys cannot change the state of its connection in a cluster: send HELLO, SUBSCRIBE, \
                  CLIENT TRACKING and their like before MULTI",

@@ -37,7 +37,7 @@ use super::{blocking, checks, foreign, place::Place};
 use crate::handlers::{
     ctx::{BlockSpec, Command, Ctx, Waiting, remember_keys},
     long_replies::{LongReplies, StringReplies},
-    registry, timing,
+    registry, sentinel, timing,
     timing::{BatchTimer, SharedRuns},
     unknown_command,
 };
@@ -210,6 +210,12 @@ impl<'e, 's> Executor<'e, 's> {
     #[inline(always)]
     fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
+        if session.caller.is_on_sentinel_port() && !sentinel::is_shared(args) && !foreign::is_http_command(args) {
+            return match sentinel::run(self.node, session, args, &mut self.reply(session, out)) {
+                Ok(()) => Outcome::Done,
+                Err(error) => self.fail(session, None, error, out),
+            };
+        }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
                 return self.end_foreign(session);
@@ -286,13 +292,19 @@ impl<'e, 's> Executor<'e, 's> {
         let reads_replica =
             self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_replicas(session);
         let remote = |place| Ok(Some(Outcome::Remote(Detour { place, reads_replica, lacks_replicas: false })));
-        // On the redirect port only WAIT is forwarded. Commands inside an open transaction never are.
-        let is_routed = !is_redirected || spec.waits_for_replicas();
+        // Commands inside an open transaction are never forwarded.
+        let is_routed =
+            !is_redirected || !spec.single_key && named_subcommand(spec, &planned.args).spans_cluster_at_any_port();
         if self.terms.is_clustered && is_routed && session.transaction.is_none() {
-            match self.place(spec, planned, reads_replica)? {
+            match self
+                .place(spec, planned, reads_replica)
+                .inspect_err(|_| self.note_refusal(session, spec, &planned.args))?
+            {
                 Place::Here => {}
                 place => return remote(place),
             }
+        } else if !spec.single_key && !self.terms.is_clustered && !is_redirected {
+            self.check_as_cluster(session, spec, planned);
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
         if spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS)
@@ -650,9 +662,15 @@ impl<'e, 's> Executor<'e, 's> {
         }
         let (logs, settings) = (&self.node.command_logs, self.settings);
         if args.encoded_len_bound() as u64 >= settings.request_log.amount_min() {
-            logs.large_requests.offer(spec, args, &session.client, args.encoded_len() as u64, settings.request_log);
+            logs.large_requests.offer(
+                spec,
+                args,
+                || session.client_shown(),
+                args.encoded_len() as u64,
+                settings.request_log,
+            );
         }
-        logs.large_replies.offer(spec, args, &session.client, reply_len as u64, settings.reply_log);
+        logs.large_replies.offer(spec, args, || session.client_shown(), reply_len as u64, settings.reply_log);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
 
+use rondache_node::{peers::obstacles::Cause, session::Session};
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
     slot::Database,
@@ -37,6 +38,8 @@ pub enum Place {
     FirstReady,
     /// On every node.
     Everywhere(Merge),
+    /// Once for each slot.
+    AllSlots(Merge),
 }
 
 impl Executor<'_, '_> {
@@ -96,6 +99,35 @@ impl Executor<'_, '_> {
         }
     }
 
+    /// Notes a command of a single node if a cluster would refuse it. A script reports itself, with its name.
+    #[inline(never)]
+    pub(super) fn check_as_cluster(&self, session: &mut Session, spec: &'static CommandSpec, planned: &Planned<'_>) {
+        let always_works = matches!(spec.spread, Spread::Split(_) | Spread::FirstReady | Spread::AllNodes(_));
+        if !always_works
+            && !spec.flags.contains(Flags::RUNS_COMMANDS)
+            && self.place_rarer(spec, planned, false).is_err()
+        {
+            self.note_refusal(session, spec, &planned.args);
+        }
+    }
+
+    /// Notes that [`Executor::place`] or [`Executor::check_queued`] has refused a command.
+    #[cold]
+    pub(super) fn note_refusal(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
+        let mut names_a_database = false;
+        spec.databases.for_each(args.len(), |index| args.get(index), |_| names_a_database = true);
+        let cause = match spec.flags.contains(Flags::WHOLE_KEYSPACE) {
+            // Its arguments were wrong.
+            _ if spec.waits_for_replicas() => return,
+            _ if names_a_database => Cause::NeedsOneNode,
+            false => Cause::SeveralSlots,
+            true if spec.has_keys() => Cause::UnnamedKeys,
+            true if spec.reaches_whole_database() => Cause::AllKeys,
+            true => Cause::NeedsOneNode,
+        };
+        self.node.note_obstacle(session, session.queueing_db(), spec.name, cause);
+    }
+
     /// Places commands that use keys which they do not name. `None`: place the command by its keys.
     fn place_walk(
         &self,
@@ -105,13 +137,14 @@ impl Executor<'_, '_> {
     ) -> Result<Option<Place>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
             _ if slot_of_database(db, spec).is_some() => return Ok(None),
-            Spread::AllNodes(_) if self.terms.caller.is_node() => Place::Here,
+            Spread::AllNodes(_) | Spread::AllSlots(_) if self.terms.caller.is_node() => Place::Here,
             Spread::AllNodes(Merge::Replicas) => {
                 generic::wait::check(args)?;
                 if self.node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here }
             }
             Spread::AllNodes(Merge::Keyspace) if !info::is_asked_for(args) => Place::Here,
             Spread::AllNodes(merge) => Place::Everywhere(merge),
+            Spread::AllSlots(merge) => Place::AllSlots(merge),
             Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot, false),
             Spread::Never => {
                 return Err(CommandError::err(format_args!(
@@ -150,7 +183,7 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<(), CommandError> {
-        if slots_of(db, spec, args, |_| {}) == Slots::Many && split_of(spec, args).is_none() {
+        if !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many {
             return Err(CROSS_SLOT);
         }
         // In a transaction, INFO reports on the node that executes it.

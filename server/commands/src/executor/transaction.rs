@@ -1,9 +1,12 @@
 //! EXEC: runs the queued commands of a [`Transaction`] as one step.
 
 use rondache_acl::{call::Call, log::Context};
-use rondache_node::session::{
-    Session, Watch,
-    transaction::{Transaction, end},
+use rondache_node::{
+    peers::obstacles::Cause,
+    session::{
+        Session, Watch,
+        transaction::{Transaction, end},
+    },
 };
 use rondache_protocol::{
     command::{Flags, index_of},
@@ -104,6 +107,9 @@ impl Executor<'_, '_> {
         }
         if session.login.is_restricted && transaction.users_version != session.login.users_version {
             self.check_queue(session, transaction)?;
+        }
+        if session.watched_slots(&self.node.store) == Slots::Many && !session.is_redirected(&self.node.store) {
+            self.node.note_obstacle(session, session.db, "exec", Cause::Watch);
         }
         match self.place_transaction(session, transaction)? {
             Place::Here => {}

@@ -284,7 +284,7 @@ impl Ctx<'_, '_> {
             waiting: Waiting::Scripted,
         };
         let counted_as = table::counter_of(command.index, spec, args);
-        let began = timing::is_timed_nested(self.settings, spec).then(std::time::Instant::now);
+        let began = timing::is_timed(self.settings, spec).then(std::time::Instant::now);
         let result = nested.run(command.handler, args, |ctx| {
             if let Some(began) = began {
                 let ns = began.elapsed().as_nanos() as u64;

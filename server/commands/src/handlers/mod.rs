@@ -27,6 +27,7 @@
 //! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
 
 pub(crate) mod acl;
+pub mod all_slots;
 pub(crate) mod bitmap;
 pub(crate) mod byte_range;
 pub(crate) mod connection;
@@ -47,12 +48,13 @@ pub(crate) mod pubsub;
 pub mod registry;
 pub(crate) mod scan_args;
 pub mod scripting;
+pub(crate) mod sentinel;
 pub mod server;
 pub(crate) mod set;
 pub(crate) mod shield;
 pub(crate) mod stream;
 pub(crate) mod string;
-pub(crate) mod timing;
+pub mod timing;
 pub(crate) mod topology;
 pub(crate) mod transaction;
 pub(crate) mod zset;

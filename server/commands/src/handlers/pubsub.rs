@@ -58,7 +58,7 @@ fn sunsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn begin(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
     let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
     for name in args.from(1) {
-        ctx.node.hub.channels.subscribe(&ctx.session.client, &mut own, kind, name);
+        ctx.session.channels(&ctx.node.hub).subscribe(&ctx.session.client, &mut own, kind, name);
         confirm(ctx, verb, Some(name), shown_count(&own, kind));
     }
     ctx.session.pushes.subscriptions = Some(own);
@@ -74,7 +74,7 @@ fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> Comman
         confirm(ctx, verb, None, shown_count(&own, kind));
     }
     for name in names {
-        ctx.node.hub.channels.unsubscribe(ctx.session.client.id, &mut own, kind, &name);
+        ctx.session.channels(&ctx.node.hub).unsubscribe(ctx.session.client.id, &mut own, kind, &name);
         // No further messages of this channel will arrive. Those that are already there must precede the confirmation.
         // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
         let writes_here = !ctx.waiting.is_atomic() && ctx.session.modes.reply_mode == ReplyMode::On;

@@ -109,16 +109,16 @@ pub(crate) fn tell(
 fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
     let time_s = clock::unix_ms() / 1000;
-    node.command_logs.slow.offer(spec, args, &session.client, us, settings.slow_log);
+    node.command_logs.slow.offer(spec, args, || session.client_shown(), us, settings.slow_log);
     if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.latency.add(kind, time_s, us / 1000);
     }
 }
 
-/// Whether a command of a script is timed by itself. The time of the others counts as their script's alone.
+/// Whether a command is measured individually. Only then can it enter the slow log.
 #[inline]
-pub(super) fn is_timed_nested(settings: &Settings, spec: &CommandSpec) -> bool {
+pub fn is_timed(settings: &Settings, spec: &CommandSpec) -> bool {
     is_precise(settings) || !is_quick(spec)
 }
 

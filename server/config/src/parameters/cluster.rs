@@ -62,7 +62,28 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, text| texts::read_databases(text).map(|whole| s.cluster.whole_databases = whole),
         "The databases that each live whole on one owner, with replicas. There every command, script and transaction \
          may use any keys. With 0, applications that cannot select a database get that, too. The node that starts a \
-         cluster decides this for all members. Only `new-cluster` changes it.",
+         cluster decides this for all members. A node that has had no other members takes a new value at its next start, \
+         and keeps its keys. Otherwise only `new-cluster` changes it.",
+    )
+    .fixed(),
+    Parameter::number(
+        "sentinel-port",
+        Form::Integer { min: 0, max: 65_535 },
+        |s| s.cluster.sentinel_port.into(),
+        |s, port| s.cluster.sentinel_port = port as u16,
+        "The port at which the node answers as a Sentinel, usually 26379. 0: none. It has the logins of the main port, \
+         and uses TLS if the node has a `tls-port`. Give it the same distance from the main port on all nodes.",
+    )
+    .fixed(),
+    Parameter::text(
+        "sentinel-name",
+        Form::Text("a name without blanks"),
+        |s| s.cluster.sentinel_name.clone(),
+        |s, name| {
+            let is_valid = !name.is_empty() && !name.contains(char::is_whitespace);
+            is_valid.then(|| s.cluster.sentinel_name = name.to_owned()).ok_or("expected a name without blanks".to_owned())
+        },
+        "The name of the master that clients ask for at the `sentinel-port`.",
     )
     .fixed(),
     Parameter::text(

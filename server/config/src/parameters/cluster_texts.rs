@@ -117,8 +117,8 @@ pub(super) fn read_databases(text: &str) -> Result<WholeDatabases, String> {
     Ok(WholeDatabases::from_bits(bits))
 }
 
-/// Writes what [`read_databases`] reads.
-pub(super) fn show_databases(whole: WholeDatabases) -> String {
+/// The value of `whole-databases`.
+pub fn show_databases(whole: WholeDatabases) -> String {
     let numbers: Vec<usize> = (0..DATABASES).filter(|db| whole.database(*db).whole_slot().is_some()).collect();
     let show = |run: &[usize]| match run {
         [first, .., last] => format!("{first}-{last}"),

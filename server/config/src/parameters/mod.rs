@@ -17,6 +17,7 @@ mod users;
 pub(crate) use form::{Form, Value};
 pub(crate) use texts::read_bind;
 
+pub use self::cluster_texts::show_databases;
 use crate::settings::Settings;
 
 /// One parameter.

@@ -39,6 +39,8 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Inner {
     messages: VecDeque<Bytes>,
+    /// See [`Mailbox::received`].
+    received: u64,
     close: Option<CloseReason>,
     waker: Option<Waker>,
     /// Since when the soft limit is exceeded.
@@ -70,6 +72,7 @@ impl Mailbox {
         }
         self.queued_bytes.fetch_add(message.len(), Ordering::Relaxed);
         inner.messages.push_back(message);
+        inner.received += 1;
         if self.is_over(&mut inner, limit) {
             self.close_with(inner, CloseReason::OutputLimit);
         } else if !self.filled.load(Ordering::Relaxed) {
@@ -215,12 +218,28 @@ impl Mailbox {
     /// Moves messages to the end of `out`, at most about `TAKE_BYTES_MAX`. Returns the reason if the connection must
     /// close.
     pub fn take(&self, out: &mut Vec<u8>) -> Option<CloseReason> {
+        self.take_while(out, |_, taken| taken < TAKE_BYTES_MAX)
+    }
+
+    /// The number of messages since the connection began.
+    #[must_use]
+    pub fn received(&self) -> u64 {
+        self.inner.lock().received
+    }
+
+    /// Moves the messages to `out` that had arrived when [`Mailbox::received`] returned this number.
+    pub fn take_up_to(&self, received: u64, out: &mut Vec<u8>) {
+        self.take_while(out, |inner, _| inner.received - (inner.messages.len() as u64) < received);
+    }
+
+    /// `goes_on` also gets the bytes that were moved so far.
+    fn take_while(&self, out: &mut Vec<u8>, goes_on: impl Fn(&Inner, usize) -> bool) -> Option<CloseReason> {
         if !self.is_filled() {
             return None;
         }
         let mut inner = self.inner.lock();
         let mut taken = 0;
-        while taken < TAKE_BYTES_MAX
+        while goes_on(&inner, taken)
             && let Some(message) = inner.messages.pop_front()
         {
             taken += message.len();

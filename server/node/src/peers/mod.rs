@@ -5,9 +5,11 @@
 //! | [`bus`] | connections between nodes |
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
 //! | `control_requests` | requests of operators to the cluster layer |
+//! | [`obstacles`] | the commands of clients that a cluster refuses |
 //! | [`problems`] | what is wrong with this node, and the remedies |
 //! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
+//! | [`sentinel`] | the member that Sentinel's clients get as their master |
 //! | [`shared_catalog`] | the catalog as threads share it, and its messages |
 //! | [`status`] | the cluster's state for users and operators |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
@@ -15,9 +17,11 @@
 pub mod bus;
 pub mod catalog;
 pub(crate) mod control_requests;
+pub mod obstacles;
 pub mod problems;
 pub mod routing;
 pub mod saved;
+pub mod sentinel;
 pub mod shared_catalog;
 pub mod status;
 pub mod survey;
@@ -105,6 +109,8 @@ impl Cluster {
         let mut status = ClusterStatus::alone(&self.identity, settings.node_name(), own_addrs(settings), name);
         (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
         status.problems = self.problems.list();
+        let obstacles = || self.problems.obstacles.before_joining(settings.cluster.whole_databases);
+        status.obstacles = (!self.routing.is_clustered()).then(obstacles);
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
         }

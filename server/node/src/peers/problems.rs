@@ -12,7 +12,10 @@ use parking_lot::Mutex;
 use rondache_config::sizes::human_size;
 use serde::{Deserialize, Serialize};
 
-use super::status::{ClusterStatus, MemberState, MemberStatus};
+use super::{
+    obstacles::Obstacles,
+    status::{ClusterStatus, MemberState, MemberStatus},
+};
 
 /// How long a state lasts that is checked at least once a second.
 pub const PRESENT: Duration = Duration::from_secs(3);
@@ -41,6 +44,8 @@ pub struct Problems {
     /// The remedy for each, and its end.
     present: Mutex<BTreeMap<String, (&'static str, Instant)>>,
     losses: Mutex<Losses>,
+    /// The commands that a cluster refuses.
+    pub obstacles: Obstacles,
 }
 
 /// A kind of loss. Its name gives the unit of its count.
@@ -112,7 +117,10 @@ impl Problems {
     pub fn list(&self) -> Vec<Problem> {
         let (all, now) = (self.present.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);
-        present.map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() }).collect()
+        present
+            .map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() })
+            .chain(self.obstacles.problems())
+            .collect()
     }
 }
 

@@ -18,8 +18,8 @@ use super::{
     version::{self, Rise},
 };
 
-/// Commands that change code run on every node, which may take this long. Meanwhile the catalog sends no code, or a node
-/// would refuse the command because it has the library already.
+/// Commands that change a library run on every member, which may take this long. Meanwhile the catalog does not send
+/// them that library, or they would refuse the command because they have it already.
 const CODE_SETTLING_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
@@ -68,7 +68,9 @@ struct State {
     unsent: BTreeMap<Item, Change>,
     /// Code that has not been applied yet. Bound: the items.
     code: BTreeSet<Item>,
-    code_changed_ms: u64,
+    /// When each live member was first seen, and when each library was changed lately, by the boot clock.
+    met_ms: BTreeMap<Identity, u64>,
+    settling_ms: BTreeMap<Item, u64>,
     /// The latest read from a quorum that a command wants, and the latest that was sent.
     round: u64,
     sent_round: u64,
@@ -89,7 +91,8 @@ impl SharedCatalog {
             catalog,
             unsent: BTreeMap::new(),
             code: BTreeSet::new(),
-            code_changed_ms: 0,
+            met_ms: BTreeMap::new(),
+            settling_ms: BTreeMap::new(),
             round: 0,
             sent_round: 0,
             answers: BTreeMap::new(),
@@ -144,8 +147,10 @@ impl SharedCatalog {
     pub fn note_code(&self, item: Item, text: Option<&[u8]>) {
         let (mut state, value) = (self.state.lock(), text.map(code_as_value));
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
+            if item.0 == Kind::Library && state.live > 1 {
+                state.settling_ms.insert(item.clone(), clock::boot_ms());
+            }
             state.catalog.set(item, value, clock::unix_ms());
-            state.code_changed_ms = clock::boot_ms();
             self.has_changed.notify_one();
         }
     }
@@ -226,6 +231,8 @@ impl SharedCatalog {
         (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
         state.version_of_half = version::spoken_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
+        let met = |member| (member, state.met_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
+        state.met_ms = view.live().map(|member| met(member.info.identity)).collect();
         self.has_answers.notify_all();
     }
 
@@ -244,8 +251,10 @@ impl SharedCatalog {
                 Vec::new()
             }
             CatalogMessage::Compare { digest, round } => {
-                let has_new_code = clock::boot_ms() < state.code_changed_ms + CODE_SETTLING_MS;
-                let is_sent = |change: &&Change| !(has_new_code && change.item.0.is_code());
+                state.settling_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + CODE_SETTLING_MS);
+                let met_ms = state.met_ms.get(&from).copied().unwrap_or(u64::MAX);
+                let is_sent =
+                    |change: &&Change| state.settling_ms.get(&change.item).is_none_or(|at_ms| *at_ms < met_ms);
                 let differs = state.catalog.is_known() && digest != state.catalog.digest();
                 let changes = in_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
                 let end = CatalogMessage::Compared { round, configured: state.catalog.configured().clone() };

@@ -83,6 +83,9 @@ pub struct ClusterStatus {
     pub headroom_bytes: Option<i64>,
     /// What is wrong with the node that made this snapshot.
     pub problems: Vec<Problem>,
+    /// For a single node: what its clients do that a cluster would refuse.
+    #[serde(default)]
+    pub obstacles: Option<Vec<Problem>>,
 }
 
 /// The state of a member.
@@ -318,6 +321,7 @@ impl ClusterStatus {
             links: Vec::new(),
             headroom_bytes: None,
             problems: Vec::new(),
+            obstacles: None,
         }
     }
 

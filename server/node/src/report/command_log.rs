@@ -9,7 +9,6 @@ use rondache_request::args::Args;
 use rondache_system::clock;
 
 use super::redact;
-use crate::clients::client::Client;
 
 /// The number of arguments that are stored. The last one contains the number of those left out.
 const ARGS_MAX: usize = 32;
@@ -59,15 +58,21 @@ struct Inner {
 }
 
 impl CommandLog {
-    /// Adds a command if its duration or size reaches the threshold.
-    pub fn offer(&self, spec: &CommandSpec, args: &Args<'_>, client: &Client, amount: u64, limits: LogLimits) {
+    /// Adds a command if its duration or size reaches the threshold. `client` returns its sender's address and name.
+    pub fn offer(
+        &self,
+        spec: &CommandSpec,
+        args: &Args<'_>,
+        client: impl FnOnce() -> (String, String),
+        amount: u64,
+        limits: LogLimits,
+    ) {
         if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
             return;
         }
         let time_s = clock::unix_ms() / 1000;
         let args = trimmed(spec, args);
-        let (client_addr, _) = client.shown_addrs();
-        let client_name = client.facts.lock().name.clone();
+        let (client_addr, client_name) = client();
         let mut inner = self.inner.lock();
         let id = inner.next_id;
         inner.next_id += 1;

@@ -24,6 +24,8 @@ pub enum PortKind {
     Redirect,
     /// The same for reads from replicas. It accepts no writes.
     Replica,
+    /// Answers as a Sentinel, and has no keys.
+    Sentinel,
 }
 
 impl Caller {
@@ -39,6 +41,13 @@ impl Caller {
     #[must_use]
     pub const fn is_redirected(self) -> bool {
         matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
+    }
+
+    /// Whether this node appears as a Sentinel.
+    #[inline]
+    #[must_use]
+    pub const fn is_on_sentinel_port(self) -> bool {
+        matches!(self, Self::Client(PortKind::Sentinel))
     }
 
     /// Whether this node appears as a replica.

@@ -86,7 +86,8 @@ impl Session {
     }
 
     fn set_user(&mut self, user: &Arc<User>) {
-        self.login.is_restricted = !user.is_unrestricted();
+        // Every user may look for the master. That port has no command for which rules would matter.
+        self.login.is_restricted = !user.is_unrestricted() && !self.caller.is_on_sentinel_port();
         self.client.facts.lock().user = Some(user.name().clone());
         self.login.user = Some(user.clone());
     }

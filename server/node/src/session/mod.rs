@@ -17,7 +17,7 @@ use std::sync::{Arc, atomic::Ordering};
 use rondache_acl::user::User;
 use rondache_config::settings::Settings;
 use rondache_protocol::{
-    bus::forward::{Manner, Patience},
+    bus::forward::{Manner, Patience, Preface},
     resp::{request::RequestLimits, writer::RespVersion},
 };
 use rondache_request::keys::Slots;
@@ -33,7 +33,7 @@ use crate::clients::{
     client::Client,
     hub::{
         Hub,
-        channels::{Kind, Subscriptions},
+        channels::{Channels, Kind, Subscriptions},
         tracking::{Options, Tracker, TrackingState, Writer},
     },
 };
@@ -63,6 +63,8 @@ pub struct Session {
     pub remote: RemoteState,
     /// The wait of the client's last reads for other clients' loads.
     pub read_wait: ReadWait,
+    /// The second in which the client last caused an obstacle, and hashes of those in that second.
+    pub(crate) obstacles: (u64, Vec<u64>),
     /// Whether none of the special states applies, so that the common path checks only one flag: see
     /// [`Session::refresh_mode`].
     pub is_plain: bool,
@@ -120,6 +122,8 @@ pub struct RemoteState {
     pub acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub is_held: bool,
+    /// That of the running requests, if they come from another node or were blocked at an earlier owner.
+    pub preface: Option<Arc<Preface>>,
 }
 
 /// The wait of the reads at the end of a pipeline, or of the keys of an MGET. They wait together, and only once.
@@ -169,11 +173,16 @@ impl Session {
     /// Removes all registrations of the connection, at its end and for RESET.
     pub fn unregister(&mut self, hub: &Hub) {
         if let Some(subscriptions) = self.pushes.subscriptions.take() {
-            hub.channels.forget(self.client.id, &subscriptions);
+            self.channels(hub).forget(self.client.id, &subscriptions);
         }
         self.stop_tracking(hub);
         hub.monitors.remove(&self.client);
         self.note_subscriptions();
+    }
+
+    /// The channels to which the client can subscribe.
+    pub fn channels<'h>(&self, hub: &'h Hub) -> &'h Channels {
+        if self.caller.is_on_sentinel_port() { &hub.sentinel_channels } else { &hub.channels }
     }
 
     /// Starts tracking, or changes its options. `prefixes` are added to the existing ones.
@@ -214,6 +223,7 @@ impl Session {
             pushes: Pushes::default(),
             remote: RemoteState::default(),
             read_wait: ReadWait::default(),
+            obstacles: Default::default(),
             is_plain: is_authenticated,
         }
     }
@@ -242,6 +252,7 @@ impl Session {
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
     pub fn refresh_mode(&mut self) {
         let is_plain = self.login.is_authenticated
+            && !self.caller.is_on_sentinel_port()
             && self.modes.reply_mode == ReplyMode::On
             && self.pushes.subscriptions.is_none()
             && self.pushes.tracking.is_none()
@@ -251,6 +262,19 @@ impl Session {
         if !self.caller.is_node() {
             self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }
+    }
+
+    /// The address and the name of the client, also if it is connected to another node.
+    pub fn client_shown(&self) -> (String, String) {
+        match self.remote.preface.as_ref().and_then(|preface| preface.client.as_ref()) {
+            Some((addr, name)) => (addr.to_string(), name.clone()),
+            None => (self.client.shown_addrs().0, self.client.facts.lock().name.clone()),
+        }
+    }
+
+    /// The turn that the running command had at an earlier owner. 0: none.
+    pub fn earlier_turn(&self) -> u64 {
+        self.remote.preface.as_ref().map_or(0, |preface| preface.turn)
     }
 
     /// The limits on the client's requests.

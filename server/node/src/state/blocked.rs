@@ -48,6 +48,8 @@ pub struct BlockedCommand {
     pub client: Arc<Client>,
     /// Those of its first attempt. A retry of a remote request finds the reply by their write id.
     pub circumstances: Circumstances,
+    /// Its rank among the waiting clients: see [`BlockedCommands::take_turn`].
+    pub turn: u64,
     /// The protocol version of its reply.
     pub resp: RespVersion,
     /// The client, if it caches what the command reads.
@@ -87,6 +89,8 @@ impl BlockedCommand {
 #[derive(Default)]
 pub struct BlockedCommands {
     next_ticket: AtomicU64,
+    /// The highest turn so far.
+    last_turn: AtomicU64,
     by_ticket: DashMap<Ticket, Arc<BlockedCommand>>,
     by_client: DashMap<u64, Ticket>,
 }
@@ -100,6 +104,8 @@ pub struct Answer {
     pub unacked: Vec<UnackedWrite>,
     /// The command's writes, for WAIT.
     pub written: Vec<Written>,
+    /// How many messages the client's mailbox had got when the command ran. They precede the reply.
+    pub messages_before: u64,
 }
 
 /// The connection's handle of its blocked command.
@@ -116,6 +122,14 @@ pub struct Blocked {
 }
 
 impl BlockedCommands {
+    /// Returns the turn of a command that blocks: `earlier`, or if that is 0, one behind all that this node knows. New
+    /// turns follow the clock, so they are also behind those that are still on their way from an earlier owner.
+    pub fn take_turn(&self, earlier: u64) -> u64 {
+        self.last_turn.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
+        let next = self.last_turn.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        if earlier == 0 { next } else { earlier }
+    }
+
     /// Blocks a command, and adds it to the queues of its keys. Their shards must be locked.
     pub fn add(
         &self,
@@ -137,7 +151,7 @@ impl BlockedCommands {
             ks.shard_mut(shard).waiters.get_or_insert_default().join(
                 waiting.circumstances.db,
                 bytes,
-                Waiter { ticket, takes },
+                Waiter { ticket, turn: waiting.turn, takes },
             );
         }
         Blocked { ticket, waiting, is_silent, reply, timeout_ms }
@@ -316,6 +330,12 @@ impl Blocked {
     #[must_use]
     pub fn yields_to_input(&self) -> bool {
         self.waiting.load.is_some()
+    }
+
+    /// Its rank among the waiting clients, which the next owner must get.
+    #[must_use]
+    pub fn turn(&self) -> u64 {
+        self.waiting.turn
     }
 
     /// The id of the blocked client.

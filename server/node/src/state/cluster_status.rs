@@ -33,10 +33,12 @@ impl Node {
         status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
-    /// The same, with the node's own keys and memory. `keys` is the number of keys in slots that it owns.
+    /// The same, with the node's own keys, memory and problems. `keys` is the number of keys in slots that it owns.
     #[must_use]
     pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
+        let present = self.cluster.alone(&self.settings.load());
+        (status.problems, status.obstacles) = (present.problems, present.obstacles);
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
         if let Some(me) = status.members.get_mut(myself) {
             me.keys = Some(keys);

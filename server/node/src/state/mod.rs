@@ -40,7 +40,7 @@ use self::{access::Records, blocked::BlockedCommands};
 use crate::{
     clients::{client::Clients, hub, pause},
     memory,
-    peers::Cluster,
+    peers::{Cluster, obstacles::Cause},
     report::{command_log, latency, logging, redact, stats},
     session::Session,
     tls::current::CurrentTls,
@@ -186,6 +186,30 @@ impl Node {
         let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_bytes() > UNIT_BYTES_MAX
             || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(UNIT_BYTES_MAX as u64);
         if is_exceeded { Err(UNIT_TOO_LARGE) } else { Ok(()) }
+    }
+
+    /// Records that a cluster refuses a client's command in a database, or would refuse it.
+    #[cold]
+    pub fn note_obstacle(&self, session: &mut Session, db: usize, name: &str, cause: Cause) {
+        /// A client's repetitions, and its further obstacles in one second, take no lock that other threads need.
+        const PER_SECOND_MAX: usize = 32;
+        let ((second, noted), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
+        if std::mem::replace(second, now_s) != now_s {
+            noted.clear();
+        }
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), (db << 8 | cause as usize) as u64);
+        if noted.contains(&hash) || noted.len() == PER_SECOND_MAX {
+            return;
+        }
+        noted.push(hash);
+        let (addr, client) = session.client_shown();
+        let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
+        let client = if client.is_empty() { session.client.facts.lock().lib_name.clone() } else { client };
+        let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
+        let cause = if self.store.database(db).whole_slot().is_some() { Cause::NeedsOneNode } else { cause };
+        // A script's name has a blank, and keeps its case.
+        let name = if name.contains(' ') { name.to_owned() } else { name.to_ascii_uppercase() };
+        self.cluster.problems.obstacles.note(db, (&name, cause), &client, self.cluster.routing.is_clustered());
     }
 
     /// Stops the node. In a cluster it first hands its slots to the other members.

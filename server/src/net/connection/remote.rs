@@ -173,6 +173,10 @@ impl Connection {
         let Some(remote) = worker.links.remove(key) else { return false };
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
+        if remote.may_take_long() && remote.items.first().is_some_and(|pop| pop.is_write) {
+            // No client caches what it has popped, so an invalidation cannot come too early.
+            self.queue_messages(u64::MAX);
+        }
         let is_straight = remote.is_straight();
         if !is_straight {
             remote.assemble(&mut out);

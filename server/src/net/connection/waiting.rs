@@ -12,6 +12,7 @@ use rondache_node::{
         unacked,
     },
 };
+use rondache_protocol::bus::forward::Preface;
 use rondache_system::clock;
 use tokio::time::Instant;
 
@@ -57,6 +58,7 @@ impl Connection {
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
                 self.pending.splice(0..0, blocked.request(rest_ms));
+                self.session.remote.preface = Some(Preface { turn: blocked.turn(), ..Preface::default() }.into());
                 true
             }
             Unblocked::Lost => false,
@@ -64,7 +66,9 @@ impl Connection {
     }
 
     /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes.
-    async fn send_answer(&mut self, Answer { mut reply, mut unacked, written }: Answer, is_silent: bool) -> bool {
+    async fn send_answer(&mut self, answer: Answer, is_silent: bool) -> bool {
+        let Answer { mut reply, mut unacked, written, messages_before } = answer;
+        self.queue_messages(messages_before);
         Client::add(&self.session.client.commands, 1);
         self.session.note_written(&written);
         unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
@@ -76,6 +80,13 @@ impl Connection {
             self.unsent.extend(&reply);
         }
         self.write_unsent().await
+    }
+
+    /// Puts messages before the next reply: see [`take_up_to`](rondache_node::clients::mailbox::Mailbox::take_up_to).
+    pub(super) fn queue_messages(&mut self, received: u64) {
+        let mut messages = Vec::new();
+        self.session.client.mailbox.take_up_to(received, &mut messages);
+        self.unsent.extend(&messages);
     }
 
     /// Waits until the next command may run. Returns `false` if the connection is closed, or must be.

@@ -17,12 +17,14 @@ pub(crate) struct Blocking {
     /// The end of the command's timeout. `None`: it has none.
     times_out_at: Option<Instant>,
     is_at_owner: bool,
+    /// The turn that its first owner has given it. 0: none yet.
+    pub(crate) turn: u64,
 }
 
 impl Blocking {
     /// `timeout` is the command's own.
-    pub(crate) fn new(timeout: Option<Duration>, now: Instant) -> Self {
-        Self { times_out_at: timeout.and_then(|timeout| now.checked_add(timeout)), is_at_owner: false }
+    pub(crate) fn new(timeout: Option<Duration>, turn: u64, now: Instant) -> Self {
+        Self { times_out_at: timeout.and_then(|timeout| now.checked_add(timeout)), is_at_owner: false, turn }
     }
 }
 

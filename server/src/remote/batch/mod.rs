@@ -10,8 +10,8 @@
 //!
 //! That is all for a plain batch. Each other [`Kind`] has a module with its state and its steps.
 
+pub(crate) mod all_slots;
 pub(crate) mod blocking;
-pub(crate) mod everywhere;
 pub(crate) mod first_ready;
 #[cfg(test)]
 mod tests;
@@ -19,6 +19,7 @@ pub(crate) mod transaction;
 pub(crate) mod wait;
 
 use std::{
+    net::SocketAddr,
     ops::Range,
     time::{Duration, Instant},
 };
@@ -29,16 +30,14 @@ use rondache_node::{
     state::unacked::UnackedWrite,
 };
 use rondache_protocol::{
-    bus::forward::{Manner, Patience},
+    bus::forward::{Manner, Patience, Preface},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_request::failure::ForwardFailure;
 use rondache_store::keyspace::Written;
 use rondache_system::clock;
 
-use self::{
-    blocking::Blocking, everywhere::Everywhere, first_ready::FirstReady, transaction::Transaction, wait::WaitFor,
-};
+use self::{all_slots::AllSlots, blocking::Blocking, first_ready::FirstReady, transaction::Transaction, wait::WaitFor};
 use super::merge::Gather;
 
 /// The remote requests of one batch.
@@ -65,6 +64,10 @@ pub(crate) struct RemoteBatch {
     pub(crate) replies_len_max: Option<usize>,
     pub(crate) schedule: Schedule,
     pub(crate) kind: Kind,
+    /// Whether a request may enter its owner's slow log.
+    pub(crate) is_timed: bool,
+    /// The client's address and name, if the owners are to know them.
+    pub(crate) client: Option<(SocketAddr, String)>,
 }
 
 /// When a batch is sent, sent again, and given up.
@@ -132,8 +135,10 @@ pub(crate) enum Kind {
     Wait(WaitFor),
     /// A command that waits for keys of several slots.
     FirstReady(Box<FirstReady>),
-    /// A command for all owners.
-    Everywhere(Everywhere),
+    /// A command for all nodes.
+    Everywhere,
+    /// A command on all keys.
+    AllSlots(Box<AllSlots>),
     /// A transaction that spans slots, selects a database, or keeps its watch.
     Transaction(Transaction),
 }
@@ -210,6 +215,35 @@ impl RemoteBatch {
             item.state = state;
             if matches!(state, State::Done { .. } | State::Failed(_)) {
                 self.unresolved -= 1;
+            }
+        }
+    }
+
+    /// The preface of the requests for a node, if they need one.
+    pub(crate) fn preface(&self, node: Target) -> Option<Preface> {
+        let (turn, slots) = match &self.kind {
+            Kind::AllSlots(walk) => (0, walk.shares.iter().find(|(of, _)| *of == node)?.1.as_bytes().to_vec()),
+            Kind::Blocking(blocking) => (blocking.turn, Vec::new()),
+            _ if self.client.is_none() || node == Target::Here => return None,
+            _ => (0, Vec::new()),
+        };
+        Some(Preface { turn, client: self.client.clone(), slots })
+    }
+
+    /// Drops the parts for dead nodes. For a WAIT they fail instead, which counts as no replica.
+    pub(crate) fn leave_out(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
+        for index in (0..self.items.len()).rev() {
+            let item = &self.items[index];
+            if matches!((item.state, item.target), (State::Waiting, Target::Node(peer)) if is_dead(peer)) {
+                self.resolve(index, State::Failed(ForwardFailure::BetweenOwners));
+                if matches!(self.kind, Kind::Everywhere | Kind::AllSlots(_)) {
+                    self.items.remove(index);
+                    self.gathers[0].parts -= 1;
+                    self.unacked
+                        .iter_mut()
+                        .flat_map(|write| &mut write.nth)
+                        .for_each(|nth| *nth -= usize::from(*nth > index));
+                }
             }
         }
     }
@@ -323,6 +357,7 @@ impl RemoteBatch {
         self.gathers.clear();
         self.unacked.clear();
         self.written.clear();
+        (self.is_timed, self.client) = (false, None);
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
         self.schedule = Schedule::new(self.schedule.began, None);
     }

@@ -1,4 +1,4 @@
-use std::{ops::Range, time::Instant};
+use std::ops::Range;
 
 use rondache_node::peers::routing::PeerIndex;
 use rondache_protocol::{
@@ -29,46 +29,47 @@ fn done(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
     remote.resolve(index, State::Done { from, len: reply.len() });
 }
 
-#[test]
-fn flush_that_missed_a_slot_is_sent_to_every_owner_again() {
-    let mut remote = RemoteBatch { kind: Kind::Everywhere(Everywhere::default()), ..RemoteBatch::default() };
-    let here = NewRequest { target: Target::Here, ..new_request(0) };
-    remote.push(here, Some(0), |requests| requests.extend_from_slice(b"FLUSHALL"));
-    remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
-    remote.gathers.push(Gather { merge: Merge::Flushed, parts: 2, places: Vec::new(), is_resp3: false });
-    let slots = |byte: u8| [b"$2048\r\n", [byte; 2048].as_slice(), b"\r\n"].concat();
-    done(&mut remote, 0, &slots(0x0f));
-    done(&mut remote, 1, &slots(0x70));
-    let now = Instant::now();
-    assert!(remote.ask_again(now, || vec![PeerIndex(0), PeerIndex(1)]));
-    assert_eq!((remote.items.len(), remote.unresolved), (3, 3));
-    done(&mut remote, 0, &slots(0x0f));
-    done(&mut remote, 1, &slots(0x70));
-    done(&mut remote, 2, &slots(0x80));
-    assert!(!remote.ask_again(now, || vec![PeerIndex(0)]));
-    let mut out = Vec::new();
-    remote.assemble(&mut out);
-    assert_eq!(out, b"+OK\r\n");
+/// DBSIZE, with all slots here but for slot 5 at the first peer. This node has counted 7 keys.
+fn counting() -> (RemoteBatch, Routing) {
+    let (mut remote, routing) = (RemoteBatch::default(), Routing::default());
+    routing.set(5, Route::Peer(PeerIndex(0)), false);
+    remote.push(new_request(0), Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
+    remote.gathers.push(Gather { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
+    remote.begin_covering(&routing);
+    remote.items.sort_by_key(|item| item.target != Target::Here);
+    cover(&mut remote, 0, 7);
+    (remote, routing)
+}
+
+/// Lets a part cover all its slots. Returns their number.
+fn cover(remote: &mut RemoteBatch, index: usize, keys: u32) -> u32 {
+    let slots = remote.preface(remote.items[index].target).unwrap().slots;
+    done(remote, index, &[b"$2048\r\n", &slots[..], format!("\r\n:{keys}\r\n").as_bytes()].concat());
+    slots.iter().map(|byte| byte.count_ones()).sum()
 }
 
 #[test]
-fn new_owner_is_asked_in_place_of_a_dead_node() {
-    let mut remote = RemoteBatch { kind: Kind::Everywhere(Everywhere::default()), ..RemoteBatch::default() };
-    let here = NewRequest { target: Target::Here, ..new_request(0) };
-    remote.push(here, Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
-    remote.push(NewRequest { target: Target::Node(PeerIndex(0)), ..here }, Some(0), |_| {});
-    let merge = Merge::Sum;
-    remote.gathers.push(Gather { merge, parts: 2, places: Vec::new(), is_resp3: false });
-    done(&mut remote, 0, b":7\r\n");
-    remote.leave_out(|peer| peer == PeerIndex(0));
-    assert_eq!(remote.unresolved, 0);
-    let now = Instant::now();
-    assert!(remote.ask_again(now, || vec![PeerIndex(1)]));
-    assert_eq!(remote.items.last().map(|item| item.target), Some(Target::Node(PeerIndex(1))));
-    done(&mut remote, 0, b":8\r\n");
-    done(&mut remote, 1, b":2\r\n");
-    assert!(!remote.ask_again(now, || panic!("nobody is asked again")));
-    let mut out = Vec::new();
+fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
+    for has_died in [false, true] {
+        let (mut remote, routing) = counting();
+        match has_died {
+            true => remote.leave_out(|peer| peer == PeerIndex(0)),
+            false => done(&mut remote, 1, &[b"$2048\r\n", &[0; 2048][..], b"\r\n:0\r\n"].concat()),
+        }
+        [5, 6].into_iter().for_each(|slot| routing.set(slot, Route::Peer(PeerIndex(1)), false));
+        assert_eq!((remote.cover_again(&routing), remote.unresolved), (Some(true), 1));
+        assert_eq!((cover(&mut remote, 1, 3), remote.cover_again(&routing)), (1, None));
+        let mut out = Vec::new();
+        remote.assemble(&mut out);
+        assert_eq!(out, b":10\r\n");
+    }
+}
+
+#[test]
+fn count_of_a_node_that_names_no_slots_is_taken_as_it_is() {
+    let ((mut remote, routing), mut out) = (counting(), Vec::new());
+    done(&mut remote, 1, b":3\r\n");
+    assert_eq!(remote.cover_again(&routing), None);
     remote.assemble(&mut out);
     assert_eq!(out, b":10\r\n");
 }

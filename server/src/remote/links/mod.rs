@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 use self::merging::{FrameFollowers, Leaders, Merged};
 use super::{
     LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
-    batch::{RemoteBatch, RemoteRequest, State, Target},
+    batch::{Kind, RemoteBatch, RemoteRequest, State, Target},
 };
 
 /// A worker's connections to other nodes, for remote requests.
@@ -654,6 +654,12 @@ impl Links {
         let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
         let link = self.link(peer);
+        if let Some(preface) = remote.preface(Target::Node(peer)) {
+            let begun = frame::begin(&mut link.out, kind::PREFACE, 0);
+            preface.encode(&mut link.out);
+            // It has less than 3 KB.
+            let _ = frame::finish(&mut link.out, begun, FRAME_LEN_MAX);
+        }
         let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
         let encoder = ForwardEncoder::begin(&mut link.out, id, origin);
         OpenFrame { peer, number, begun, encoder, next, id, len: 0 }
@@ -665,6 +671,8 @@ impl Links {
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
                 link.drop_followers(id, remote);
+                // An empty preface cancels that of the dropped frame.
+                put_small_frame(&mut link.out, kind::PREFACE, &[]);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
             }
@@ -821,6 +829,18 @@ impl Links {
         let (key, frame) = RemoteBatchKey::of_frame(id);
         if let Some(remote) = self.remote(key).filter(|remote| remote.waits_at(peer, frame)) {
             remote.rewrite(request);
+        }
+        Ok(())
+    }
+
+    /// Handles the turn of a request that is blocked at a peer.
+    ///
+    /// # Errors
+    /// The payload is invalid.
+    pub(crate) fn take_turn(&mut self, payload: &[u8]) -> Result<(), BadReply> {
+        let (id, turn) = forward::decode_turn(payload)?;
+        if let Some(RemoteBatch { kind: Kind::Blocking(blocking), .. }) = self.remote(RemoteBatchKey::of_frame(id).0) {
+            blocking.turn = turn;
         }
         Ok(())
     }

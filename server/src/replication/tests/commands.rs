@@ -26,7 +26,7 @@ const FAMILIES: [&str; 6] = [
     "sadd K M N M, spop K, spop K N, smove K K M, srem K M M, sdiffstore K K K, sinterstore K K K, \
      sunionstore K K K, zunionstore K 2 K K",
     "zadd K N M N M, zadd K xx incr N M, zadd K gt N M, zincrby K 0.1 M, zmpop 2 K K max count N, bzpopmin K K 0, \
-     zrangestore K K N -1, zdiffstore K 2 K K, zinterstore K 2 K K weights 0.1 N, zremrangebylex K - [M, \
+     zrangestore K K N -1, zrangestore K K 0 -1 rev, zadd K N a N b N c N d, zdiffstore K 2 K K, zinterstore K 2 K K weights 0.1 N, zremrangebylex K - [M, \
      zremrangebyrank K N N, geoadd K N N M, geosearchstore K K fromlonlat 0 0 byradius 300 km count 2 any, \
      georadius K 0 0 300 km storedist K, zrem K M, zremrangebyscore K N N, zpopmin K, zpopmax K N, \
      bzpopmax K K 0, bzmpop 0 2 K K min, georadiusbymember K M 300 km store K",
@@ -78,6 +78,9 @@ fn replica_equals_its_owner_after_every_command() {
     world.replicate(slot, 0, 1);
     for (seed, family) in (0..3000).zip(FAMILIES.iter().cycle()) {
         let (mut rng, mut history) = (fastrand::Rng::with_seed(seed), format!("seed {seed}"));
+        if seed == 1500 {
+            world.use_small_tables();
+        }
         world.0[0].run_at(now_ms, "DEL {t}key0 {t}key1");
         for _ in 0..40 {
             now_ms += rng.u64(..3);

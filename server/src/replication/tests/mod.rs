@@ -269,4 +269,14 @@ impl World {
         }
         assert_eq!(a.len(), b.len(), "{context}: the replica holds keys that the owner does not");
     }
+
+    /// Makes a table of each collection that gets a third member.
+    fn use_small_tables(&mut self) {
+        for node in &mut self.0 {
+            for limit in ["set-max-intset", "set-max-listpack", "zset-max-listpack", "hash-max-listpack"] {
+                node.run(&format!("CONFIG SET {limit}-entries 2"));
+            }
+            assert_eq!(node.node.settings.load().encoding.zset_max_listpack_entries, 2);
+        }
+    }
 }

@@ -32,12 +32,12 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
         17..20 => format!("RPUSH {a} {n} {n}x"),
         20 => format!("LPOP {a}"),
         21 | 22 => format!("LMOVE {a} {b} LEFT RIGHT"),
-        23 | 24 => format!("SADD {a} {n} m{n}"),
+        23 | 24 => format!("SADD {a} {n} m{n} 25"),
         25 => format!("SPOP {a}"),
         26 => format!("SMOVE {a} {b} {n}"),
         27 => format!("SUNIONSTORE {a} {a} {b}"),
         28 => format!("SINTERSTORE {a} {b}"),
-        29 | 30 => format!("ZADD {a} {n} m{n}"),
+        29 | 30 => format!("ZADD {a} {n} m{n} 25 a 60 b 0 c"),
         31 => format!("ZUNIONSTORE {a} 2 {a} {b}"),
         32 => format!("ZPOPMIN {a}"),
         33 | 34 => format!("HSET {a} f{n} {n}"),
@@ -85,6 +85,9 @@ fn begin(nodes: usize, seed: u64) -> (World, u16) {
     world.0.iter_mut().for_each(|node| node.session.db = db);
     let slot = world.0[0].node.store.database(db).slot_of(b"{t}");
     world.begin(slot);
+    if seed % 4 >= 2 {
+        world.use_small_tables();
+    }
     (world, slot)
 }
 
@@ -97,7 +100,13 @@ fn copy_under_load(seed: u64) {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
     }
     let replica = world.id(1);
-    world.0[0].storage.order(slot, Order::Fill(replica));
+    // The slot shares the chunks of another one in its shard, or has its own.
+    let mut filled = vec![slot];
+    if seed.is_multiple_of(3) {
+        filled.insert(0, slot ^ rondache_store::SHARDS as u16);
+        world.begin(filled[0]);
+    }
+    filled.iter().for_each(|slot| world.0[0].storage.order(*slot, Order::Fill(replica)));
     loop {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
         match rng.u8(..4) {
@@ -111,8 +120,8 @@ fn copy_under_load(seed: u64) {
         }
     }
     world.pump_all();
-    let synced = (slot, Event::Synced { epoch: 1, to: replica });
-    assert_eq!(world.0[0].events(), [synced], "seed {seed}: the replica is made, and nothing else");
+    let synced = Vec::from_iter(filled.iter().map(|slot| (*slot, Event::Synced { epoch: 1, to: replica })));
+    assert_eq!(world.0[0].events(), synced, "seed {seed}: the replica is made, and nothing else");
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after the replica"));
     for _ in 0..20 {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
@@ -187,4 +196,21 @@ fn a_flush_reaches_the_replicas_also_while_they_are_made() {
     world.0[0].run("FLUSHDB");
     world.pump_all();
     assert!(world.0[1].content(slot).is_empty());
+}
+
+#[test]
+fn discarded_keys_of_a_large_shard_go_with_a_sweep_or_before_the_next_role() {
+    for becomes_owner in [false, true] {
+        let (mut world, slot) = begin(2, 0);
+        fill(&mut world.0[0]);
+        world.replicate(slot, 0, 1);
+        let replica = &mut world.0[1];
+        replica.storage.order(slot, Order::Discard);
+        assert_eq!(replica.content(slot).len() as u64, FILLERS);
+        match becomes_owner {
+            true => replica.node.store.control(slot, |control| control.own(2, true, &[], NOW_MS)),
+            false => (0..32).for_each(|turn| replica.mover.care(rondache_protocol::slot::SLOTS, turn * 100, NOW_MS)),
+        }
+        assert!(replica.content(slot).is_empty());
+    }
 }

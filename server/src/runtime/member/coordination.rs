@@ -55,7 +55,7 @@ pub(super) const BEAT_TICKS: u64 = 50;
 const READS_TICKS: u64 = 10;
 /// The catalog is compared with another member's every this many ticks.
 const CATALOG_TICKS: u64 = 50;
-/// How many slots of the whole cluster may be in handoff at the same time, if this node is idle.
+/// How many handoffs may begin in the whole cluster in one tick, if this node is idle.
 const HANDOFFS_IDLE_MAX: usize = 768;
 /// At this many commands per second on this node the limit is a half, at twice as many a third, and so on.
 const COMMANDS_PER_STEP: usize = 16;
@@ -118,6 +118,7 @@ impl Coordination {
         let (node, settings) = (replication.node.clone(), replication.node.settings.load());
         let settings = Settings {
             slots,
+            shards: rondache_store::SHARDS as u16,
             replicas: settings.cluster.replicas,
             policy: policy_of(&settings),
             ..Settings::default()
@@ -473,6 +474,9 @@ fn take_in(view: &View, replication: &Replication) {
     // Wakes requests that wait for an owner's return or death.
     routing.publish();
     if view.live().count() > 1 {
+        if !routing.is_clustered() {
+            node.cluster.problems.obstacles.raise_all();
+        }
         routing.set_clustered(true);
         node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());
     }

@@ -1,6 +1,7 @@
 //! Builds the status for users and operators from the coordinator's table and placement.
 
 use std::{
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,6 +17,7 @@ use rondache_node::{
     Node,
     peers::{
         catalog::Catalog,
+        sentinel,
         status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
     },
 };
@@ -38,6 +40,8 @@ pub(super) struct Statuses {
     shows: (u64, u64, u64),
     slots: Slots,
     has_been_warm: bool,
+    /// The last master for the clients of the sentinel port.
+    master: Option<SocketAddr>,
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
@@ -103,7 +107,16 @@ impl Statuses {
         let status = self.make(node, view, (replication, reports), cluster_id);
         // Limits that apply to the whole cluster are shared by the owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
+        let settings = node.settings.load();
+        let master = sentinel::servers(&status, &settings).first().map(|(_, addr)| *addr);
         node.cluster.status.publish(status);
+        if let Some(new) = master
+            && let Some(old) = self.master.replace(new).filter(|old| *old != new)
+        {
+            let message =
+                format!("{} {} {} {} {}", settings.cluster.sentinel_name, old.ip(), old.port(), new.ip(), new.port());
+            node.hub.sentinel_channels.publish(b"+switch-master", message.as_bytes());
+        }
     }
 
     /// Logs the slots without an owner, once their number has stopped changing.

@@ -87,7 +87,7 @@ fn strings_shrink_and_are_read_as_before() {
     assert!(ratio(&store) > 4.0, "{}", ratio(&store));
     assert!((0..4000).map(user).chain((0..200).map(page)).all(|(name, value)| get(&mut ks, &name) == value));
     assert_eq!(usage(&mut ks), before);
-    drop(ks.flush(Some(0)));
+    drop(ks.flush(Some(0), &mut crate::slots::SlotMask::all()));
     assert_eq!(store.savings(), Savings::default());
 }
 
@@ -206,7 +206,7 @@ fn no_dictionary_outlasts_flushall() {
     let mut compactor = Compactor::new(&store, &UnknownPages);
     fill(&store, 0..3000, user);
     walk(&mut compactor, TASK, 0..2);
-    drop(keyspace(&store).flush(None));
+    drop(keyspace(&store).flush(None, &mut crate::slots::SlotMask::all()));
     fill(&store, 0..10, user);
     walk(&mut compactor, TASK, 1..2);
     assert_eq!(store.savings(), Savings::default());

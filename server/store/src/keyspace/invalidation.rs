@@ -1,10 +1,12 @@
 //! Deletes the keys that begin with a prefix, in steps that are too short to delay other clients.
 //!
-//! The walk visits shard by shard. Slots may move meanwhile, so it records which of them this node has owned during the
-//! whole visit of their shard. The entry node adds these up for all nodes, and begins again if a slot was missed.
+//! The walk visits shard by shard. It covers a slot only if this node owns it at each step in the slot's shard.
 
 use super::*;
-use crate::replicate::changes::Listed;
+use crate::{
+    replicate::{ShardSlots, changes::Listed},
+    slots::SlotMask,
+};
 
 /// The work of one step, in visited entries. It takes about 100 µs if none of them is in a cache.
 const STEP_ENTRIES: usize = 384;
@@ -19,16 +21,15 @@ pub struct Invalidation {
     shard: usize,
     /// The position in the shard's table. `None`: before its first entry.
     position: Option<u32>,
-    /// For each shard, the slots that are done.
-    slots: Vec<u16>,
+    slots: SlotMask,
     deleted: u64,
 }
 
 impl Invalidation {
     /// An invalidation that has not begun.
     #[must_use]
-    pub fn new(prefix: &[u8]) -> Self {
-        Self { prefix: prefix.into(), shard: 0, position: None, slots: vec![0; SHARDS], deleted: 0 }
+    pub fn new(prefix: &[u8], slots: SlotMask) -> Self {
+        Self { prefix: prefix.into(), shard: 0, position: None, slots, deleted: 0 }
     }
 
     /// Its prefix.
@@ -43,9 +44,10 @@ impl Invalidation {
         self.deleted
     }
 
-    /// The slots that are done, as in [`Flushed::slots`](crate::databases::Flushed::slots).
-    pub fn slots(&self) -> impl Iterator<Item = u8> {
-        self.slots.iter().flat_map(|bits| bits.to_le_bytes())
+    /// The slots that it has covered at its end.
+    #[must_use]
+    pub fn slots(&self) -> &SlotMask {
+        &self.slots
     }
 }
 
@@ -74,12 +76,8 @@ impl Keyspace<'_> {
     /// Visits a part of the locked shard. Returns the work done.
     fn invalidate_in_shard(&mut self, walk: &mut Invalidation, work_max: usize) -> usize {
         let (db, shard) = (self.circumstances.db, walk.shard);
-        let owned = self.shard(shard).owned_slots();
-        if walk.position.is_none() {
-            walk.slots[shard] = owned.bits();
-        }
-        walk.slots[shard] &= owned.bits();
-        let (mut found, mut work) = (Vec::<Box<[u8]>>::new(), ENTRIES_PER_DELETION);
+        let owned = walk.slots.keep_owned(shard, self.shard(shard));
+        let (mut found, mut work) = (Vec::<Box<[u8]>>::new(), if owned.is_empty() { 1 } else { ENTRIES_PER_DELETION });
         let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());
         walk.position = content.and_then(|content| {
             let mut position = walk.position.unwrap_or(0);
@@ -105,7 +103,7 @@ impl Keyspace<'_> {
             }
         }
         if walk.position.is_none() {
-            self.list_flush(shard);
+            self.list_flush(shard, owned);
             walk.shard += 1;
         }
         work
@@ -113,13 +111,13 @@ impl Keyspace<'_> {
 
     /// A node that this one is cut off from may have further keys with the prefix. A change list cannot name a prefix, so
     /// for that node it is a flush.
-    fn list_flush(&mut self, shard: usize) {
+    fn list_flush(&mut self, shard: usize, slots: ShardSlots) {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;
         }
         let (limits, at_ms, db) = (self.store.changes(), self.change_time_ms(), self.circumstances.db as u8);
         self.flush_effects(None);
-        for slot in self.shard(shard).owned_slots().indexes().map(|index| (index * SHARDS + shard) as u16) {
+        for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
             self.shard_mut(shard)
                 .list_change(Listed { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);

@@ -45,10 +45,7 @@ pub(super) fn value(
         Value::Object(Object::ZSet(zset)) => {
             begin(out, kind::ZSET, key);
             len(out, zset.len());
-            for (member, score) in zset.iter() {
-                text(out, member);
-                out.extend_from_slice(&score.to_le_bytes());
-            }
+            zset.iter().for_each(|(member, score)| scored(out, member, score));
         }
         Value::Object(Object::Hash(hash)) => return self::hash(out, key, hash, format, now_ms),
         Value::Object(Object::Stream(stream)) => {
@@ -58,6 +55,20 @@ pub(super) fn value(
         }
     }
     Some(VERSION_PLAIN)
+}
+
+/// As [`value`] for a replica: with expired fields, and with the members of a sorted set in their stored order.
+pub(super) fn copy(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
+    let Value::Object(Object::ZSet(zset)) = value else { return self::value(out, None, value, Format::Valkey, 0) };
+    begin(out, kind::ZSET, None);
+    len(out, zset.len());
+    zset.for_each_as_stored(|member, score| scored(out, member, score));
+    Some(VERSION_PLAIN)
+}
+
+fn scored(out: &mut Vec<u8>, member: &[u8], score: f64) {
+    text(out, member);
+    out.extend_from_slice(&score.to_le_bytes());
 }
 
 fn begin(out: &mut Vec<u8>, kind: u8, key: Option<&[u8]>) {

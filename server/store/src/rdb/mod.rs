@@ -148,6 +148,14 @@ pub fn dump_for(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>
     encode_payload(value, format, VERSION_PLAIN, now_ms)
 }
 
+/// As [`dump`], for a replica. A cursor of SSCAN, HSCAN or ZSCAN means the same in a copy of the same encoding.
+pub(crate) fn dump_copy(value: Value<'_>) -> Option<Vec<u8>> {
+    let mut payload = Vec::with_capacity(256);
+    let version = encode::copy(&mut payload, value)?;
+    append_footer(&mut payload, version.max(VERSION));
+    Some(payload)
+}
+
 fn encode_payload(value: Value<'_>, format: Format, version_min: u16, now_ms: u64) -> Option<Vec<u8>> {
     let mut payload = Vec::new();
     let version = encode::value(&mut payload, None, value, format, now_ms)?;

@@ -181,12 +181,18 @@ impl Shard {
 }
 
 /// Appends to the streams of all replicas of a shard that one database, or all, was emptied.
-pub(crate) fn append_flush(shard: &mut Shard, shard_index: usize, db: Option<usize>, now_ms: u64, wakes: &mut Wakes) {
+pub(crate) fn append_flush(
+    shard: &mut Shard,
+    (shard_index, slots): (usize, super::ShardSlots),
+    db: Option<usize>,
+    now_ms: u64,
+    wakes: &mut Wakes,
+) {
     if shard.slots.is_none() {
         return;
     }
     let word: &[u8] = if db.is_some() { b"FLUSHDB" } else { b"FLUSHALL" };
-    for index in shard.served_slots().indexes() {
+    for index in slots.indexes() {
         let slot = (index * SHARDS + shard_index) as u16;
         let mut pending = PendingEffects::default();
         pending.push((slot, db.unwrap_or(0), now_ms), std::iter::once(word));

@@ -6,6 +6,7 @@ use super::{ShardSlots, index_of};
 use crate::{
     entry::{EntryBox, EntryRef, Value},
     object::Object,
+    prefetch::prefetch_read,
     rdb::Restored,
     shard::{Db, Shard},
     types::stream::{Id, Stream},
@@ -83,7 +84,11 @@ impl Db {
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        /// Entries are prefetched this many buckets ahead.
+        const AHEAD: usize = 3;
         (0..self.table.bucket_count()).flat_map(move |bucket| {
+            let ahead = self.table.bucket((bucket + AHEAD).min(self.table.bucket_count() - 1));
+            ahead.occupied().for_each(|lane| prefetch_read(ahead.address(lane)));
             let occupied = self.table.bucket(bucket).occupied();
             occupied.map(move |lane| self.table.entry(crate::table::Location { bucket, lane }))
         })

@@ -81,6 +81,9 @@ impl SlotControl<'_> {
 
     pub(super) fn set_role(&mut self, role: Role) {
         let slot = self.slot;
+        if role != Role::Nothing && ShardSlots(self.slots().discarded).has(slot) {
+            self.sweep();
+        }
         self.slots().set_role(slot, role);
     }
 
@@ -103,8 +106,19 @@ impl SlotControl<'_> {
 
     /// Deletes the slot's keys in one database, or in all.
     pub(super) fn drop_databases(&mut self, db: Option<usize>) {
+        self.drop_slots(ShardSlots::of(self.slot), db);
+    }
+
+    /// Deletes the keys of all discarded slots of this slot's shard.
+    pub fn sweep(&mut self) {
+        if let Some(slots) = self.shard.slots.as_mut().filter(|slots| slots.discarded != 0) {
+            let discarded = ShardSlots(std::mem::take(&mut slots.discarded));
+            self.drop_slots(discarded, None);
+        }
+    }
+
+    fn drop_slots(&mut self, set: ShardSlots, db: Option<usize>) {
         let before = self.dropped.len;
-        let set = ShardSlots::of(self.slot);
         self.shard.raise_watchers_of(set);
         self.shard.drop_slots(set, db, self.dropped);
         self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.len - before);
@@ -201,10 +215,17 @@ impl SlotControl<'_> {
         is_replica && self.role() == Role::Replica
     }
 
-    /// Drops the data of a slot that another node owns.
+    /// Drops the data of a slot that another node owns. Finding its keys means reading all keys of the shard. So in a
+    /// large shard they stay, unused, for a later [`SlotControl::sweep`], which takes several slots at once.
     pub fn discard(&mut self) {
+        const SWEPT_AT_ONCE_MAX: usize = 1024;
         if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
-            self.drop_content();
+            let (slot, slots) = (self.slot, self.slots());
+            slots.recent.forget_slot(slot);
+            slots.discarded |= ShardSlots::of(slot).0;
+            if self.shard.len() <= SWEPT_AT_ONCE_MAX {
+                self.sweep();
+            }
             self.forget_changes();
             self.seal(false);
             self.set_role(Role::Nothing);

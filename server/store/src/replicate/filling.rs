@@ -4,6 +4,11 @@
 //! database in hash order. For keys before the cursor the replica gets all effects. Keys after the cursor need no
 //! effects, because they will be sent with their latest value. A node that comes back with data is sent only the keys
 //! that it lacks, and gets the effects on all others.
+//!
+//! A shard's table mixes the keys of 16 slots, and reading a key is the main cost. So the fills of one shard that go to
+//! the same replica and have the same cursor share their chunks.
+
+use std::sync::Arc;
 
 use rondache_protocol::{
     bus::{
@@ -13,8 +18,16 @@ use rondache_protocol::{
     command::{self, keys_of},
 };
 
-use super::{ReplicaLink, Stage, append::Wakes, outgoing::StreamEvent};
-use crate::{DATABASES, entry::EntryRef, rdb, shard::Shard, table::hash_key, util::number};
+use super::{ReplicaLink, ShardSlots, Stage, append::Wakes, outgoing::StreamEvent};
+use crate::{
+    DATABASES, SHARDS,
+    entry::{EntryRef, Value},
+    rdb,
+    shard::Shard,
+    table::hash_key,
+    types::limits::EncodingLimits,
+    util::number,
+};
 
 /// The largest number of buckets that one chunk reads under the shard's lock.
 const CHUNK_BUCKETS: usize = 64;
@@ -116,6 +129,16 @@ impl Shard {
         let Stage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
         let mut link = state.replicas.swap_remove(index);
         let lacking = link.rare.as_mut().and_then(|rare| rare.lacking.take());
+        let (start, stream, shard) = (link.stage, link.outgoing.clone(), usize::from(slot) % SHARDS);
+        let is_abreast = |other: &ReplicaLink| {
+            Arc::ptr_eq(&other.outgoing, &stream)
+                && other.stage == start
+                && other.lacking().is_none()
+                && !other.is_lost()
+        };
+        let links_of = |other| self.slots.iter().flat_map(move |slots| &slots.states[super::index_of(other)].replicas);
+        let sharing =
+            ShardSlots::filtered(shard, |other| other == slot || lacking.is_none() && links_of(other).any(is_abreast));
         let mut bytes = 0;
         let mut is_kept = true;
         let mut buckets = 0;
@@ -124,7 +147,7 @@ impl Shard {
             is_kept = link.append(now_ms, wakes, |buf| {
                 let from = buf.len();
                 cursor = match &lacking {
-                    None => self.fill_bucket(buf, slot, at, cursor),
+                    None => self.fill_bucket(buf, sharing, cursor),
                     Some(lacking) => {
                         self.fill_lacking(buf, slot, at, &lacking[lacking.partition_point(|key| *key < cursor)..])
                     }
@@ -151,6 +174,11 @@ impl Shard {
             link.outgoing.tell(StreamEvent::Lost { slot, epoch: at.epoch });
             return FillStep::Gone;
         }
+        for index in sharing.indexes() {
+            for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
+                (other.stage, other.last) = (Stage::Filling(cursor), link.last);
+            }
+        }
         slots.state_mut(slot).replicas.push(link);
         if is_done { FillStep::Done(bytes) } else { FillStep::More(bytes) }
     }
@@ -165,20 +193,21 @@ impl Shard {
         lacking.get(1).copied().unwrap_or(FillCursor { db: DATABASES as u32, position: 0 })
     }
 
-    /// Writes the slot's entries in one bucket, and returns the next position.
-    fn fill_bucket(&self, buf: &mut Vec<u8>, slot: u16, at: SlotPosition, cursor: FillCursor) -> FillCursor {
+    /// Writes the entries of some slots in one bucket, and returns the next position.
+    fn fill_bucket(&self, buf: &mut Vec<u8>, slots: ShardSlots, cursor: FillCursor) -> FillCursor {
         let next_db = FillCursor { db: cursor.db + 1, position: 0 };
         let db = cursor.db as usize;
         let Some(content) = self.db(db) else {
             // Databases beyond the last one that exists are empty. What is written there later is sent as an effect.
             return next_db;
         };
-        if content.slot_keys[super::index_of(slot)] == 0 {
+        if content.len_of(slots) == 0 {
             return next_db;
         }
         let next = content.table.scan(cursor.position, |entry| {
-            if content.database.slot_of(entry.key()) == slot {
-                put_table_entry(buf, (slot, at.epoch, db), entry);
+            let slot = content.database.slot_of(entry.key());
+            if slots.has(slot) {
+                put_table_entry(buf, (slot, self.position(slot).epoch, db), entry);
             }
         });
         next.map_or(next_db, |position| FillCursor { db: cursor.db, position })
@@ -187,9 +216,37 @@ impl Shard {
 
 /// Writes an entry of the table. A hash is sent with its expired fields that were not deleted yet.
 pub(super) fn put_table_entry(buf: &mut Vec<u8>, (slot, epoch, db): (u16, u64, usize), entry: EntryRef<'_>) {
-    let Some(payload) = rdb::dump(entry.value(), 0) else { return };
-    let (key, deadline_ms, access) = (entry.key(), entry.deadline_ms(), entry.history());
+    let Some(payload) = rdb::dump_copy(entry.value()) else { return };
+    let (key, deadline_ms, access) = (entry.key(), entry.deadline_ms(), entry.history() | encoding_bits(entry));
     put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
+}
+
+/// Bits of [`KeyRecord::access`]: the collection is a table, or is packed.
+const IS_TABLE: u32 = 1 << 31;
+const IS_PACKED: u32 = 1 << 30;
+
+fn encoding_bits(entry: EntryRef<'_>) -> u32 {
+    let Value::Object(object) = entry.value() else { return 0 };
+    match object.encoding() {
+        "hashtable" | "skiplist" => IS_TABLE,
+        "listpack" => IS_PACKED,
+        _ => 0,
+    }
+}
+
+/// The limits under which a record's collection gets its owner's encoding from the first member on. A conversion on the
+/// way would sort the members, and a cursor of the owner would then skip some.
+#[must_use]
+pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimits {
+    let mut limits = *own;
+    if record.access & (IS_TABLE | IS_PACKED) != 0 {
+        limits.set_max_intset_entries = 0;
+    }
+    if record.access & IS_TABLE != 0 {
+        (limits.set_max_listpack_entries, limits.hash_max_listpack_entries, limits.zset_max_listpack_entries) =
+            (0, 0, 0);
+    }
+    limits
 }
 
 /// The keys that an effect uses, with their databases. Empty: it concerns the whole slot.

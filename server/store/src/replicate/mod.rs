@@ -281,6 +281,8 @@ pub(crate) struct Slots {
     owned: u16,
     /// One bit per slot: whether commands such as SCAN and DBSIZE include its keys on this node.
     served: u16,
+    /// One bit per slot: whether its keys only wait for [`SlotControl::sweep`](control::SlotControl::sweep).
+    discarded: u16,
 }
 
 impl Default for Slots {
@@ -291,6 +293,7 @@ impl Default for Slots {
             changes: Vec::new(),
             owned: u16::MAX,
             served: u16::MAX,
+            discarded: 0,
         }
     }
 }
@@ -318,7 +321,7 @@ impl Slots {
 
 /// A set of slots of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardSlots(u16);
+pub struct ShardSlots(pub(crate) u16);
 
 impl ShardSlots {
     pub(crate) const ALL: Self = Self(u16::MAX);
@@ -334,9 +337,9 @@ impl ShardSlots {
         Self(indexes.fold(0, |bits, index| bits | 1 << index))
     }
 
-    /// One bit per slot, in the slots' order.
-    pub(crate) const fn bits(self) -> u16 {
-        self.0
+    /// The slots that are in both sets.
+    pub(crate) const fn and(self, other: Self) -> Self {
+        Self(self.0 & other.0)
     }
 
     /// Whether the set contains every slot. Then keys need not be checked.

@@ -7,10 +7,15 @@ use rondache_protocol::bus::{
     replicate::{Record, Records, SlotPosition, split_frame},
 };
 
-use super::{ReplicaLink, Slots, Stage, content::digest_value, index_of, outgoing::Outgoing};
-use crate::{DATABASES, SHARDS, Store};
+use super::{
+    ReplicaLink, Slots, Stage,
+    content::{digest_parts, digest_value},
+    index_of,
+    outgoing::Outgoing,
+};
+use crate::{DATABASES, SHARDS, Store, entry::Value, object::Object};
 
-/// Keys with their databases, each with a digest of its value and its deadline.
+/// Keys with their databases, each with a digest of its value and of its order in a scan, and its deadline.
 pub type Content = BTreeMap<(usize, Vec<u8>), (u128, Option<u64>)>;
 
 /// The content of a slot.
@@ -23,13 +28,26 @@ pub fn content_of(store: &Store, slot: u16) -> Content {
         while let Some(position) = next {
             next = table.scan(position, |entry| {
                 if shard.database(db).slot_of(entry.key()) == slot {
-                    let value = (digest_value(entry, 0), entry.deadline_ms());
+                    let value = (digest_value(entry, 0) ^ digest_scan(entry.value()), entry.deadline_ms());
                     content.insert((db, entry.key().to_vec()), value);
                 }
             });
         }
     }
     content
+}
+
+/// A digest of the order in which a scan returns a collection's members.
+fn digest_scan(value: Value<'_>) -> u128 {
+    let mut digest = 0_u128;
+    let mut add = |member: &[u8]| digest = digest_parts(&[&digest.to_le_bytes(), member]);
+    match value {
+        Value::Object(Object::Set(set)) => set.scan(0, usize::MAX, |item| add(item.as_bytes(&mut itoa::Buffer::new()))),
+        Value::Object(Object::ZSet(zset)) => zset.scan(0, usize::MAX, |member, _| add(member)),
+        Value::Object(Object::Hash(hash)) => hash.scan(0, usize::MAX, 0, |field, _| add(field)),
+        _ => 0,
+    };
+    digest
 }
 
 /// The digest by which a replica compares a slot with its owner's.

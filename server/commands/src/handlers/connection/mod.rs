@@ -147,7 +147,11 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
     let id = i64::try_from(ctx.session.client.id).unwrap_or(i64::MAX);
     let is_replica = ctx.session.caller.is_on_replica_port() && master_of(ctx, &ctx.node.cluster_status()).is_some();
     let role = if is_replica { "replica" } else { "master" };
-    let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
+    let mode = match ctx.session.caller {
+        caller if caller.is_redirected() => "cluster",
+        caller if caller.is_on_sentinel_port() => "sentinel",
+        _ => "standalone",
+    };
     let reply = &mut ctx.reply;
     let zone = &ctx.settings.cluster.zone;
     reply.map(7 + usize::from(!zone.is_empty()) + usize::from(wants_cluster_id));

@@ -22,23 +22,33 @@ use crate::handlers::ctx::Ctx;
 /// `KEYS pattern`
 pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let pattern = Pattern::new(args.get(1));
-    let open = ctx.reply.begin();
-    let mut count = 0;
-    let reply = &mut ctx.reply;
-    ctx.ks.for_each_entry(|entry| {
-        if pattern.matches(entry.key()) {
-            reply.bulk(entry.key());
-            count += 1;
+    ctx.read_slots(|ctx, slots| {
+        let (open, mut count) = (ctx.reply.begin(), 0);
+        let visit = |entry: EntryRef<'_>| {
+            if pattern.matches(entry.key()) {
+                ctx.reply.bulk(entry.key());
+                count += 1;
+            }
+        };
+        match slots {
+            Some(slots) => ctx.ks.for_each_entry_in(slots, visit),
+            None => ctx.ks.for_each_entry(visit),
         }
+        ctx.reply.end_array(open, count);
     });
-    ctx.reply.end_array(open, count);
     Ok(())
 }
 
 /// `RANDOMKEY`
 pub(super) fn randomkey(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let key = ctx.ks.random_key(ctx.rng);
-    ctx.reply.optional_bulk(key.as_deref());
+    ctx.read_slots(|ctx, slots| {
+        let mut key = ctx.ks.random_key(ctx.rng);
+        // Any key settles the command. But nil holds only for the slots that this node has seen empty.
+        if let Some(slots) = slots.filter(|_| key.is_none()) {
+            ctx.ks.for_each_entry_in(slots, |entry| _ = key.get_or_insert_with(|| entry.key().to_vec()));
+        }
+        ctx.reply.optional_bulk(key.as_deref());
+    });
     Ok(())
 }
 
@@ -56,11 +66,10 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     };
     let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
-        let routing = &ctx.node.cluster.routing;
         // At the redirect port a client scans each node separately.
         let foreign = if ctx.session.caller.is_redirected() { Foreign::Skip } else { Foreign::Stop };
         let from = SlotCursor::parse(args.get(1));
-        ctx.ks.scan_slots(from, options.count, foreign, |slot| routing.is_mine(slot), &mut visit)
+        ctx.ks.scan_slots(from, options.count, foreign, |_| true, &mut visit)
     } else {
         ctx.ks.scan(cursor, options.count, &mut visit)
     };
@@ -87,12 +96,10 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
         return Err(CommandError::err("Cursor slot mismatch with SLOT argument"));
     }
     let is_wanted = |slot| [only, whole].into_iter().flatten().all(|wanted| wanted == slot);
-    let (is_alone, routing) = (!ctx.is_clustered(), &ctx.node.cluster.routing);
-    let owns = |slot| is_wanted(slot) && (is_alone || routing.is_mine(slot));
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     // The cursor's shard was locked like that of a key. The scan locks one shard at a time.
     ctx.ks.release();
-    let next = ctx.ks.scan_slots(from, options.count, Foreign::Stop, owns, |entry| {
+    let next = ctx.ks.scan_slots(from, options.count, Foreign::Stop, is_wanted, |entry| {
         if options.selects(entry) {
             keys.push(entry.key().into());
         }

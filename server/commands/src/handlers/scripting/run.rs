@@ -18,7 +18,10 @@ use std::{
 
 use mlua::{Function, Value};
 use rondache_acl::user::User;
-use rondache_node::Node;
+use rondache_node::{
+    Node,
+    peers::{catalog, obstacles::Cause},
+};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyWriter, RespVersion},
@@ -99,6 +102,10 @@ struct Run<'r, 'c, 's> {
     has_written: bool,
     /// Whether it has used keys that were not declared.
     went_beyond: bool,
+    /// The caller's database.
+    db: usize,
+    /// Why a cluster refuses it.
+    obstacle: Option<Cause>,
     stop: Option<Stop>,
     began: Instant,
     overdue: Option<Arc<Overdue>>,
@@ -119,6 +126,9 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> Comman
             false => know(engine, &scripts.texts, args.get(1), false)?,
         };
         scripts.texts.note_use(&script);
+        if call.is_by_digest && scripts.texts.must_share(&script) {
+            ctx.node.cluster.catalog.note_code((catalog::Kind::Script, script.name()), Some(&script.text));
+        }
         let function = engine.function_of(&script).map_err(CommandError::err)?;
         let name = || script.name();
         let callee = Callee {
@@ -256,6 +266,11 @@ struct Callee<'p> {
 }
 
 impl Callee<'_> {
+    fn note_obstacle(&self, ctx: &mut Ctx<'_, '_>, cause: Cause) {
+        let kind = if self.kind == Kind::Script { "script" } else { "function" };
+        ctx.node.note_obstacle(ctx.session, ctx.session.db, &format!("{kind} {}", (self.name)()), cause);
+    }
+
     /// Checks the flags in the script's first line. Without a first line, each command is checked when it is called.
     fn check(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
         if self.flags.contains(ScriptFlags::UNDECLARED) {
@@ -286,6 +301,9 @@ fn run(
     engine: &Engine,
     function: &Function,
 ) -> CommandResult {
+    if callee.flags.contains(ScriptFlags::NO_CLUSTER) {
+        callee.note_obstacle(ctx, Cause::NeedsOneNode);
+    }
     callee.check(ctx)?;
     let database = ctx.ks.database();
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
@@ -310,6 +328,8 @@ fn run(
         has_called: false,
         has_written: false,
         went_beyond: false,
+        db,
+        obstacle: (numkeys > 1 && keys().min() != keys().max()).then_some(Cause::SeveralSlots),
         stop: None,
         began: Instant::now(),
         overdue: None,
@@ -332,6 +352,9 @@ fn run(
     let failure = run.answer(engine, outcome);
     run.ctx.ks.end_nested(was_transaction);
     run.end(callee.reach);
+    if let Some(cause) = run.obstacle {
+        callee.note_obstacle(ctx, cause);
+    }
     if let Some((text, is_counted)) = failure {
         ctx.reply.buf().truncate(reply_from);
         ctx.reply.error(&text);
@@ -526,6 +549,11 @@ impl Run<'_, '_, '_> {
 
     fn hold_slot(&mut self, slot: u16) -> CommandResult {
         let shard = usize::from(slot) % SHARDS;
+        if self.slot != Some(slot) && self.ctx.session.db != self.db {
+            self.obstacle = Some(Cause::NeedsOneNode);
+        } else if self.slot != Some(slot) {
+            self.obstacle.get_or_insert(Cause::UnnamedKeys);
+        }
         if self.is_clustered {
             return match self.slot {
                 Some(held) if held == slot => Ok(()),
@@ -545,6 +573,8 @@ impl Run<'_, '_, '_> {
 
     /// Locks all shards, for commands that access keys which are not among their arguments.
     fn hold_all(&mut self, spec: &'static CommandSpec) -> CommandResult {
+        self.obstacle =
+            self.obstacle.max(Some(if spec.reaches_whole_database() { Cause::AllKeys } else { Cause::NeedsOneNode }));
         if self.is_clustered {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a script in a cluster: it concerns every node{}",

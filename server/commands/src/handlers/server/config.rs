@@ -26,6 +26,7 @@ pub(super) fn config(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "set" => set(ctx, args),
         "resetstat" => {
             ctx.node.stats.reset();
+            ctx.node.cluster.problems.obstacles.reset();
             ctx.node.restart_observation();
             ctx.node.memory.reset_freed_keys();
             ctx.node.scripts.texts.reset_evicted();

@@ -410,7 +410,7 @@ fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("repl_backlog_size", 0);
     report.field("repl_backlog_first_byte_offset", 0);
     report.field("repl_backlog_histlen", 0);
-    let lag_ms = copiers.iter().filter_map(|member| member.lag_ms).max();
+    let lag_ms = status.me().and_then(|me| me.lag_ms);
     report.field("replication_lag_ms", lag_ms.unwrap_or(0));
 }
 

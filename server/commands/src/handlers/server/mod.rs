@@ -16,7 +16,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
     keys::database,
 };
-use rondache_store::util::number;
+use rondache_store::{slots::SlotMask, util::number};
 use rondache_system::clock;
 
 use super::{
@@ -52,8 +52,10 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// `DBSIZE`
 fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let keys = ctx.ks.len();
-    ctx.reply.count(keys);
+    ctx.read_slots(|ctx, slots| match slots {
+        Some(slots) => ctx.reply.count(ctx.ks.len_in(slots)),
+        None => ctx.reply.count(ctx.ks.len()),
+    });
     Ok(())
 }
 
@@ -80,11 +82,11 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
         2 if args.is(1, "async") => false,
         _ => return Err(CommandError::Syntax),
     };
-    let flushed = ctx.ks.flush(db);
+    let mut slots = ctx.named_slots().unwrap_or_else(SlotMask::all);
+    let flushed = ctx.ks.flush(db, &mut slots);
     let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
     if ctx.ks.circumstances().write_id.is_some() && !is_whole {
-        // The entry node needs the flushed slots, to detect one that moved meanwhile and was missed.
-        ctx.reply.bulk(flushed.slots());
+        ctx.reply.bulk(slots.as_bytes());
     } else {
         ctx.reply.ok();
     }

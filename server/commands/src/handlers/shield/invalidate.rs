@@ -7,7 +7,7 @@ use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
-use rondache_store::keyspace::invalidation::Invalidation;
+use rondache_store::{keyspace::invalidation::Invalidation, slots::SlotMask};
 
 use crate::handlers::ctx::Ctx;
 
@@ -28,14 +28,13 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let walks = &ctx.node.invalidations;
     walks.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
     let begun = walks.remove(&id).map(|(_, (walk, _))| walk).filter(|walk| walk.prefix() == prefix);
-    let mut walk = begun.unwrap_or_else(|| Invalidation::new(prefix));
+    let mut walk = begun.unwrap_or_else(|| Invalidation::new(prefix, ctx.named_slots().unwrap_or_else(SlotMask::all)));
     if !ctx.ks.invalidate(&mut walk) {
         walks.insert(id, (walk, now_ms));
         return Err(CommandError::Pending);
     }
     if ctx.ks.circumstances().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
-        // The entry node needs the slots, to detect one that moved meanwhile and was missed.
-        ctx.reply.bulk(&Vec::from_iter(walk.slots().chain(walk.deleted().to_le_bytes())));
+        ctx.reply.bulk(&[walk.slots().as_bytes(), &walk.deleted().to_le_bytes()].concat());
     } else {
         ctx.reply.count(walk.deleted() as usize);
     }

@@ -276,7 +276,8 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The live members that replicate any slot of this node.
+/// Live members that replicate slots of this node. Clients pass their number to WAIT, so there are only as many as every
+/// slot has replicas.
 pub(in crate::handlers) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges
@@ -287,7 +288,8 @@ pub(in crate::handlers) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus>
     places.sort_unstable();
     places.dedup();
     let members = places.into_iter().filter_map(|place| status.member(place));
-    members.filter(|member| !member.state.is_gone()).collect()
+    let reachable = status.ranges.iter().map(|range| range.replicas.len()).fold(status.replicas, usize::min);
+    members.filter(|member| !member.state.is_gone()).take(reachable).collect()
 }
 
 // The addresses at which cluster clients reach members.
@@ -427,7 +429,7 @@ mod tests {
     fn members_that_replicate_a_slot_are_replicas() {
         let mut harness = Harness::redirecting();
         assert_eq!(harness.call("ROLE"), "master :0");
-        harness.node().cluster.status.publish(three_nodes());
+        harness.node().cluster.status.publish(ClusterStatus { replicas: 1, ..three_nodes() });
         assert_eq!(harness.call("ROLE"), "master :0 127.0.0.1 7002 0");
     }
 }

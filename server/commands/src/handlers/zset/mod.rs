@@ -440,12 +440,16 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str
 
 fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
     ctx.ks.effect(key, &[b"DEL", key.bytes]);
-    let mut entries = set.iter();
-    while entries.len() > 0 {
-        let chunk: Vec<_> =
-            entries.by_ref().take(MEMBERS_PER_EFFECT).map(|(member, score)| (double_text(score), member)).collect();
-        let mut effect: Vec<&[u8]> = vec![b"ZADD", key.bytes];
-        effect.extend(chunk.iter().flat_map(|(score, member)| [score.as_bytes(), *member]));
-        ctx.ks.effect(key, &effect);
-    }
+    // In this order a cursor means the same on a replica.
+    let (mut chunk, mut left) = (Vec::new(), set.len());
+    set.for_each_as_stored(|member, score| {
+        chunk.push((double_text(score), member.to_vec()));
+        left -= 1;
+        if chunk.len() == MEMBERS_PER_EFFECT || left == 0 {
+            let mut effect: Vec<&[u8]> = vec![b"ZADD", key.bytes];
+            effect.extend(chunk.iter().flat_map(|(score, member)| [score.as_bytes(), member]));
+            ctx.ks.effect(key, &effect);
+            chunk.clear();
+        }
+    });
 }

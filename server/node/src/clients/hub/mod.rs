@@ -38,6 +38,8 @@ use super::client::Client;
 pub struct Hub {
     /// Channels, patterns and shard channels.
     pub channels: Channels,
+    /// The channels of the sentinel port. No client can publish there.
+    pub sentinel_channels: Channels,
     /// Clients that use client-side caching.
     pub tracking: Tracking,
     /// Clients that use MONITOR.
@@ -80,6 +82,7 @@ impl Hub {
         settings.on_change(move |settings| adopted.adopt(settings));
         Self {
             channels: Channels::new(live.clone()),
+            sentinel_channels: Channels::new(live.clone()),
             tracking: Tracking::new(live.clone()),
             monitors: Monitors::new(live.clone()),
             broadcasts: Broadcasts::default(),

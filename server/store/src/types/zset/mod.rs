@@ -254,7 +254,7 @@ impl ZSet {
             *self = Self::new();
             return count;
         }
-        if count > indexed.len() / BULK_REMOVAL_SHARE {
+        if count > (indexed.len() / BULK_REMOVAL_SHARE).max(1) {
             indexed.remove_many(ranks.start..ranks.start + count, removed);
             return count;
         }
@@ -307,6 +307,15 @@ impl ZSet {
             }
         }
         to as u64
+    }
+
+    /// Visits the entries in the order that gives an empty set of the same encoding the same cursors.
+    pub fn for_each_as_stored(&self, mut visit: impl FnMut(&[u8], f64)) {
+        let visit = |(member, score)| visit(member, score);
+        match &self.0 {
+            Repr::Indexed(indexed) => (0..indexed.len()).filter_map(|id| indexed.slot(id)).for_each(visit),
+            Repr::Compact(_) => self.iter().for_each(visit),
+        }
     }
 
     /// A random entry.

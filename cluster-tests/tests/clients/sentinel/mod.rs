@@ -1,0 +1,112 @@
+//! Clients that are configured for Sentinel.
+//!
+//! Each script takes the file with the certificate, and the sentinel ports. For each line of its input it works until it
+//! has succeeded once, and then prints the main port of its node.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use rondache_protocol::resp::value::Value;
+use rondache_test_kit::{
+    ports,
+    process::{NodeProcess, wait_agreed},
+    programs,
+    wire::{Wire, text_of},
+};
+
+use super::javascript::node_js_with;
+
+/// These ports lie between those that [`ports::free`] gives out.
+const SENTINEL_OFFSET: u16 = 500;
+const TLS_OFFSET: u16 = 1500;
+
+fn start(arguments: impl Fn(u16) -> String) -> Vec<NodeProcess> {
+    let mut nodes: Vec<NodeProcess> = Vec::new();
+    for port in [(); 3].map(|()| ports::free()) {
+        let join = nodes.first().map(|first| format!("|--join={}", first.addr())).unwrap_or_default();
+        let line = format!(
+            "--sentinel-port={}|--requirepass=hush|--cluster-secret=a secret of these nodes, long enough for them|{}{join}",
+            port + SENTINEL_OFFSET,
+            arguments(port)
+        );
+        nodes.push(NodeProcess::start_on(port, &Vec::from_iter(line.split('|').map(str::to_owned))));
+    }
+    wait_agreed(&mut nodes);
+    nodes
+}
+
+fn sentinel(node: &NodeProcess) -> Wire {
+    Wire::connect((node.addr().ip(), node.port() + SENTINEL_OFFSET).into())
+}
+
+fn master_port(node: &NodeProcess) -> u16 {
+    let mut wire = sentinel(node);
+    wire.call("AUTH hush", "+OK|");
+    let Some(Value::Array(addr)) = wire.query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]) else {
+        panic!("no master")
+    };
+    text_of(&addr[1]).parse().expect("a port")
+}
+
+#[test]
+fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
+    let mut nodes = start(|_| "--user=shop on >word ~shop:* +get".to_owned());
+    let old = master_port(&nodes[0]);
+    assert!(nodes.iter().all(|node| master_port(node) == old));
+    nodes.sort_by_key(|node| node.port() != old);
+    let mut wire = sentinel(&nodes[1]);
+    assert!(["SENTINEL MASTERS", "INFO", "SUBSCRIBE c"].iter().all(|line| wire.text(line).starts_with("NOAUTH")));
+    wire.call("AUTH shop word|SENTINEL GET-MASTER-ADDR-BY-NAME other", "+OK|*-1|");
+    for line in ["GET k", "CLIENT KILL ID 1", "MULTI", "PUBLISH +switch-master x", "CONFIG GET *"] {
+        assert!(wire.text(line).starts_with("ERR unknown command"), "{line}");
+    }
+    assert!(wire.text("SENTINEL SENTINELS mymaster").contains(&(old + SENTINEL_OFFSET).to_string()));
+    wire.text("PSUBSCRIBE *");
+    nodes[1].wire().call("AUTH hush|PUBLISH +switch-master forged", "+OK|:0|");
+    nodes[0].kill();
+    let message = text_of(&wire.reply().expect("a message"));
+    assert!(message.contains(&format!("mymaster 127.0.0.1 {old} 127.0.0.1 {}", master_port(&nodes[1]))), "{message}");
+}
+
+#[test]
+fn libraries_with_password_and_tls_outlive_their_master() {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).expect("a file");
+    let pem = file.path().to_str().expect("text");
+    let programs = [
+        (programs::python_with("redis").map(Command::new), "redis_py.py"),
+        (node_js_with("ioredis"), "ioredis.js"),
+        (programs::find("sidekiq").and(programs::find("ruby")).map(Command::new), "sidekiq_jobs.rb"),
+    ];
+    if programs.iter().all(|(program, _)| program.is_none()) {
+        return;
+    }
+    let mut nodes = start(|port| {
+        format!("--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no", port + TLS_OFFSET)
+    });
+    let start = |(program, script): (Option<Command>, &'static str)| {
+        let mut program = program?;
+        program.args([&format!("{}/tests/clients/sentinel/{script}", env!("CARGO_MANIFEST_DIR")), pem]);
+        program.args(nodes.iter().map(|node| (node.port() + SENTINEL_OFFSET).to_string()));
+        Some((program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts"), script))
+    };
+    let mut clients = Vec::from_iter(programs.into_iter().filter_map(start));
+    let mut work = || {
+        clients.iter_mut().for_each(|(child, _)| writeln!(child.stdin.as_mut().expect("a pipe")).expect("it runs"));
+        Vec::from_iter(clients.iter_mut().map(|(child, script)| {
+            let line = BufReader::new(child.stdout.as_mut().expect("a pipe")).lines().next();
+            line.and_then(|port| port.ok()?.parse::<u16>().ok()).unwrap_or_else(|| panic!("{script} has failed"))
+        }))
+    };
+    let before = work();
+    nodes.iter_mut().find(|node| before.iter().all(|port| *port == node.port())).expect("one master").kill();
+    let (killed, after) = (Instant::now(), work());
+    eprintln!("all clients worked again after {:?}", killed.elapsed());
+    assert!(!after.contains(&before[0]) && killed.elapsed() < Duration::from_secs(5));
+    clients.iter_mut().for_each(|(child, script)| assert!(child.wait().expect("it ends").success(), "{script}"));
+}

@@ -1,0 +1,164 @@
+//! What an application sees of further nodes. `differential/moving` compares the replies of commands.
+
+use std::{
+    io::{Read, Write},
+    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rondache_test_kit::{
+    ports,
+    process::{ClusterProcess, NodeProcess, wait_agreed},
+    wire::Wire,
+};
+
+fn info(node: &NodeProcess, field: &str) -> usize {
+    let info = node.wire().text("INFO clients replication");
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("a number")
+}
+
+fn wait_for_blocked(cluster: &mut ClusterProcess, count: usize) {
+    let (first, others) = cluster.nodes.split_first_mut().expect("a node");
+    first.wait_until("the clients wait at their owners", |first| {
+        others.iter().chain([first]).map(|node| info(node, "blocked_clients")).sum::<usize>() == count
+    });
+}
+
+#[test]
+fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
+    const QUEUES: usize = 40;
+    let mut cluster = ClusterProcess::start(2, &[]);
+    let (mut control, mut waiting) = (cluster.nodes[0].wire(), Vec::new());
+    let digest = control.text("EVAL return(redis.sha1hex('return(7)')) 0");
+    control.call(&format!("EVAL return(7) 0|EVALSHA {digest} 0"), ":7|:7|");
+    for turn in 0..4 {
+        for queue in 0..QUEUES {
+            let mut client = cluster.nodes[turn % 2].wire();
+            client.send(&format!("BLPOP q{queue} 0"));
+            waiting.push((client, turn));
+        }
+        wait_for_blocked(&mut cluster, waiting.len());
+    }
+    cluster.add();
+    wait_agreed(&mut cluster.nodes);
+    wait_for_blocked(&mut cluster, waiting.len());
+    (0..QUEUES).for_each(|queue| control.call(&format!("RPUSH q{queue} t0 t1 t2 t3"), ":4|"));
+    for (mut client, turn) in waiting {
+        client.read_until("|t");
+        client.expect(&turn.to_string());
+    }
+    cluster.nodes[2].wait_until("knows the script", |node| node.wire().text(&format!("EVALSHA {digest} 0")) == "7");
+}
+
+#[test]
+fn three_nodes_look_like_one_server() {
+    let mut cluster = ClusterProcess::start(3, &[]);
+    wait_agreed(&mut cluster.nodes);
+    let (entry, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (mut client, mut redirected) = (entry.wire(), Wire::connect(entry.redirect_addr()));
+    other.wire().call("CONFIG SET slowlog-log-slower-than 0", "+OK|");
+    client.call("CLIENT SETNAME shop", "+OK|");
+    (0..300).for_each(|key| client.call(&format!("SET page:{key} v|SET other:{key} v"), "+OK|+OK|"));
+    let (log, addr) = (other.wire().text("SLOWLOG GET 100"), client.stream().local_addr().expect("an address"));
+    let found = [
+        (log.contains("shop") && log.contains(&addr.to_string())).to_string(),
+        info(entry, "connected_slaves").to_string(),
+        redirected.text("INVALIDATE page:"),
+        redirected.text("FLUSHDB"),
+        client.text("DBSIZE"),
+    ];
+    assert_eq!(found, ["true", "1", "300", "OK", "0"]);
+}
+
+#[test]
+fn single_node_names_what_a_cluster_will_refuse() {
+    let refused = [
+        ("RENAME a b", "RENAME (keys of several slots; from shop at 127.0.0.1)"),
+        ("EVAL return(redis.call('GET','b')) 1 a", "undeclared keys"),
+        ("EVAL return(redis.call('SCAN',0)) 0", "all keys in a script"),
+        ("WATCH a|WATCH b|MULTI|EXEC", "WATCH over several slots"),
+        ("MULTI|SUNION a b|EXEC", "SUNION"),
+        ("COPY a b DB 1", "COPY (needs a single node"),
+        ("SWAPDB 1 2", "SWAPDB (needs a single node"),
+    ];
+    let run = |node: &NodeProcess, lines: &str| {
+        let mut client = node.wire();
+        client.send(&format!("CLIENT SETNAME shop|{lines}|PING"));
+        client.read_until("+PONG|");
+    };
+    let wait_for_all = |node: &mut NodeProcess, list: &str| {
+        for (_, text) in refused {
+            node.wait_until(text, |node| node.status()[list].to_string().contains(text));
+        }
+    };
+    let mut cluster = ClusterProcess::start(1, &[]);
+    let single = &mut cluster.nodes[0];
+    run(single, "SELECT 1|MGET a b|MULTI|DEL a b|EXEC|RENAME {t}a {t}b|KEYS *|SELECT 8|RENAME a b");
+    refused.iter().for_each(|(lines, _)| run(single, lines));
+    wait_for_all(single, "obstacles");
+    let status = single.status();
+    assert!(status["obstacles"].as_array().is_some_and(|of_database_0| of_database_0.len() == 2), "{status}");
+    assert!(!status["problems"].to_string().contains("refuse"), "{status}");
+
+    cluster.add();
+    cluster.wait_settled(2);
+    assert!(cluster.nodes[0].log().contains("the cluster refuses"));
+    // The slot of the script's key may belong to either node.
+    cluster.nodes[0].wire().call("CONFIG RESETSTAT", "+OK|");
+    run(&cluster.nodes[1], "EVAL return(redis.call('GET','b')) 0");
+    refused.iter().for_each(|(lines, _)| run(&cluster.nodes[1], lines));
+    wait_for_all(&mut cluster.nodes[1], "problems");
+}
+
+/// Passes bytes on after half a round trip of 150 ms, however many they are.
+fn delay(mut from: TcpStream, mut to: TcpStream) {
+    let (sender, receiver) = mpsc::sync_channel(1024);
+    thread::spawn(move || {
+        let mut buf = vec![0; 1 << 16];
+        while let Ok(len @ 1..) = from.read(&mut buf) {
+            _ = sender.send((Instant::now() + Duration::from_millis(75), buf[..len].to_vec()));
+        }
+    });
+    thread::spawn(move || {
+        for (due, bytes) in receiver {
+            while let Some(rest) = due.checked_duration_since(Instant::now()) {
+                thread::park_timeout(rest);
+            }
+            _ = to.set_nodelay(true).and_then(|()| to.write_all(&bytes));
+        }
+        _ = to.shutdown(Shutdown::Both);
+    });
+}
+
+/// Starts a node whose bus is reached only through [`delay`].
+fn start_distant(seed: Option<&NodeProcess>) -> NodeProcess {
+    let (port, relay) = (ports::free(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
+    let advertised = format!("--advertise=127.0.0.1:{port}@{}", relay.local_addr().expect("an address").port());
+    thread::spawn(move || {
+        for outer in relay.incoming().map_while(Result::ok) {
+            let Ok(inner) = TcpStream::connect((Ipv4Addr::LOCALHOST, port + ports::BUS_OFFSET)) else { continue };
+            delay(outer.try_clone().expect("a socket"), inner.try_clone().expect("a socket"));
+            delay(inner, outer);
+        }
+    });
+    let join = seed.map(|seed| format!("--join={}", seed.addr()));
+    let patience = "--suspicion-timeout=5s".to_owned();
+    NodeProcess::start_on(port, &Vec::from_iter([advertised, patience].into_iter().chain(join)))
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
+    let mut first = start_distant(None);
+    first.wait_ready();
+    let (mut second, mut client, began) = (start_distant(Some(&first)), first.wire(), Instant::now());
+    // A busy node hands its slots off at the slowest pace.
+    second.wait_until("has its share", |second| {
+        client.call(&["PING"; 300].join("|"), &"+PONG|".repeat(300));
+        second.admin("/readyz").is_ok_and(|(code, _)| code == 200)
+    });
+    eprintln!("the join took {:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(45));
+}

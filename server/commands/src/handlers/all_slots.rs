@@ -1,0 +1,40 @@
+//! One node's part of a command on all keys. The entry node names the slots, and the reply says which were covered:
+//!
+//! | command | reply to the entry node |
+//! |---|---|
+//! | a read | the mask as a string, and then the ordinary reply |
+//! | FLUSHDB, FLUSHALL | the mask as a string |
+//! | INVALIDATE | one string: the mask, and the number of deleted keys in eight bytes |
+
+use rondache_protocol::resp::value::split_value;
+use rondache_request::encode::header;
+use rondache_store::slots::SlotMask;
+
+use super::ctx::Ctx;
+
+impl Ctx<'_, '_> {
+    /// The slots that the entry node has named. `None`: the command concerns all slots of this node.
+    pub(crate) fn named_slots(&self) -> Option<SlotMask> {
+        SlotMask::from_bytes(&self.session.remote.preface.as_ref()?.slots)
+    }
+
+    /// Runs a read with [`Ctx::named_slots`], and puts those that it has covered before its reply.
+    pub(crate) fn read_slots(&mut self, read: impl FnOnce(&mut Self, Option<&mut SlotMask>)) {
+        let Some(mut slots) = self.named_slots() else { return read(self, None) };
+        self.reply.bulk(slots.as_bytes());
+        let end = self.reply.len().saturating_sub("\r\n".len());
+        read(self, Some(&mut slots));
+        if !self.reply.is_cut() {
+            self.reply.buf()[end - SlotMask::BYTES..end].copy_from_slice(slots.as_bytes());
+        }
+    }
+}
+
+/// Returns the slots that a part has covered, and what follows them: the ordinary reply of a read, or the number of a
+/// flush. `None`: it is an error, or a read of release 0.1.
+pub fn split_part(part: &[u8], is_flush: bool) -> Option<(SlotMask, &[u8])> {
+    let (string, reply) = part.starts_with(b"$").then(|| split_value(part))??;
+    let bytes = header(string)?.1.strip_suffix(b"\r\n")?;
+    let slots = SlotMask::from_bytes(bytes).filter(|_| is_flush || !reply.is_empty())?;
+    Some((slots, if is_flush { &bytes[SlotMask::BYTES..] } else { reply }))
+}

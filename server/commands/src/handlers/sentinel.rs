@@ -1,0 +1,178 @@
+//! The commands of the sentinel port: <https://valkey.io/topics/sentinel-clients/>.
+//!
+//! They are not in the command table, because the other ports must not know them. Every node appears as a Sentinel, one
+//! as the master, and the others as its replicas.
+
+use std::net::SocketAddr;
+
+use rondache_node::{
+    Node,
+    peers::sentinel::{Server, servers},
+    session::Session,
+};
+use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_request::{
+    REDIS_VERSION,
+    args::Args,
+    error::{CommandError, CommandResult},
+};
+
+/// Whether a command runs as at the main port.
+#[cold]
+pub(crate) fn is_shared(args: &Args<'_>) -> bool {
+    let is_any = |at, names: &str| names.split(' ').any(|name| args.is(at, name));
+    is_any(0, "auth hello ping quit reset subscribe psubscribe unsubscribe punsubscribe")
+        || args.is(0, "client") && is_any(1, "id getname setname setinfo")
+}
+
+/// Runs any other command.
+#[cold]
+pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
+    let settings = node.settings.load();
+    if !session.login.is_authenticated && !settings.users.default_user().is_open() {
+        return Err(CommandError::NoAuth);
+    }
+    let status = node.cluster.status(&settings);
+    let (name, servers) = (settings.cluster.sentinel_name.as_str(), servers(&status, &settings));
+    let main_port = settings.main_addrs().first().map_or(0, SocketAddr::port);
+    let sentinel = Sentinel {
+        name,
+        servers: &servers,
+        id: status.me().map_or("", |me| &me.id),
+        port_offset: settings.cluster.sentinel_port.wrapping_sub(main_port),
+        epoch: status.epoch,
+        down_after_ms: settings.cluster.suspicion_ms,
+    };
+    if args.is(0, "sentinel") {
+        return sentinel.run(args, reply);
+    } else if args.is(0, "role") {
+        reply.array(2);
+        reply.bulk(b"sentinel");
+        reply.array(1);
+        reply.bulk(name.as_bytes());
+    } else if args.is(0, "info") {
+        reply.verbatim(*b"txt", sentinel.info().as_bytes());
+    } else {
+        return Err(CommandError::err(format_args!("unknown command '{}' at the sentinel port", word(args, 0))));
+    }
+    Ok(())
+}
+
+/// The beginning of an argument, in lower case.
+fn word(args: &Args<'_>, at: usize) -> String {
+    String::from_utf8_lossy(&args.get(at)[..args.get(at).len().min(128)]).to_ascii_lowercase()
+}
+
+const HELP: [&str; 7] = [
+    "SENTINEL <subcommand>. Every node serves all keys, so nothing can be monitored, set or failed over by hand.",
+    "GET-MASTER-ADDR-BY-NAME <name>: the address of the node that clients should use.",
+    "MASTERS, MASTER <name>: that node in detail.",
+    "REPLICAS <name>: the other nodes.",
+    "SENTINELS <name>: the sentinel ports of the other nodes.",
+    "CKQUORUM <name>: the number of nodes.",
+    "MYID: the id of this node.",
+];
+
+struct Sentinel<'a> {
+    name: &'a str,
+    servers: &'a [Server<'a>],
+    id: &'a str,
+    /// From the main port to the sentinel port. Members do not gossip theirs, so it is taken to hold for all.
+    port_offset: u16,
+    epoch: u64,
+    down_after_ms: u64,
+}
+
+impl Sentinel<'_> {
+    fn run(&self, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
+        let word = word(args, 1);
+        let named = self.servers.split_first().filter(|_| args.get(2) == self.name.as_bytes());
+        let named = named.ok_or(CommandError::coded("ERR No such master with that name"));
+        match (word.as_str(), args.len()) {
+            ("get-master-addr-by-name" | "get-primary-addr-by-name", 3) => match named {
+                Ok(((_, addr), _)) => {
+                    reply.array(2);
+                    reply.bulk(addr.ip().to_string().as_bytes());
+                    reply.bulk_integer(addr.port().into());
+                }
+                Err(_) => reply.null_array(),
+            },
+            ("masters" | "primaries", 2) => {
+                self.describe_all(self.servers.get(..1).unwrap_or_default(), "master", reply)
+            }
+            ("master" | "primary", 3) => self.describe(named?.0, "master", reply),
+            ("replicas" | "slaves", 3) => self.describe_all(named?.1, "slave", reply),
+            ("sentinels", 3) => {
+                let others = named.map(|_| self.servers.iter().filter(|(member, _)| member.id != self.id))?;
+                let others = others.map(|&(member, addr)| {
+                    (member, SocketAddr::new(addr.ip(), member.addrs.client.port().wrapping_add(self.port_offset)))
+                });
+                self.describe_all(&Vec::from_iter(others), "sentinel", reply);
+            }
+            ("ckquorum", 3) => reply.simple(&format!("OK {} usable Sentinels", named?.1.len() + 1)),
+            ("myid", 2) => reply.bulk(self.id.as_bytes()),
+            ("help", 2) => {
+                reply.array(HELP.len());
+                HELP.into_iter().for_each(|line| reply.simple(line));
+            }
+            _ => {
+                return Err(CommandError::err(format_args!(
+                    "unknown subcommand or wrong number of arguments for '{word}'. Try SENTINEL HELP."
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn describe_all(&self, servers: &[Server<'_>], role: &str, reply: &mut ReplyWriter<'_>) {
+        reply.array(servers.len());
+        servers.iter().for_each(|server| self.describe(server, role, reply));
+    }
+
+    /// Libraries parse all of these fields, also the timers that have no meaning here.
+    fn describe(&self, (member, addr): &Server<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
+        let (Self { name, epoch, down_after_ms, .. }, id) = (self, &member.id);
+        let (others, master) = (self.servers.len() - 1, self.servers[0].1);
+        let reported = format!("info-refresh 0 role-reported {role} role-reported-time 0");
+        let (name, own) = match role {
+            "master" => (
+                (*name).to_owned(),
+                format!(
+                    "{reported} config-epoch {epoch} num-slaves {others} num-other-sentinels {others} quorum 1 \
+                     failover-timeout 0 parallel-syncs 1"
+                ),
+            ),
+            "slave" => (
+                addr.to_string(),
+                format!(
+                    "{reported} master-link-down-time 0 master-link-status ok master-host {} master-port {} \
+                     slave-priority 100 slave-repl-offset 0 replica-announced 1",
+                    master.ip(),
+                    master.port()
+                ),
+            ),
+            _ => (id.clone(), "last-hello-message 0 voted-leader ? voted-leader-epoch 0".to_owned()),
+        };
+        let fields = format!(
+            "name {name} ip {} port {} runid {id} flags {role} link-pending-commands 0 link-refcount 1 last-ping-sent 0 \
+             last-ok-ping-reply 0 last-ping-reply 0 down-after-milliseconds {down_after_ms} {own}",
+            addr.ip(),
+            addr.port()
+        );
+        reply.map(fields.split(' ').count() / 2);
+        fields.split(' ').for_each(|word| reply.bulk(word.as_bytes()));
+    }
+
+    fn info(&self) -> String {
+        let (Self { name, id, .. }, len) = (self, self.servers.len());
+        let line = |(_, addr): &Server<'_>| {
+            format!("master0:name={name},status=ok,address={addr},slaves={},sentinels={len}\r\n", len - 1)
+        };
+        format!(
+            "# Server\r\nredis_version:{REDIS_VERSION}\r\nserver_name:rondache\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\r\n\
+             # Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n{}",
+            len.min(1),
+            self.servers.first().map(line).unwrap_or_default()
+        )
+    }
+}

@@ -1,0 +1,101 @@
+//! A command on all keys, such as KEYS or FLUSHALL. It covers each slot exactly once, also while slots move.
+//!
+//! ```text
+//!    ┌─► give each missing slot to the one node that its route names
+//!    │   each node covers those of its slots that it owns, and says which
+//!    └── some were parked, or had moved on
+//! ```
+//! The parts of all rounds stay in the batch, and are merged at the end.
+
+use rondache_commands::handlers::all_slots::split_part;
+use rondache_node::peers::routing::{Route, Routing};
+use rondache_protocol::command::Merge;
+use rondache_request::failure::ForwardFailure;
+use rondache_store::slots::SlotMask;
+
+use super::{Kind, RemoteBatch, RemoteRequest, State, Target};
+
+/// The state of [`Kind::AllSlots`].
+#[derive(Debug)]
+pub(crate) struct AllSlots {
+    /// The request, of which each part is a copy.
+    request: RemoteRequest,
+    missing: SlotMask,
+    /// The number of parts from earlier rounds.
+    settled: usize,
+    /// The slots of each part of this round.
+    pub(super) shares: Vec<(Target, SlotMask)>,
+}
+
+impl RemoteBatch {
+    /// Replaces the batch's only request with the parts of the first round.
+    pub(crate) fn begin_covering(&mut self, routing: &Routing) {
+        let Some(request) = self.items.pop() else { return };
+        self.kind =
+            Kind::AllSlots(Box::new(AllSlots { request, missing: SlotMask::all(), settled: 0, shares: Vec::new() }));
+        self.share_missing(routing);
+    }
+
+    /// Takes the replies of a round, and begins the next. Returns whether this round has covered any slot, or `None`
+    /// if it was the last.
+    pub(crate) fn cover_again(&mut self, routing: &Routing) -> Option<bool> {
+        let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
+        let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
+        for mut item in self.items.split_off(walk.settled) {
+            let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
+            match split_part(&self.replies[reply.clone()], is_flush) {
+                // INVALIDATE may have deleted keys of a slot that left before its end.
+                Some((covered, rest))
+                    if covered == SlotMask::none() && (!is_flush || rest.iter().all(|byte| *byte == 0)) =>
+                {
+                    continue;
+                }
+                Some((covered, rest)) => {
+                    walk.missing.remove_all(&covered);
+                    item.state = State::Done { from: reply.end - rest.len(), len: rest.len() };
+                    if is_flush {
+                        let keys = rest.first_chunk().copied().map(u64::from_le_bytes);
+                        let reply = keys.map_or("+OK\r\n".to_owned(), |keys| format!(":{keys}\r\n"));
+                        item.state = State::Done { from: self.replies.len(), len: reply.len() };
+                        self.replies.extend(reply.bytes());
+                    }
+                }
+                // An error ends the command. So does a read of release 0.1, which would list the same keys again.
+                None => is_last = true,
+            }
+            self.items.push(item);
+        }
+        gather.parts = self.items.len();
+        let has_progress = std::mem::replace(&mut walk.settled, gather.parts) < gather.parts;
+        if is_last || walk.missing == SlotMask::none() {
+            self.kind = Kind::default();
+            return None;
+        }
+        self.share_missing(routing);
+        Some(has_progress)
+    }
+
+    fn share_missing(&mut self, routing: &Routing) {
+        let Kind::AllSlots(walk) = &mut self.kind else { return };
+        let (shares, mut at, mut is_down) = (&mut walk.shares, 0, false);
+        shares.clear();
+        for slot in walk.missing.iter() {
+            let route = routing.route(slot);
+            is_down |= route == Route::Down;
+            // A slot between owners may be this node's by the time that the part runs.
+            let target = if let Route::Peer(peer) = route { Target::Node(peer) } else { Target::Here };
+            if shares.get(at).is_none_or(|(last, _)| *last != target) {
+                at = shares.iter().position(|(known, _)| *known == target).unwrap_or(shares.len());
+                shares.extend((at == shares.len()).then(|| (target, SlotMask::none())));
+            }
+            shares[at].1.insert(slot);
+        }
+        // RANDOMKEY takes the first part's key.
+        fastrand::shuffle(shares);
+        self.items.extend(shares.iter().map(|(target, _)| RemoteRequest { target: *target, ..walk.request.clone() }));
+        (self.unresolved, self.gathers[0].parts) = (shares.len(), self.items.len());
+        if is_down {
+            self.give_up_waiting(ForwardFailure::Down);
+        }
+    }
+}
