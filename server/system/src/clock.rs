@@ -15,6 +15,10 @@ pub fn unix_ms() -> u64 {
 /// The Unix time in µs.
 #[must_use]
 pub fn unix_us() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(times) = simulated::times() {
+        return times.unix_ms * 1000;
+    }
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
