@@ -63,7 +63,7 @@ pub(super) const ON_ALL_KEYS: &str = "DBSIZE , ~KEYS k* , *SCAN @ COUNT 300 , *C
 const LEFT_OUT: &str =
     "sscan hscan zscan flushall watch swapdb fetch fill release increx xackdel xdelex pfdebug lolwut";
 
-/// What two replies must have in common.
+/// How the replies of the cluster and of Valkey are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     Equal,

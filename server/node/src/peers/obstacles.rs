@@ -85,13 +85,13 @@ impl Obstacles {
         self.0.lock().clear();
     }
 
-    /// What a cluster has refused lately.
+    /// Returns a problem for each group of commands that the cluster has refused lately.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let (groups, now_ms) = (self.0.lock(), clock::boot_ms());
         groups.iter().filter(|(_, group)| now_ms < group.until_ms).map(|((db, _), group)| group.problem(*db)).collect()
     }
 
-    /// What a single node with these whole databases has to change before a second node joins.
+    /// Returns the problems that a second node would cause, given the whole databases of this single node.
     pub(super) fn before_joining(&self, whole: WholeDatabases) -> Vec<Problem> {
         let groups = self.0.lock();
         let helped = groups.keys().filter(|(_, needs_one_node)| !needs_one_node);
