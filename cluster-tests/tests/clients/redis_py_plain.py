@@ -200,8 +200,9 @@ class WholeCluster(unittest.TestCase):
         walked = [key for node in own for key in node.scan_iter(count=100)]
         self.assertEqual(sorted(walked), sorted(self.keys))
         self.assertEqual(sorted(key for node in own for key in node.keys()), sorted(self.keys))
+        # A flush reaches all nodes, since slots can move while a client goes from one node to the next.
         self.assertTrue(own[0].flushall())
-        self.assertEqual([node.dbsize() for node in own], [0] + sizes[1:])
+        self.assertEqual([node.dbsize() for node in own], [0] * len(own))
         self.assertIsNone(own[0].randomkey())
         for node in own:
             node.close()
