@@ -1,6 +1,6 @@
 //! Compression and defragmentation in real nodes.
 
-use std::{ops::Range, process::Command};
+use std::{ops::Range, process::Command, sync::LazyLock};
 
 use redis::{Cmd, Connection};
 use rondache_test_kit::{
@@ -12,9 +12,12 @@ const MIB: u64 = 1 << 20;
 
 /// About 1,100 bytes, of which a dictionary leaves a sixth.
 fn record(number: u32) -> String {
-    let (mut names, mut values) = (fastrand::Rng::with_seed(1), fastrand::Rng::with_seed(number.into()));
-    let field = |_| format!("\"{}\":{},", String::from_iter((0..28).map(|_| names.alphanumeric())), values.u16(..));
-    (0..30).map(field).collect()
+    static NAMES: LazyLock<[String; 30]> = LazyLock::new(|| {
+        let mut letters = fastrand::Rng::with_seed(1);
+        std::array::from_fn(|_| (0..28).map(|_| letters.alphanumeric()).collect())
+    });
+    let mut values = fastrand::Rng::with_seed(number.into());
+    NAMES.iter().map(|name| format!("\"{name}\":{},", values.u16(..))).collect()
 }
 
 fn info(node: &NodeProcess, field: &str) -> u64 {
