@@ -4,7 +4,8 @@
 //! REDIS0011 | records | 0xff | CRC-64 of all before (8 bytes, little endian; 0: none)
 //! a key:  [0xfe database] [0xfc deadline] type key value
 //! ```
-//! The header decides what the type bytes from 22 on mean, because Redis and Valkey differ there.
+//! The header decides what the type bytes from 22 on mean, because Redis and Valkey differ there. A later version
+//! is read too: both give a new encoding a new type byte, and an unknown type byte is an error.
 
 use std::io::{self, Read, Write};
 
@@ -76,9 +77,6 @@ pub enum Fault {
     /// It has another header.
     #[error("it is not an RDB file")]
     Foreign,
-    /// A later version has written it.
-    #[error("its format has version {0}; those of Redis up to 8.8 and of Valkey up to 9.1 can be read")]
-    Version(u16),
     /// It ends before its last record.
     #[error("it is cut off")]
     Cut,
@@ -126,9 +124,9 @@ pub fn read<E: From<FileError>>(
     mut visit: impl FnMut(Record<'_>) -> Result<(), E>,
 ) -> Result<Vec<u8>, E> {
     let mut file = File { input: Input::of_stream(source), db: 0, key: Vec::new(), is_in_key: false, name: Vec::new() };
-    let version = file.header().map_err(|fault| file.error(fault))?;
+    let (format, version) = file.header().map_err(|fault| file.error(fault))?;
     loop {
-        match file.next(version, limits) {
+        match file.next(format, version, limits) {
             Ok(Next::Record(record)) => visit(record)?,
             Ok(Next::Nothing) => {}
             Ok(Next::End) => return Ok(file.input.rest().to_vec()),
@@ -168,7 +166,7 @@ impl File<'_> {
             None => fault,
         };
         let place = match (&fault, self.input.offset()) {
-            (Fault::Foreign | Fault::Version(_) | Fault::Checksum, _) => String::new(),
+            (Fault::Foreign | Fault::Checksum, _) => String::new(),
             (_, offset) if self.is_in_key => format!(" at byte {offset}, in the key {}", shown(&self.key)),
             (_, offset) if !self.key.is_empty() => format!(" at byte {offset}, after the key {}", shown(&self.key)),
             (_, offset) => format!(" at byte {offset}"),
@@ -176,17 +174,14 @@ impl File<'_> {
         FileError { fault, place }
     }
 
-    fn header(&mut self) -> Result<u16, Fault> {
+    fn header(&mut self) -> Result<(Format, u16), Fault> {
         let header: [u8; 9] = self.input.array()?;
         let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY")).ok_or(Fault::Foreign)?;
         let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Fault::Foreign)?;
-        match Format::of_version(version) {
-            Some(format) if (format == Format::Valkey) == header.starts_with(b"VALKEY") => Ok(version),
-            _ => Err(Fault::Version(version)),
-        }
+        Ok((if header.starts_with(b"VALKEY") { Format::Valkey } else { Format::Redis }, version))
     }
 
-    fn next(&mut self, version: u16, limits: &EncodingLimits) -> Result<Next<'_>, Fault> {
+    fn next(&mut self, format: Format, version: u16, limits: &EncodingLimits) -> Result<Next<'_>, Fault> {
         self.is_in_key = false;
         let (input, mut deadline_ms) = (&mut self.input, None);
         let first = loop {
@@ -226,7 +221,6 @@ impl File<'_> {
             kind => {
                 input.string_into(&mut self.key)?;
                 self.is_in_key = true;
-                let format = Format::of_version(version).unwrap_or(Format::Redis);
                 match kind {
                     kind::MODULE => Record::Module { name: skip_module(input)?, key: Some(&self.key) },
                     _ if !format.has(kind) => return Err(Fault::Type(kind)),

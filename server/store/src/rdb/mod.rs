@@ -31,7 +31,7 @@ use crate::{entry::Value, object::Object, string::StringRef, types::limits::Enco
 const VERSION: u16 = 11;
 /// The version of Redis 5, which has all plain types.
 const VERSION_PLAIN: u16 = 9;
-/// The latest version of Redis that can be read: that of 8.8.
+/// The latest version of Redis whose types are known: that of 8.8.
 const VERSION_REDIS_MAX: u16 = 14;
 
 /// Redis and Valkey store hashes with field deadlines in different ways, and neither reads the other's.
@@ -167,6 +167,21 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64::checksum(payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
+}
+
+/// Gives a payload of a later Redis or Valkey the latest known version, so that its type decides whether it can be read.
+/// `None`: its version is known, or it is damaged.
+#[must_use]
+pub fn with_known_version(payload: &[u8]) -> Option<Vec<u8>> {
+    let (checked, checksum) = payload.split_last_chunk::<8>()?;
+    let (body, version) = checked.split_last_chunk::<2>()?;
+    let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.version());
+    if Format::of_version(version).is_some() || crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
+        return None;
+    }
+    let mut known = body.to_vec();
+    append_footer(&mut known, if version < valkey { VERSION_REDIS_MAX } else { valkey });
+    Some(known)
 }
 
 /// Whether a payload has a stream.

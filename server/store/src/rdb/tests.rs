@@ -353,6 +353,20 @@ fn relaxed_check_accepts_the_old_types_of_a_later_version() {
 }
 
 #[test]
+fn only_a_sound_payload_of_a_later_version_gets_a_known_one() {
+    let of_version = |version| {
+        let mut payload = b"\0\x01v".to_vec();
+        append_footer(&mut payload, version);
+        payload
+    };
+    for known in [VERSION_REDIS_MAX, 80] {
+        assert_eq!(with_known_version(&of_version(known)), None);
+        assert_eq!(with_known_version(&of_version(known + 1)), Some(of_version(known)));
+        assert_eq!(with_known_version(&of_version(known + 1)[1..]), None);
+    }
+}
+
+#[test]
 fn stream_of_redis_8_8_keeps_the_entries_that_were_released() {
     let body = "1b01100000000000000001000000000000000128280000000f00020100010101816102000102010001000181620204010201000101018162020401ff\
                 0201020101000002010167010202020000000000000001000000000000000100000000000000000100000000000000010000000000000002\
