@@ -63,7 +63,7 @@ fn node_does_not_start_with_a_bad_file_and_leaves_it_alone() {
         (&good[..good.len() / 2], &[], "the key 'key:"),
         (&changed, &[], "checksum"),
         (b"GIF89a and so on", &[], "not an RDB file"),
-        (b"REDIS0099\xff", &[], "version 99"),
+        (b"REDIS0015\x63\x01k", &[], "does not exist here (99)"),
         (b"REDIS0009\x07\x03doc\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x00\xff", &[], "'doc' has the type 'ReJSON-RL'"),
         (&good, &["--maxmemory", "1mb"], "maxmemory"),
     ];
@@ -89,6 +89,34 @@ fn import_of_a_damaged_file_writes_nothing() {
     let (is_ok, output) = tool(&format!("import {} --node {}", path.display(), node.addr()));
     assert!(!is_ok && output.contains("bad.rdb: its checksum is wrong"), "{output}");
     node.wire().call("DBSIZE", ":0|");
+}
+
+#[test]
+fn import_of_a_later_version_refuses_only_unknown_types() {
+    let (file, node) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::alone(&[]));
+    let import = |start: &[u8]| {
+        fs::write(&file, [start, b"\xff", &[0; 8]].concat()).unwrap();
+        tool(&format!("import {} --node {}", file.path().display(), node.addr()))
+    };
+    for start in [b"REDIS0015\0\x01a\x01v", b"VALKEY081\0\x01b\x01v"] {
+        let (is_ok, output) = import(start);
+        assert!(is_ok && output.contains("Verified: 1 keys"), "{output}");
+    }
+    let (is_ok, output) = import(b"REDIS0015\0\x01c\x01v\x63\x01d\x01v");
+    assert!(!is_ok && output.contains("does not exist here (99)"), "{output}");
+    node.wire().call("GET a|GET b|DBSIZE", "$1|v|$1|v|:2|");
+}
+
+#[test]
+fn import_of_a_file_fails_if_an_existing_key_differs() {
+    let (file, node) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::alone(&[]));
+    let ends = format!("{} --node {}", file.path().display(), node.addr());
+    node.wire().call("SET k old", "+OK|");
+    assert!(tool(&format!("export {ends} --replace")).0);
+    node.wire().call("MSET k new other v", "+OK|");
+    let (is_ok, output) = tool(&format!("import {ends}"));
+    assert!(!is_ok && output.contains("their values differ (such as 'k')"), "{output}");
+    assert!(tool(&format!("import {ends} --replace")).0);
 }
 
 #[test]

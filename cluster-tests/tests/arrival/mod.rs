@@ -173,7 +173,7 @@ fn fill_with_every_type(wire: &mut Wire) {
 /// Checks that a node has exactly the keys of a server.
 #[track_caller]
 fn assert_same(node: SocketAddr, server: SocketAddr) {
-    let (is_same, output) = tool(&format!("import redis://{server} --node {node} --scan --verify"));
+    let (is_same, output) = tool(&format!("import redis://{server} --node {node} --scan"));
     assert!(is_same && output.contains("Copied: 0 keys"), "{output}");
     assert_eq!(key_counts(node), key_counts(server));
 }

@@ -15,9 +15,9 @@ use rondache_test_kit::{
 };
 use tempfile::{NamedTempFile, TempDir};
 
-use super::{Server, assert_same, fill, fill_with_every_type, key_counts, peers, random_write, tool, until};
+use super::{LIBRARY, Server, assert_same, fill, fill_with_every_type, key_counts, peers, random_write, tool, until};
 
-/// A tool that runs with `--follow --verify`.
+/// A tool that runs with `--follow`.
 struct Following(Child, NamedTempFile);
 
 impl Following {
@@ -25,7 +25,7 @@ impl Following {
         let log = NamedTempFile::new().unwrap();
         let output = || fs::File::options().append(true).open(&log).unwrap();
         let mut command = Command::new(binary());
-        command.args(line.split(' ')).args(["--follow", "--verify"]).stdout(output()).stderr(output());
+        command.args(line.split(' ')).arg("--follow").stdout(output()).stderr(output());
         let mut following = Self(command.spawn().unwrap(), log);
         following.wait_for("All keys are copied");
         following
@@ -43,9 +43,14 @@ impl Following {
     }
 
     #[track_caller]
-    fn end(mut self) -> String {
+    fn end(self) -> String {
+        self.end_with(true, "no difference")
+    }
+
+    #[track_caller]
+    fn end_with(mut self, is_ok: bool, text: &str) -> String {
         assert!(Command::new("kill").arg(self.0.id().to_string()).status().unwrap().success());
-        assert!(self.0.wait().unwrap().success() && self.log().contains("no difference"), "{}", self.log());
+        assert!(self.0.wait().unwrap().success() == is_ok && self.log().contains(text), "{}", self.log());
         self.log()
     }
 }
@@ -161,20 +166,11 @@ fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
 }
 
 #[test]
-fn import_fails_if_the_destination_has_evicted_what_it_got() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&["--maxmemory", "14mb"]));
-    fill(&mut old.wire(), 0..400_000);
-    let (is_ok, output) = tool(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    assert!(!is_ok && output.contains("the destination has lost"), "{output}");
-}
-
-#[test]
 fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_empty() {
     let Some((peer, _)) = peers().pop() else { return };
     let (old, mut cluster) = (Server::start(&peer, None, &AT_ONCE), ClusterProcess::start(2, &[]));
-    old.wire().call("SET first v", "+OK|");
     let mut import = Following::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
+    old.wire().call("SET first v", "+OK|");
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait();
     old.wire().call("SET second v", "+OK|");
@@ -189,10 +185,91 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
         .current_dir(&dir)
         .spawn()
         .unwrap();
-    let status = import.0.wait().unwrap();
+    until("it has seen the source", || ["without any key", "copied again"].iter().any(|it| import.log().contains(it)));
     empty.kill().and_then(|()| empty.wait()).unwrap();
-    assert!(!status.success() && import.log().contains("without any key"), "{}", import.log());
+    assert!(import.log().contains("without any key") && !import.0.wait().unwrap().success(), "{}", import.log());
     wire.call("DBSIZE", ":2|");
+}
+
+#[test]
+fn import_from_a_replica_continues_in_the_database_of_its_master() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let [master, replica] = [(); 2].map(|()| Server::start(&peer, None, &AT_ONCE));
+    let (node, mut wire) = (NodeProcess::alone(&[]), master.wire());
+    replica.wire().call(&format!("REPLICAOF 127.0.0.1 {}", master.addr.port()), "+OK|");
+    until("the replica is up", || replica.wire().text("INFO replication").contains("master_link_status:up"));
+    wire.call("SELECT 3|SET before v|WAIT 1 0", "+OK|+OK|:1|");
+    let import = Following::start(&format!("import redis://{} --node {}", replica.addr, node.addr()));
+    wire.call("SET after v|WAIT 1 0", "+OK|:1|");
+    until("the write arrives", || key_counts(node.addr()) != ["db3:keys=1"]);
+    assert_eq!(key_counts(node.addr()), ["db3:keys=2"]);
+    import.end();
+}
+
+#[test]
+fn import_fails_if_the_destination_has_evicted_what_it_got() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&["--maxmemory", "14mb"]));
+    let import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    // Such a value cannot be compressed to less than two thirds.
+    let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
+    let mut wire = old.wire();
+    for key in 0..600 {
+        wire.query(&["SET", &key.to_string(), &text[key * 1500..][..50_000]]);
+    }
+    import.end_with(false, "the destination lacks them");
+    let (is_ok, output) = tool(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    assert!(!is_ok && output.contains("the destination lacks them"), "{output}");
+}
+
+#[test]
+fn import_names_the_keys_that_a_renamed_flush_has_deleted() {
+    let Some((peer, _)) = peers().pop() else { return };
+    let old = Server::start(&peer, None, &[&AT_ONCE[..], &["--rename-command", "FLUSHDB", "wipe"]].concat());
+    let node = NodeProcess::alone(&[]);
+    old.wire().call("SET gone v", "+OK|");
+    let import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    old.wire().call("wipe", "+OK|");
+    import.end_with(false, "the source lacks them (such as 'gone')");
+}
+
+#[test]
+fn import_deletes_only_what_it_has_written() {
+    let Some((peer, _)) = peers().pop() else { return };
+    for flags in ["", " --scan"] {
+        let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&[]));
+        let (mut source, mut wire) = (old.wire(), node.wire());
+        source.call("SET k0 v", "+OK|");
+        source.query(&["FUNCTION", "LOAD", &LIBRARY.replace("answer", "copied")]);
+        let import = Following::start(&format!("import redis://{} --node {}{flags}", old.addr, node.addr()));
+        wire.call("SET foreign v", "+OK|");
+        wire.query(&["FUNCTION", "LOAD", LIBRARY]);
+        // After SWAPDB the import needs a new snapshot.
+        let steps = [
+            "SWAPDB 1 2|DEL k0",
+            "DEL k1 foreign",
+            "FLUSHDB",
+            "FUNCTION FLUSH|FLUSHALL",
+            "SELECT 1|SET foreign v|DEL foreign|SELECT 0|DEL k4",
+        ];
+        for (at, step) in steps.into_iter().enumerate() {
+            let next = at + 1;
+            format!("MULTI|{step}|SET k{next} v|EXEC").split('|').for_each(|line| drop(source.text(line)));
+            until(step, || wire.text(&format!("EXISTS k{next}")) == "1" && wire.text(&format!("EXISTS k{at}")) == "0");
+            assert_eq!(wire.text("EXISTS foreign"), "1", "{step}{flags}");
+        }
+        import.end_with(false, "another client has written them (such as 'foreign')");
+        wire.call("DBSIZE|FCALL answer 0", ":2|:42|");
+        assert!(wire.text("FCALL copied 0").contains("not found"));
+    }
+}
+
+#[test]
+fn export_to_a_file_succeeds_while_clients_write() {
+    let (node, file) = (NodeProcess::alone(&[]), NamedTempFile::new().unwrap());
+    let export = format!("export {} --node {} --format redis --replace", file.path().display(), node.addr());
+    let (is_ok, output) = under_writes(node.addr(), |more| (more(), tool(&export)).1);
+    assert!(is_ok && output.contains("no difference"), "{output}");
 }
 
 #[test]
@@ -237,6 +314,6 @@ fn commands_of_the_guide_work() {
         script.as_bytes(),
     );
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && text.matches("no difference").count() == 2, "{text}");
+    assert!(output.status.success() && text.matches("no difference").count() == 4, "{text}");
     assert_same(cluster.nodes[0].addr(), old.addr);
 }

@@ -1,7 +1,9 @@
 //! Copies the keys of one source to the destination, and compares them.
+//!
+//! Other clients may write to the destination. So a copier never flushes it, and deletes only what it has written.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     io::Read,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
@@ -20,7 +22,7 @@ use rondache_store::{
     types::limits::EncodingLimits,
 };
 use rondache_system::clock;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     Result, Transfer, TransferError,
@@ -33,8 +35,8 @@ use crate::{Target, client::Requests};
 pub(super) const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// The keys by which a loss at the destination is detected.
-const SAMPLE_LEN: usize = 1000;
+/// The clocks of the servers may differ, so keys and fields that expire within this time may be absent.
+const SKEW_MS: u64 = 1000;
 /// The destination is asked whether it keeps up after this many bytes.
 const PACED_BYTES: usize = 512 * 1024;
 const PACE_PAUSE: Duration = Duration::from_millis(5);
@@ -72,8 +74,10 @@ pub(super) struct Copier<'a> {
     counted: u64,
     /// The bytes that were written since the destination was last asked whether it keeps up.
     unpaced_bytes: usize,
-    /// The written keys with the lowest hashes, each with its database and deadline.
-    sample: BTreeMap<u64, (usize, Bytes, u64)>,
+    /// The hashes of the keys that were written and not deleted by name since. Empty if the source is a file.
+    written: HashSet<u128>,
+    /// The texts of the libraries that were written, each with its name.
+    libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The names of the streams that were written.
     pub(super) streams: BTreeSet<Bytes>,
 }
@@ -97,13 +101,26 @@ impl<'a> Copier<'a> {
             format,
             counted: 0,
             unpaced_bytes: 0,
-            sample: BTreeMap::new(),
+            written: HashSet::new(),
+            libraries: BTreeMap::new(),
             streams: BTreeSet::new(),
         })
     }
 
     pub(super) fn source(&mut self) -> Result<&mut Peer> {
         self.source.as_mut().ok_or_else(|| TransferError::Other("the source is a file".to_owned()))
+    }
+
+    pub(super) fn has_written(&self, db: usize, key: &[u8]) -> bool {
+        self.written.contains(&name_hash(db, key))
+    }
+
+    pub(super) fn set_written(&mut self, db: usize, key: &[u8], is_written: bool) {
+        if !is_written {
+            self.written.remove(&name_hash(db, key));
+        } else if self.source.is_some() {
+            self.written.insert(name_hash(db, key));
+        }
     }
 
     /// Whether the destination has a database. If not, reports the key.
@@ -147,7 +164,7 @@ impl<'a> Copier<'a> {
         let (report, transfer) = (&self.job.report, self.job.transfer);
         let (mut requests, mut sent) = (Requests::default(), Vec::new());
         for Dumped { key, payload, deadline_ms } in keys {
-            if !self.has_database(db, key) {
+            if payload.is_some() && !self.has_database(db, key) {
                 continue;
             }
             match payload.as_ref().and_then(|payload| self.converted(payload)) {
@@ -156,30 +173,19 @@ impl<'a> Copier<'a> {
                     let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
                     requests.push(&words[..if transfer.replaces || transfer.follows { 6 } else { 5 }]);
                 }
-                None if transfer.follows => requests.push(&[b"UNLINK", key]),
+                None if transfer.follows && self.has_written(db, key) => requests.push(&[b"UNLINK", key]),
                 None => continue,
             }
-            sent.push((key, payload, *deadline_ms));
+            sent.push(key);
             self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
         }
         let mut written = 0;
-        for ((key, payload, deadline_ms), reply) in
-            sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?)
-        {
+        for (key, reply) in sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?) {
             match reply.as_error() {
-                None if matches!(reply, Value::Integer(_)) => {}
+                None if matches!(reply, Value::Integer(_)) => self.set_written(db, key, false),
                 None => {
                     written += 1;
-                    let hash = xxh3_64_with_seed(key, db as u64);
-                    let is_sampled = self.sample.len() < SAMPLE_LEN
-                        || self.sample.last_key_value().is_some_and(|(last, _)| hash < *last);
-                    // Such a hash may end before its deadline.
-                    if is_sampled && !payload.as_deref().is_some_and(rdb::has_field_deadlines) {
-                        self.sample.insert(hash, (db, key.clone(), deadline_ms));
-                    }
-                    if self.sample.len() > SAMPLE_LEN {
-                        self.sample.pop_last();
-                    }
+                    self.set_written(db, key, true);
                 }
                 Some(error) if error.starts_with(b"BUSYKEY") => report.count_existing(),
                 Some(error) if error.starts_with(b"ERR Bad data") || error.starts_with(b"ERR DUMP payload") => {
@@ -195,33 +201,9 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    /// Checks by a sample that the destination still has the keys. It may have evicted them, or lost nodes.
-    pub(super) fn check_sample(&mut self) -> Result<()> {
-        let (mut by_db, mut asked, mut lost) = (BTreeMap::<usize, Vec<Bytes>>::new(), 0, Vec::new());
-        let is_lasting = |deadline_ms: u64| deadline_ms == 0 || deadline_ms > clock::unix_ms() + 1000;
-        for (db, key, _) in std::mem::take(&mut self.sample).into_values().filter(|(.., at_ms)| is_lasting(*at_ms)) {
-            by_db.entry(db).or_default().push(key);
-        }
-        for (db, keys) in by_db {
-            asked += keys.len();
-            let mut absent = self.destination.filter(db, keys, false)?;
-            if self.job.transfer.follows {
-                absent = self.source()?.dump(db, &absent)?.into_iter().filter(is_alive).map(|it| it.key).collect();
-            }
-            lost.extend(absent);
-        }
-        let Some(example) = lost.first() else { return Ok(()) };
-        Err(TransferError::Other(format!(
-            "the destination has lost {} of {asked} copied keys that were looked up again (such as {}): it has too little memory, \
-             or nodes have died, or clients have deleted keys",
-            lost.len(),
-            shown(example)
-        )))
-    }
-
     /// Called before a copy is deleted because the link was broken. The source may have started again without its keys.
     pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
-        if self.counted == 0 || !self.source()?.databases()?.is_empty() {
+        if self.written.is_empty() || !self.source()?.databases()?.is_empty() {
             return Ok(());
         }
         let node = &self.source()?.target.node;
@@ -246,20 +228,33 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn store_library(&mut self, text: &[u8]) -> Result<()> {
-        self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", text])?;
-        self.job.report.count_library(text);
+    /// Writes the libraries, and deletes all others that it has written before.
+    fn store_libraries(&mut self, texts: Vec<Vec<u8>>) -> Result<()> {
+        for (_, name) in std::mem::take(&mut self.libraries).iter().filter(|(text, _)| !texts.contains(text)) {
+            match self.destination.ask(&[b"FUNCTION", b"DELETE", name]) {
+                // The copier of another master was first.
+                Err(error) if error.to_string().contains("not found") => {}
+                reply => drop(reply?),
+            }
+        }
+        for text in texts {
+            let name = self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &text])?;
+            self.job.report.count_library(&text);
+            self.libraries.insert(text, name.as_bytes().unwrap_or_default().to_vec());
+        }
         Ok(())
     }
 
     /// Copies the source's libraries.
     pub(super) fn copy_libraries(&mut self) -> Result<()> {
-        self.source()?.libraries()?.iter().try_for_each(|text| self.store_library(text))
+        let texts = self.source()?.libraries()?;
+        self.store_libraries(texts)
     }
 
-    /// Copies the content of an RDB file. Returns the bytes that were read beyond its end.
-    pub(super) fn take_rdb(&mut self, rdb: &mut dyn Read) -> Result<Vec<u8>> {
-        let (mut libraries, job) = (Vec::new(), self.job);
+    /// Copies the content of an RDB file. Returns the bytes that were read beyond its end, and the database in which a
+    /// replication stream continues.
+    pub(super) fn take_rdb(&mut self, rdb: &mut dyn Read) -> Result<(Vec<u8>, usize)> {
+        let (mut libraries, mut stream_db, job) = (Vec::new(), None, self.job);
         let other = |record: Record<'_>| match record {
             Record::Library(text) => libraries.push(text.to_vec()),
             Record::Module { name, key: Some(key) } => {
@@ -269,20 +264,26 @@ impl<'a> Copier<'a> {
                 job.report.note(&format!("The module's data of the type '{name}' is left out."))
             }
             Record::Key { .. } => job.report.count_expired(),
+            // A replica passes its master's stream on unchanged, so it cannot begin with SELECT.
+            Record::Aux { name: b"repl-stream-db", value } => stream_db = String::from_utf8_lossy(value).parse().ok(),
             Record::Aux { .. } | Record::Size { .. } => {}
         };
         let rest = in_batches(rdb, other, |db, keys| self.store_counted(db, keys))?;
-        libraries.iter().try_for_each(|text| self.store_library(text))?;
-        Ok(rest)
+        self.store_libraries(libraries)?;
+        Ok((rest, stream_db.unwrap_or(0)))
     }
 
     /// Calls `visit` with the names of all keys of the source, or of the destination's keys that belong to this source.
+    /// `only` limits it to one database.
     fn walk(
         &mut self,
         of_source: bool,
+        only: Option<usize>,
         mut visit: impl FnMut(&mut Self, usize, Vec<Bytes>) -> Result<()>,
     ) -> Result<()> {
-        for (db, _) in self.side(of_source)?.databases()? {
+        for (db, _) in
+            self.side(of_source)?.databases()?.into_iter().filter(|(db, _)| only.is_none_or(|only| only == *db))
+        {
             let mut next = Some(Bytes::from_static(b"0"));
             while let Some(cursor) = next {
                 let mut keys;
@@ -292,6 +293,20 @@ impl<'a> Copier<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Calls `visit` with all keys of the source. After large values it asks for few, because servers buffer the replies.
+    fn walk_values(&mut self, mut visit: impl FnMut(&mut Self, usize, &[Dumped]) -> Result<()>) -> Result<()> {
+        let mut count = 1;
+        self.walk(true, None, |this, db, mut keys| {
+            while !keys.is_empty() {
+                let dumped = this.source()?.dump(db, &keys.split_off(keys.len().saturating_sub(count)))?;
+                let bytes: usize = dumped.iter().filter_map(|it| it.payload.as_ref()).map(Bytes::len).sum();
+                count = (dumped.len() * BATCH_BYTES / bytes.max(1)).clamp(1, BATCH_KEYS.min(2 * count));
+                visit(this, db, &dumped)?;
+            }
+            Ok(())
+        })
     }
 
     fn side(&mut self, is_source: bool) -> Result<&mut Peer> {
@@ -308,73 +323,87 @@ impl<'a> Copier<'a> {
     /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch.
     pub(super) fn copy_all(&mut self, mut between: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         self.begin("copying")?;
-        self.walk(true, |this, db, keys| {
-            let dumped = this.source()?.dump(db, &keys)?;
-            this.store_counted(db, &dumped)?;
+        self.walk_values(|this, db, dumped| {
+            this.store_counted(db, dumped)?;
             between(this)
         })?;
         self.copy_libraries()
     }
 
-    /// Deletes the destination's keys that belong to this source, in one database or in all.
+    /// Deletes the keys that it has written, in one database or in all.
     pub(super) fn clear(&mut self, only: Option<usize>) -> Result<()> {
         if only.is_none() {
             self.job.report.uncount_copied(std::mem::take(&mut self.counted));
         }
-        match (only, &self.slots) {
-            (Some(DATABASES..), _) => Ok(()),
-            (Some(db), None) => self.destination.ask_in(db, &[b"FLUSHDB"]).map(drop),
-            (None, None) => self.destination.ask(&[b"FLUSHALL"]).map(drop),
-            (_, Some(_)) => self.walk(false, |this, db, keys| {
-                let keys = keys.into_iter().filter(|_| only.is_none_or(|only| only == db));
-                this.store(db, &Vec::from_iter(keys.map(|key| Dumped { key, payload: None, deadline_ms: 0 }))).map(drop)
-            }),
-        }
+        self.walk(false, only, |this, db, keys| {
+            this.store(db, &Vec::from_iter(keys.into_iter().map(|key| Dumped { key, payload: None, deadline_ms: 0 })))
+                .map(drop)
+        })?;
+        // The remaining keys had expired, or were evicted.
+        self.written.retain(|hash| only.is_some_and(|db| *hash as u32 != db as u32));
+        Ok(())
     }
 
     /// Compares the keys of an RDB file with the destination's.
     pub(super) fn compare_rdb(&mut self, rdb: &mut dyn Read) -> Result<()> {
-        in_batches(rdb, |_| {}, |db, keys| self.job.check().and_then(|()| self.compare(db, keys))).map(drop)
+        in_batches(rdb, |_| {}, |db, keys| self.job.check().and_then(|()| self.compare(db, keys)))?;
+        self.compare_libraries()
     }
 
-    /// Compares all keys of the source with the destination's. After `--follow` that may have no others.
+    /// Compares the source with the destination. Without `--follow` the destination may also have keys of other clients.
     pub(super) fn compare_all(&mut self) -> Result<()> {
+        let job = self.job;
+        // The signal that ends `--follow` is no interruption.
+        let check = || if job.transfer.follows { job.check_others() } else { job.check() };
         self.begin("verifying")?;
-        self.walk(true, |this, db, keys| {
-            // The signal that ends `--follow` is no interruption.
-            if this.job.transfer.follows { this.job.check_others() } else { this.job.check() }?;
-            let dumped = this.source()?.dump(db, &keys)?;
-            this.compare(db, &dumped)
-        })?;
-        if !self.job.transfer.follows {
-            return Ok(());
-        }
-        self.walk(false, |this, db, keys| {
-            let absent = this.source()?.filter(db, keys, false)?;
-            // It may have expired on both sides since the SCAN.
-            let found = this.destination.dump(db, &absent)?;
-            found
-                .iter()
-                .filter(|it| is_alive(it))
-                .for_each(|it| this.job.report.differs("the source lacks them", &it.key));
+        self.walk_values(|this, db, dumped| check().and_then(|()| this.compare(db, dumped)))?;
+        let databases = self.source()?.databases()?;
+        self.walk(false, None, |this, db, mut keys| {
+            check()?;
+            keys.retain(|key| job.transfer.follows || this.has_written(db, key));
+            // The source may refuse to select any other database.
+            if databases.iter().any(|(used, _)| *used == db) {
+                keys = this.source()?.absent(db, keys)?;
+            }
+            // A key may have expired on both sides since the SCAN.
+            for Dumped { key, .. } in this.destination.dump(db, &keys)?.iter().filter(|it| is_alive(it)) {
+                let is_own = this.has_written(db, key);
+                job.report
+                    .differs(if is_own { "the source lacks them" } else { "another client has written them" }, key);
+            }
             Ok(())
+        })?;
+        if !BTreeSet::from_iter(self.source()?.libraries()?).iter().eq(self.libraries.keys()) {
+            return Err(TransferError::Other("the source's functions differ from those that were copied".to_owned()));
+        }
+        self.compare_libraries()
+    }
+
+    fn compare_libraries(&mut self) -> Result<()> {
+        let found = if self.libraries.is_empty() { Vec::new() } else { self.destination.libraries()? };
+        self.libraries.iter().find(|(text, _)| !found.contains(text)).map_or(Ok(()), |(_, name)| {
+            Err(TransferError::Other(format!("the library {} differs at the destination", shown(name))))
         })
     }
 
     fn compare(&mut self, db: usize, wanted: &[Dumped]) -> Result<()> {
         if db >= DATABASES {
+            wanted.iter().for_each(|it| _ = self.has_database(db, &it.key));
             return Ok(());
         }
         let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
-        let now_ms = clock::unix_ms();
-        let digest = |dumped: &Dumped| decode(dumped.payload.as_ref()?).map(|value| value.digest(now_ms));
+        let soon_ms = clock::unix_ms() + SKEW_MS;
+        let digest = |dumped: &Dumped| decode(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
         // Before Redis 7 a deadline can only be computed from the TTL.
         let slack_ms =
             self.source.as_ref().map_or(0, Peer::deadline_slack_ms).max(self.destination.deadline_slack_ms());
-        for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| is_alive(wanted)) {
+        for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| wanted.payload.is_some()) {
             let difference = match () {
+                () if !is_alive(wanted) && !is_alive(found) => continue,
                 () if found.payload.is_none() => "the destination lacks them",
-                () if digest(wanted) != digest(found) => "their values differ",
+                () if wanted.payload != found.payload && digest(wanted).is_none_or(|it| Some(it) != digest(found)) => {
+                    "their values differ"
+                }
                 () if wanted.deadline_ms.abs_diff(found.deadline_ms) > slack_ms => "their deadlines differ",
                 () => continue,
             };
@@ -385,9 +414,14 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Whether a key exists, and is not about to expire. The clocks of the servers may differ a little.
+/// A hash of a key's name, with its database in the lowest 32 bits.
+fn name_hash(db: usize, key: &[u8]) -> u128 {
+    xxh3_128(key) << 32 | db as u128
+}
+
+/// Whether a key exists, and is not about to expire.
 fn is_alive(dumped: &Dumped) -> bool {
-    let soon_ms = clock::unix_ms() + 1000;
+    let soon_ms = clock::unix_ms() + SKEW_MS;
     let has_fields = |payload: &Bytes| {
         !rdb::has_field_deadlines(payload)
             || decode(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon_ms).is_some())

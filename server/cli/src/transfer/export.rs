@@ -1,4 +1,7 @@
 //! Writes all keys of a cluster to one RDB file.
+//!
+//! A backup must succeed while clients write. So the file is compared with the keys as they were read, and only with
+//! `--verify` with the cluster as it is afterwards.
 
 use std::{
     collections::HashSet,
@@ -9,9 +12,12 @@ use std::{
 
 use bytes::Bytes;
 use rondache_request::REDIS_VERSION;
-use rondache_store::rdb::{
-    self, Format,
-    file::{Records, Writer, shown},
+use rondache_store::{
+    rdb::{
+        self, Format, Restored,
+        file::{self, Record, Records, Writer, shown},
+    },
+    types::limits::EncodingLimits,
 };
 use rondache_system::{clock, disk};
 use xxhash_rust::xxh3::xxh3_128;
@@ -23,7 +29,24 @@ use super::{
     peer::Peer,
 };
 
-/// Replaces the file only when the new one is complete.
+/// A digest of keys with their values and deadlines.
+#[derive(Default, PartialEq, Eq)]
+struct Content {
+    /// Fields that have expired by this time do not count.
+    began_ms: u64,
+    keys: u64,
+    digest: u128,
+}
+
+impl Content {
+    fn add(&mut self, db: usize, key: &[u8], deadline_ms: u64, value: &Restored<'_>) {
+        let parts = [self.digest, db as u128, xxh3_128(key), deadline_ms.into(), value.digest(self.began_ms)];
+        self.digest = xxh3_128(parts.map(u128::to_le_bytes).as_flattened());
+        self.keys += 1;
+    }
+}
+
+/// Replaces the file only when the new one is complete, and was read back.
 pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
     if path.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(about(path, "it is no regular file"));
@@ -39,22 +62,38 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
         .mode(0o600)
         .open(&temporary)
         .map_err(|error| about(path, error))?;
-    let written = write(job, &mut source, &file, path).and_then(|()| {
-        let replaced = file.sync_all().and_then(|()| disk::rename(&temporary, path));
-        replaced.map_err(|error| about(path, error))
+    let written = write(job, &mut source, &file, path).and_then(|content| {
+        file.sync_all().map_err(|error| about(path, error))?;
+        read_back(job, &temporary, &content)?;
+        disk::rename(&temporary, path).map(|()| content.keys).map_err(|error| about(path, error))
     });
     if written.is_err() {
         // The first error is the more useful one.
         let _ = fs::remove_file(&temporary);
     }
-    written?;
+    let keys = written?;
     if job.transfer.verifies {
         Copier::new(job, None, &job.transfer.node, None)?.compare_rdb(&mut open(path, &job.report, "verifying")?)?;
+    } else {
+        job.report.count_compared(keys);
     }
     Ok(())
 }
 
-fn write(job: &Job<'_>, source: &mut Peer, file: &File, path: &Path) -> Result<()> {
+fn read_back(job: &Job<'_>, path: &Path, wanted: &Content) -> Result<()> {
+    let mut found = Content { began_ms: wanted.began_ms, ..Content::default() };
+    file::read(&mut open(path, &job.report, "checking")?, &EncodingLimits::default(), |record| {
+        if let Record::Key { db, key, deadline_ms, value } = record {
+            found.add(db, key, deadline_ms.unwrap_or(0), &value);
+        }
+        job.check()
+    })
+    .map_err(|error| about(path, error))?;
+    if found == *wanted { Ok(()) } else { Err(about(path, "it differs from the keys that were read")) }
+}
+
+fn write(job: &Job<'_>, source: &mut Peer, file: &File, path: &Path) -> Result<Content> {
+    let mut content = Content { began_ms: clock::unix_ms(), ..Content::default() };
     let (format, failed) = (job.transfer.format, |error| about(path, error));
     let (mut writer, mut records) = (Writer::begin(file, format).map_err(failed)?, Records::default());
     records.aux("redis-ver", REDIS_VERSION.as_bytes());
@@ -85,7 +124,11 @@ fn write(job: &Job<'_>, source: &mut Peer, file: &File, path: &Path) -> Result<(
                         shown(&dumped.key)
                     )));
                 }
-                let how = (format.unwrap_or(Format::Redis), clock::unix_ms());
+                if rdb::has_field_deadlines(payload) && rdb::dump(value.as_value(), content.began_ms).is_none() {
+                    continue;
+                }
+                content.add(db, &dumped.key, dumped.deadline_ms, &value);
+                let how = (format.unwrap_or(Format::Redis), content.began_ms);
                 records.key(db, &dumped.key, Some(dumped.deadline_ms).filter(|ms| *ms > 0), value.as_value(), how);
             }
             let before = writer.keys();
@@ -93,5 +136,5 @@ fn write(job: &Job<'_>, source: &mut Peer, file: &File, path: &Path) -> Result<(
             job.report.count_copied(writer.keys() - before, keys.len() as u64);
         }
     }
-    writer.write(&mut records).and_then(|()| writer.finish()).map(drop).map_err(failed)
+    writer.write(&mut records).and_then(|()| writer.finish()).map(|_| content).map_err(failed)
 }

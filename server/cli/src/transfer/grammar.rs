@@ -31,7 +31,9 @@ pub(crate) fn commands() -> [Command; 2] {
                 "follow",
                 "Go on copying the source's writes until Ctrl-C or SIGTERM. The destination must be empty",
             ),
-            switch("verify", "Compare all keys at the end. The source must not change meanwhile"),
+            // An import always compares. It accepts the flag for the sake of existing scripts.
+            switch("verify", "Also compare a file's keys with the cluster, which must not change meanwhile")
+                .hide(name == "import"),
             switch("replace", "Replace keys that the destination has already, or an existing file"),
             of_server("server-password", "PASSWORD", "Its password").env("REDISCLI_AUTH").hide_env_values(true),
             of_server("server-cacert", "FILE", "The authority of its certificate [default: the system's]"),

@@ -1,5 +1,6 @@
 //! `rondache import` and `rondache export`: copy keys between a cluster and a file or another server. Both are ordinary
-//! clients, and copy with DUMP and RESTORE and absolute deadlines.
+//! clients, and copy with DUMP and RESTORE and absolute deadlines. Both end with a comparison, and fail if it finds a
+//! difference.
 //!
 //! | module | holds |
 //! |---|---|
@@ -140,10 +141,7 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
         ));
     }
     copier.take_rdb(&mut open(path, &job.report, "copying")?).map_err(in_file)?;
-    if job.transfer.verifies {
-        copier.compare_rdb(&mut open(path, &job.report, "verifying")?).map_err(in_file)?;
-    }
-    copier.check_sample()
+    copier.compare_rdb(&mut open(path, &job.report, "verifying")?).map_err(in_file)
 }
 
 fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
@@ -160,23 +158,31 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
         return Err(TransferError::Other(format!("{} {problem}", to.node)));
     }
     if job.transfer.follows && !destination.databases()?.is_empty() {
-        let problem = "has keys, but --follow makes it equal to the source, also by deleting. Send it FLUSHALL first";
+        let problem = "has keys, but after --follow it must be equal to the source. Send it FLUSHALL first";
         return Err(TransferError::Other(format!("{} {problem}", to.node)));
     }
-    let masters = if source.is_cluster() { masters(&mut source, from)? } else { vec![(from.clone(), None)] };
-    job.report.expect_sources(masters.len());
-    let copy = |(master, slots): (Target, Option<SlotBits>)| {
+    let sources = masters(&mut source, from)?;
+    if sources.is_empty() {
+        return Err(TransferError::Other(format!("{} knows no master that has slots", from.node)));
+    }
+    job.report.expect_sources(sources.len());
+    let copy = |(master, slots): &(Target, Option<SlotBits>)| {
         let copied =
-            Copier::new(job, Some(&master), to, slots).and_then(|mut copier| copy_server(&mut copier, &master));
+            Copier::new(job, Some(master), to, slots.clone()).and_then(|mut copier| copy_server(&mut copier, master));
         job.has_failed.fetch_or(copied.is_err(), Relaxed);
         copied
     };
     let results: Vec<Result<()>> = thread::scope(|scope| {
-        let threads: Vec<_> = masters.into_iter().map(|master| scope.spawn(move || copy(master))).collect();
+        let threads: Vec<_> = sources.iter().map(|master| scope.spawn(move || copy(master))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap_or(Err(TransferError::Interrupted))).collect()
     });
     let errors = results.into_iter().filter_map(std::result::Result::err);
-    errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)
+    errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)?;
+    // Each copier has compared only the slots that its master had at the start.
+    if !masters(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
+        return Err(TransferError::Other(format!("slots of {} have moved, so the copy may lack keys", from.node)));
+    }
+    Ok(())
 }
 
 fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
@@ -184,11 +190,15 @@ fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     if transfer.is_export || transfer.scans || !replica::copy(copier, source)? {
         if transfer.follows { tracker::follow(copier, source)? } else { copier.copy_all(|_| Ok(()))? }
     }
-    if transfer.verifies { copier.compare_all() } else { copier.check_sample() }
+    copier.job.report.end_following(&source.node);
+    copier.compare_all()
 }
 
-/// The masters of a Redis Cluster, each with its slots.
+/// The masters of a Redis Cluster, each with its slots. Any other server is its own only master.
 fn masters(source: &mut Peer, target: &Target) -> Result<Vec<(Target, Option<SlotBits>)>> {
+    if !source.is_cluster() {
+        return Ok(vec![(target.clone(), None)]);
+    }
     let mut masters: Vec<(String, Vec<std::ops::RangeInclusive<i64>>)> = Vec::new();
     let (own_host, _) = target.node.rsplit_once(':').unwrap_or_default();
     let Value::Array(ranges) = source.ask(&[b"CLUSTER", b"SLOTS"])? else { return Ok(Vec::new()) };

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use rondache_protocol::resp::value::Value;
-use rondache_store::rdb::libraries;
+use rondache_store::rdb::{self, libraries};
 use rondache_system::clock;
 
 use super::{Result, TransferError};
@@ -191,12 +191,15 @@ impl Peer {
         Ok((keys.collect(), Some(next.clone()).filter(|next| next != "0")))
     }
 
-    /// Those of the keys that exist, or those that do not.
-    pub(super) fn filter(&mut self, db: usize, keys: Vec<Bytes>, exists: bool) -> Result<Vec<Bytes>> {
+    /// Returns the keys that do not exist.
+    pub(super) fn absent(&mut self, db: usize, keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| requests.push(&[b"EXISTS", key]));
-        let replies = keys.into_iter().zip(self.send(db, &requests)?);
-        Ok(replies.filter(|(_, reply)| *reply == Value::Integer(exists.into())).map(|(key, _)| key).collect())
+        let replies = self.send(db, &requests)?;
+        if let Some(error) = replies.iter().find_map(Value::as_error) {
+            return Err(self.refusal(error));
+        }
+        Ok(keys.into_iter().zip(replies).filter(|(_, reply)| *reply == Value::Integer(0)).map(|(key, _)| key).collect())
     }
 
     /// Reads keys.
@@ -249,18 +252,26 @@ impl Peer {
                 None => (None, 0),
             },
         };
-        Ok(Dumped { key: key.clone(), payload, deadline_ms })
+        Ok(Dumped { key: key.clone(), payload: payload.map(readable), deadline_ms })
     }
 
-    /// The texts of its libraries. A server that has no functions, or does not show them, has none.
+    /// The texts of its libraries. A server that refuses to show them has none, unless INFO counts some.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
         match self.send(0, &Requests::of(&[b"FUNCTION", b"DUMP"]))?.pop() {
             Some(Value::Bulk(payload)) => {
-                libraries::restore(&payload).map_err(|error| self.refusal(error.to_string().as_bytes()))
+                libraries::restore(&readable(payload)).map_err(|error| self.refusal(error.to_string().as_bytes()))
+            }
+            _ if self.info("memory", "number_of_libraries")?.is_some_and(|count| count != "0") => {
+                Err(self.refusal(b"FUNCTION DUMP, which is needed for its functions"))
             }
             _ => Ok(Vec::new()),
         }
     }
+}
+
+/// RESTORE refuses the payloads of a later Redis or Valkey, whatever their type is.
+fn readable(payload: Bytes) -> Bytes {
+    rdb::with_known_version(&payload).map_or(payload, Bytes::from)
 }
 
 /// In the reply to ROLE, the offset is the second element for a master, and the last for a replica.

@@ -49,8 +49,13 @@ const TTL_MS_MIN: i64 = 1000;
 /// Commands of the stream that change no key.
 const IGNORED: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
 /// Commands whose result depends on more than the keys that they name, or on the server: fields may have expired early, and
-/// equal HyperLogLogs may have different bytes.
-const COPIED: [&str; 13] = [
+/// equal HyperLogLogs may have different bytes. Before Redis 7 the stream has relative TTLs, which would
+/// start late and get jitter.
+const COPIED: [&str; 17] = [
+    "expire",
+    "pexpire",
+    "setex",
+    "psetex",
     "sort",
     "move",
     "copy",
@@ -121,9 +126,16 @@ struct Keys {
 #[derive(Default)]
 struct Batch {
     requests: Requests,
-    /// Each write's keys, and whether a PTTL for each of them precedes it.
-    writes: Vec<(Vec<Name>, bool)>,
+    writes: Vec<(Vec<Name>, WriteKind)>,
     db: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    Replace,
+    Delete,
+    /// The result depends on the old values, so a PTTL for each key precedes the write.
+    Update,
 }
 
 struct Replica<'r, 'a> {
@@ -169,8 +181,8 @@ impl Replica<'_, '_> {
         match (reply.split(' ').collect::<Vec<_>>().as_slice(), &mut self.position) {
             (["+FULLRESYNC", id, offset], _) => {
                 self.position = None;
-                self.take_snapshot(&mut link)?;
-                self.position = Some(Position { id: (*id).to_owned(), offset: offset.parse().unwrap_or(0), db: 0 });
+                let db = self.take_snapshot(&mut link)?;
+                self.position = Some(Position { id: (*id).to_owned(), offset: offset.parse().unwrap_or(0), db });
             }
             (["+CONTINUE", id @ ..], Some(position)) => id.iter().for_each(|id| (*id).clone_into(&mut position.id)),
             _ => {
@@ -196,7 +208,8 @@ impl Replica<'_, '_> {
         }
     }
 
-    fn take_snapshot(&mut self, link: &mut Client) -> Result<()> {
+    /// Returns the database in which the stream begins.
+    fn take_snapshot(&mut self, link: &mut Client) -> Result<usize> {
         if !self.is_clean {
             self.copier.check_source_has_keys()?;
             self.copier
@@ -208,11 +221,11 @@ impl Replica<'_, '_> {
         self.copier.begin("copying")?;
         let has_mark = self.line(link)?.starts_with("$EOF:");
         self.is_clean = false;
-        let rest = self.copier.take_rdb(link)?;
+        let (rest, db) = self.copier.take_rdb(link)?;
         link.put_back(&rest);
         let mut mark = [0; MARK_LEN];
-        link.read_exact(&mut mark[..if has_mark { MARK_LEN } else { 0 }])
-            .map_err(|error| link.unreachable(error).into())
+        link.read_exact(&mut mark[..if has_mark { MARK_LEN } else { 0 }]).map_err(|error| link.unreachable(error))?;
+        Ok(db)
     }
 
     /// Passes writes on until a signal has come, and all that the source had at that moment is copied.
@@ -279,10 +292,7 @@ impl Replica<'_, '_> {
                 self.copier.clear((name == "flushdb").then_some(db))?;
                 self.keys.dirty.extend(self.keys.ahead.drain().map(|(key, _)| key));
             }
-            "function" => {
-                self.copier.destination.ask(&[b"FUNCTION", b"FLUSH"])?;
-                self.copier.copy_libraries()?;
-            }
+            "function" => self.copier.copy_libraries()?,
             // Queues use these, and may be long. So only the key that gets the element is copied again.
             "lmove" | "rpoplpush" | "smove" if words.len() >= 3 && words[1] != words[2] => {
                 let is_left = words.get(3).is_some_and(|side| side.eq_ignore_ascii_case(b"left"));
@@ -333,6 +343,11 @@ impl Replica<'_, '_> {
         let question: Vec<&[u8]> =
             [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(words.iter().map(|it| &it[..])).collect();
         let Some(Value::Array(keys)) = self.copier.source()?.send(0, &Requests::of(&question))?.pop() else {
+            // The new name of a renamed command may be a secret.
+            self.copier
+                .job
+                .report
+                .note("An unknown command without keys is skipped. If it is a renamed flush, the copy will differ.");
             return Ok((Vec::new(), false));
         };
         Ok((keys.iter().filter_map(|key| Some((db, Bytes::copy_from_slice(key.as_bytes()?)))).collect(), false))
@@ -350,8 +365,19 @@ impl Replica<'_, '_> {
         if keys.iter().all(is_ahead) {
             return Ok(());
         }
-        if !is_known || COPIED.contains(&name) || keys.iter().any(|key| is_ahead(key) || self.keys.dirty.contains(key))
-        {
+        let is_option = |word: &Bytes, option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+        let kind = match (name, words) {
+            ("mset", _) | ("set", [_, _, _]) => WriteKind::Replace,
+            ("set", [_, _, _, option, _]) if is_option(option, "pxat") => WriteKind::Replace,
+            ("del" | "unlink", _) => WriteKind::Delete,
+            _ => WriteKind::Update,
+        };
+        let has_relative_ttl =
+            name == "set" && words.iter().skip(3).any(|it| is_option(it, "ex") || is_option(it, "px"));
+        // `DEL a b` is in the stream even if the source had no `b`. The destination may have one from another client.
+        let may_be_foreign = |(db, key): &Name| kind != WriteKind::Replace && !self.copier.has_written(*db, key);
+        let needs_copy = |key| is_ahead(key) || self.keys.dirty.contains(key) || may_be_foreign(key);
+        if !is_known || COPIED.contains(&name) || has_relative_ttl || keys.iter().any(needs_copy) {
             self.keys.dirty.extend(keys);
             return Ok(());
         }
@@ -359,12 +385,14 @@ impl Replica<'_, '_> {
             self.flush(batch)?;
             batch.db = keys[0].0;
         }
-        let is_plain_set =
-            name == "set" && (words.len() == 3 || words.len() == 5 && words[3].eq_ignore_ascii_case(b"pxat"));
-        let needs_old = !is_plain_set && !["del", "unlink", "mset"].contains(&name);
-        keys.iter().filter(|_| needs_old).for_each(|(_, key)| batch.requests.push(&[b"PTTL", key]));
+        for (db, key) in &keys {
+            self.copier.set_written(*db, key, true);
+            if kind == WriteKind::Update {
+                batch.requests.push(&[b"PTTL", key]);
+            }
+        }
         batch.requests.push(&Vec::from_iter(words.iter().map(|word| &word[..])));
-        batch.writes.push((keys, needs_old));
+        batch.writes.push((keys, kind));
         Ok(())
     }
 
@@ -375,10 +403,12 @@ impl Replica<'_, '_> {
             return Ok(());
         }
         let mut replies = self.copier.destination.send_once(db, &requests).unwrap_or_default().into_iter();
-        for (keys, needs_old) in writes {
-            let ttls = replies.by_ref().take(if needs_old { keys.len() } else { 0 });
+        for (keys, kind) in writes {
+            let ttls = replies.by_ref().take(if kind == WriteKind::Update { keys.len() } else { 0 });
             let unsure = ttls.filter(|ttl| !matches!(ttl, Value::Integer(-1 | TTL_MS_MIN..))).count();
             let has_failed = replies.next().is_none_or(|reply| reply.as_error().is_some());
+            keys.iter()
+                .for_each(|(db, key)| self.copier.set_written(*db, key, has_failed || kind != WriteKind::Delete));
             if has_failed || unsure > 0 || keys.iter().any(|key| self.keys.dirty.contains(key)) {
                 self.keys.dirty.extend(keys);
             }

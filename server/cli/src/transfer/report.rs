@@ -37,7 +37,7 @@ struct State {
     expired: u64,
     existing: u64,
     writes: u64,
-    compared: Option<u64>,
+    compared: u64,
     libraries: BTreeSet<u64>,
     left_out: BTreeMap<String, Keys>,
     different: BTreeMap<String, Keys>,
@@ -126,6 +126,13 @@ impl Report {
         }
     }
 
+    pub(super) fn end_following(&self, source: &str) {
+        let mut state = self.state.lock();
+        if state.lags.remove(source).is_some() && state.lags.is_empty() {
+            self.say("The last writes are copied. All keys are compared now.");
+        }
+    }
+
     pub(super) fn set_lag(&self, source: &str, bytes: u64) {
         self.state.lock().lags.insert(source.to_owned(), bytes);
     }
@@ -150,7 +157,7 @@ impl Report {
 
     pub(super) fn count_compared(&self, keys: u64) {
         let state = &mut *self.state.lock();
-        *state.compared.get_or_insert(0) += keys;
+        state.compared += keys;
         self.advance(state, keys);
     }
 
@@ -201,8 +208,8 @@ impl Report {
                 )
             }));
         }
-        if let Some(keys) = state.compared.filter(|_| state.different.is_empty() && copied.is_ok()) {
-            lines.push(format!("Verified: {} keys, no difference", HumanCount(keys)));
+        if state.different.is_empty() && state.left_out.is_empty() && copied.is_ok() {
+            lines.push(format!("Verified: {} keys, no difference", HumanCount(state.compared)));
         }
         // The exit code says the same.
         let _ = writeln!(io::stdout(), "{}", lines.join("\n"));
@@ -210,7 +217,7 @@ impl Report {
         match (state.left_out.is_empty(), state.different.is_empty()) {
             (true, true) => Ok(()),
             (false, _) => Err(TransferError::Other("some keys could not be copied".to_owned())),
-            (_, false) => Err(TransferError::Other("the copy differs from its source".to_owned())),
+            (_, false) => Err(TransferError::Other("the copy differs from its source. Has the destination too little memory, or do clients write to either side?".to_owned())),
         }
     }
 }

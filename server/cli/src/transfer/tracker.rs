@@ -65,8 +65,7 @@ impl Tracker {
         let databases = copier.source()?.databases()?.into_iter().chain(copier.destination.databases()?);
         for db in databases.map(|(db, _)| db).collect::<BTreeSet<_>>() {
             for keys in keys.chunks(BATCH_KEYS) {
-                let mut dumped = copier.source()?.dump(db, keys)?;
-                dumped.retain(|it| it.payload.is_some() || db < rondache_store::DATABASES);
+                let dumped = copier.source()?.dump(db, keys)?;
                 copier.store(db, &dumped)?;
             }
         }
