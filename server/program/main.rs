@@ -20,7 +20,10 @@ use std::{
 };
 
 use rondache_cli::{self as cli, Demo, Invocation};
-use rondache_node::{Node, report::logging};
+use rondache_node::{
+    Node,
+    report::{log_queue, logging},
+};
 use rondache_server::{
     ConfigError, RunningNode, Settings,
     program::{finish_merge, limits, reload, start, systemd},
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
         Invocation::Secret => print_secret(),
         Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),
     };
+    log_queue::flush();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -101,7 +105,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     if settings.process.is_daemon && detach(&settings)? {
         return Ok(());
     }
-    logging::install(&settings)?;
+    thread::Builder::new().name("log".to_owned()).spawn(logging::install(&settings)?)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
@@ -124,6 +128,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     // Nothing can be done if it stays.
     let _ = pid_file.map(fs::remove_file);
     if finish_merge(&node)? {
+        log_queue::flush();
         // The same process starts again, so that no supervisor has to.
         let mut args = env::args_os();
         let mut again = Command::new(env::current_exe()?);

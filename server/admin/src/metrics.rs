@@ -110,6 +110,12 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
     out.gauge("memory_used_bytes", "The memory that the node has allocated.", node.memory.used_bytes())?;
     out.gauge("memory_peak_bytes", "The highest memory_used_bytes so far.", node.memory.peak_bytes())?;
     out.gauge("memory_resident_bytes", "The resident memory of the process.", os::resident_bytes().unwrap_or(0))?;
+    out.gauge("memory_kept_bytes", "The memory of the keys that are never evicted.", node.memory.kept_bytes())?;
+    out.counter(
+        "pubsub_lost_messages",
+        "Published messages that another node did not get.",
+        node.hub.broadcasts.lost(),
+    )?;
     let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
     out.gauge("compressed_values", "Strings that are compressed, those of replicas included.", savings.values)?;
     out.gauge("compression_saved_bytes", "The bytes that those strings would need more.", savings.saved_bytes())?;

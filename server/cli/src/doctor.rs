@@ -4,7 +4,7 @@
 //! ports can be reached from here, and what follows from comparing the members' statuses.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     io::{self, IsTerminal, Write},
     net::{SocketAddr, TcpStream},
@@ -44,13 +44,16 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     let (status, target) = (client.status()?, &target);
     let mut found: Vec<(String, Problem)> =
         of_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
+    let mut hints = BTreeSet::from_iter(status.hints.iter().cloned());
     let members: Vec<&MemberStatus> = status.known_members().map(|(_, member)| member).collect();
     for (at, member) in members.iter().enumerate() {
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "checking {} of {}\r", at + 1, members.len());
         }
         found.extend(
-            of_member(target, &status, member).into_iter().map(|problem| (status.unique_name(member), problem)),
+            of_member(target, &status, member, &mut hints)
+                .into_iter()
+                .map(|problem| (status.unique_name(member), problem)),
         );
     }
     // Members that have the same problem share a paragraph.
@@ -63,6 +66,7 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
     }
+    hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
     if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching()) {
         let _ = writeln!(text, "\n{}", obstacles::answer(obstacles));
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
@@ -72,7 +76,12 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }
 }
 
-fn of_member(target: &Target, first: &ClusterStatus, member: &MemberStatus) -> Vec<Problem> {
+fn of_member(
+    target: &Target,
+    first: &ClusterStatus,
+    member: &MemberStatus,
+    hints: &mut BTreeSet<Problem>,
+) -> Vec<Problem> {
     let Some(addrs) = member.addrs.for_clients(target.tls.is_some()) else {
         return vec![problem(
             "it has no port like the first node's".to_owned(),
@@ -106,6 +115,7 @@ fn of_member(target: &Target, first: &ClusterStatus, member: &MemberStatus) -> V
                 problems.push(problem(what, "if that lasts, check the network between the members"));
             }
             problems.extend(status.problems);
+            hints.extend(status.hints);
         }
         Err(_) if is_dead => {}
         Err(error) => problems.push(problem(format!("it cannot be asked: {error}"), "run this check on its machine")),

@@ -40,7 +40,7 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
         dir_id: None,
         zone: "zone-a".to_owned(),
         is_leaving: false,
-        protocol: (1, 1),
+        protocol: rondache_protocol::bus::hello::VERSIONS,
         release: [0; 3],
     }
 }

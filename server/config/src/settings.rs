@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use rondache_acl::users::{Users, UsersError};
 use rondache_protocol::command;
 use rondache_store::{
-    keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules, types::limits::EncodingLimits,
+    evict::kept::Keep, keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules,
+    types::limits::EncodingLimits,
 };
 
 use crate::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings};
@@ -233,6 +234,8 @@ pub struct Settings {
     pub latency_threshold_ms: u64,
     /// `compression`
     pub compresses: bool,
+    /// The keys that are never evicted.
+    pub keep: Keep,
     /// `lazyfree-lazy-expire`
     pub frees_expired_lazily: bool,
     /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
@@ -424,6 +427,7 @@ impl Default for Settings {
             busy_reply_ms: 5000,
             latency_threshold_ms: 0,
             compresses: true,
+            keep: Keep::default(),
             frees_expired_lazily: true,
             payload_checks: rdb::Checks::ALL,
             hll_sparse_bytes_max: 3000,

@@ -47,7 +47,7 @@ pub(crate) enum DemoError {
 /// The first nodes cannot start.
 pub(crate) fn run(demo: Demo, keys: SyncSender<u8>, pressed: &Receiver<u8>) -> Result<(), DemoError> {
     // Only a log file can fail.
-    let _ = logging::install(&Settings { log_level: LOG_LEVEL, ..Settings::default() });
+    let _ = logging::install(&Settings { log_level: LOG_LEVEL, ..Settings::default() }).map(std::thread::spawn);
     let mut stage = Stage { first_port: demo.port, nodes: Vec::new() };
     (0..demo.nodes).try_for_each(|_| stage.add().map(drop))?;
     stage.settle()?;

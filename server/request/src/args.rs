@@ -29,6 +29,11 @@ impl LongArg {
         Self { index, string, joined: OnceLock::new() }
     }
 
+    /// The allocated bytes.
+    pub fn memory_usage(&self) -> usize {
+        self.string.memory_usage() + self.joined.get().map_or(0, |joined| joined.len())
+    }
+
     #[cold]
     fn bytes(&self) -> &[u8] {
         let mut pieces = self.string.pieces();

@@ -34,6 +34,12 @@ pub enum CommandError {
     /// The write would exceed `maxmemory`.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
+    /// A request or a value has more than these bytes, so no eviction could make room for it.
+    #[error("OOM command not allowed: this node has no room for a request or value of more than {0} bytes")]
+    NoRoom(usize),
+    /// The write would add to the kept keys, which have used up their share.
+    #[error("OOM command not allowed when the keys of 'keep' use more than half of 'maxmemory'.")]
+    KeptKeysFull,
     /// The client must authenticate first.
     #[error("NOAUTH Authentication required.")]
     NoAuth,
@@ -70,7 +76,7 @@ impl CommandError {
     pub fn code(&self) -> Cow<'static, str> {
         match self {
             Self::WrongType(_) => Cow::Borrowed("WRONGTYPE"),
-            Self::OutOfMemory => Cow::Borrowed("OOM"),
+            Self::OutOfMemory | Self::NoRoom(_) | Self::KeptKeysFull => Cow::Borrowed("OOM"),
             Self::NoAuth => Cow::Borrowed("NOAUTH"),
             Self::ExecAbort => Cow::Borrowed("EXECABORT"),
             Self::Other(text) => Cow::Owned(text.split([' ', '\r', '\n']).next().unwrap_or("ERR").to_owned()),

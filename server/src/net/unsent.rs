@@ -43,6 +43,12 @@ impl Unsent {
         self.len == 0
     }
 
+    /// The memory that it keeps, in bytes. The store may have dropped its long strings.
+    #[inline]
+    pub(super) fn memory_usage(&self) -> usize {
+        if self.is_empty() { 0 } else { self.len.max(self.bytes.capacity()) }
+    }
+
     /// Discards everything, and frees the buffers.
     pub(super) fn clear(&mut self) {
         *self = Self::default();

@@ -1,23 +1,141 @@
 //! Messages for the subscribers of other nodes: PUBLISH, SPUBLISH and keyspace events.
 //!
-//! Publishing only appends to a queue, from any thread, also while shards are locked. One task sends the queue to all
-//! live peers over the links of its worker. Nothing waits for a peer: a message that a full or broken link cannot take
-//! is lost for that peer, because channel messages are delivered at most once.
+//! ```text
+//! any thread ─► queue ─► one task ─┬─► a peer's task ─► its own connection ─► the peer delivers, in turns
+//!                                  └─► …
+//! ```
+//! No request shares these connections, so none waits behind messages. A peer reads only as fast as it delivers, and that
+//! slows the publishers. Messages are delivered at most once: those for a peer that cannot be reached are counted as lost.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use rondache_node::{Node, peers::routing::PeerIndex};
+use rondache_node::{
+    Node,
+    clients::hub::broadcasts::{Messages, QUEUE_BYTES_MAX},
+    memory::budget::Charge,
+    peers::{problems, routing::PeerIndex},
+};
+use rondache_system::os;
+use socket2::SockRef;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc,
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{socket::start_tasks, worker::with_worker};
+use super::{
+    socket::{connect, start_tasks},
+    worker::with_worker,
+};
 
 /// How often the task checks whether there are other nodes. A new cluster sends messages after this time at the latest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A connection breaks if the peer takes nothing for this long. A busy peer's kernel makes room only now and then.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Keeps the kernel's queue short, because the messages of all clients wait in it.
+const SEND_BUFFER_BYTES: usize = 256 * 1024;
+
+/// Messages that some peers still wait for.
+struct Parcel {
+    messages: Messages,
+    node: Arc<Node>,
+    _charge: Charge,
+}
+
+impl Drop for Parcel {
+    fn drop(&mut self) {
+        self.node.hub.broadcasts.note_sent(&self.messages);
+    }
+}
+
+/// A parcel in a peer's queue. It counts as lost unless it was sent.
+struct Queued {
+    parcel: Arc<Parcel>,
+    queue_bytes: Arc<AtomicUsize>,
+    is_sent: bool,
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        let Parcel { messages, node, .. } = &*self.parcel;
+        self.queue_bytes.fetch_sub(messages.frames.len(), Relaxed);
+        if !self.is_sent {
+            node.hub.broadcasts.count_lost(messages.count);
+        }
+    }
+}
+
+/// The queue to a live peer. Its task ends when this is dropped.
+struct Outlet {
+    /// Bound: [`QUEUE_BYTES_MAX`] and one parcel.
+    queue: mpsc::UnboundedSender<Queued>,
+    bytes: Arc<AtomicUsize>,
+    _task: DropGuard,
+}
+
+impl Outlet {
+    fn open(node: Arc<Node>, peer: PeerIndex) -> Self {
+        let ((queue, mut queued), task) = (mpsc::unbounded_channel(), CancellationToken::new());
+        tokio::spawn(task.clone().run_until_cancelled_owned(async move {
+            while let Some(first) = queued.recv().await {
+                let Err(error) = send(&node, peer, first, &mut queued).await else { continue };
+                tracing::debug!(%error, peer = peer.0, "published messages cannot be sent to another node");
+                while queued.try_recv().is_ok() {}
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        }));
+        Self { queue, bytes: Arc::default(), _task: task.drop_guard() }
+    }
+
+    /// Returns `false` if the queue is full.
+    fn push(&self, parcel: &Arc<Parcel>) -> bool {
+        let before = self.bytes.fetch_add(parcel.messages.frames.len(), Relaxed);
+        let queued = Queued { parcel: parcel.clone(), queue_bytes: self.bytes.clone(), is_sent: false };
+        before <= QUEUE_BYTES_MAX && self.queue.send(queued).is_ok()
+    }
+}
+
+/// Sends a peer's queue over one connection, until that ends.
+async fn send(
+    node: &Node,
+    peer: PeerIndex,
+    first: Queued,
+    more: &mut mpsc::UnboundedReceiver<Queued>,
+) -> io::Result<()> {
+    let mut stream = connect(node, peer).await?;
+    let socket = SockRef::from(stream.socket());
+    os::limit_silence(&socket, SILENCE_MAX).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
+    let mut next = Some(first);
+    while let Some(mut queued) = next {
+        stream.write_all(&queued.parcel.messages.frames).await?;
+        stream.flush().await?;
+        queued.is_sent = true;
+        drop(queued);
+        next = tokio::select! {
+            biased;
+            // The peer sends nothing, so this is the connection's end.
+            _ = stream.read_u8() => None,
+            next = more.recv() => next,
+        };
+    }
+    Ok(())
+}
 
 /// Sends published messages to all live peers. While clients use tracking, also asks the peers to report changes of
 /// their keys. Runs as long as its worker.
 pub(crate) async fn run(node: Arc<Node>) {
     let (broadcasts, tracking) = (&node.hub.broadcasts, &node.hub.tracking);
-    let mut was_tracking = false;
+    let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, Outlet>::new());
     loop {
         tokio::select! {
             () = broadcasts.wait_filled() => {}
@@ -25,24 +143,31 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = tokio::time::sleep(LOOK_INTERVAL) => {}
         }
         broadcasts.set_on(node.cluster.routing.is_clustered());
-        let frames = broadcasts.take();
-        let tracks = tracking.clients() > 0;
-        if frames.is_empty() && !tracks && !was_tracking {
-            continue;
-        }
-        was_tracking = tracks;
-        let peers = node.cluster.routing.peers();
-        with_worker(|worker| {
-            for (index, _) in peers.iter().enumerate().filter(|(_, peer)| !peer.is_dead) {
-                worker.links.follow(PeerIndex(index as u16), tracks);
-                if frames.is_empty() {
-                    continue;
-                }
-                if !worker.links.send(PeerIndex(index as u16), &frames) {
-                    broadcasts.count_lost();
-                }
+        let (messages, tracks, peers) = (broadcasts.take(), tracking.clients() > 0, node.cluster.routing.peers());
+        let is_live = |index: &u16| peers.get(usize::from(*index)).is_some_and(|peer| !peer.is_dead);
+        let live = || (0..peers.len() as u16).filter(is_live).map(PeerIndex);
+        outlets.retain(|index, _| is_live(index));
+        if messages.count > 0 {
+            broadcasts.count_lost(messages.dropped);
+            let mut has_room = messages.dropped == 0;
+            let _charge = node.memory.charge(messages.frames.capacity());
+            let parcel = Arc::new(Parcel { messages, node: node.clone(), _charge });
+            for peer in live() {
+                has_room &= outlets.entry(peer.0).or_insert_with(|| Outlet::open(node.clone(), peer)).push(&parcel);
             }
-            start_tasks(&node, worker);
-        });
+            if !has_room {
+                node.cluster.problems.raise(
+                    problems::RECENT,
+                    "published messages were dropped, because another node takes them too slowly".to_owned(),
+                    "subscribe to fewer patterns, or publish fewer keyspace events; pubsub_lost_messages in INFO counts them",
+                );
+            }
+        }
+        if std::mem::replace(&mut was_tracking, tracks) || tracks {
+            with_worker(|worker| {
+                live().for_each(|peer| worker.links.follow(peer, tracks));
+                start_tasks(&node, worker);
+            });
+        }
     }
 }

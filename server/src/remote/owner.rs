@@ -1,6 +1,7 @@
 //! The owner's end of a link: runs the requests that an entry node sends, on this node's store, and replies.
 
 use std::{
+    convert::Infallible,
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::Pin,
@@ -20,6 +21,7 @@ use rondache_node::{
         client::Client,
         hub::late::{Late, write_invalidation},
     },
+    memory::budget::Charge,
     peers::{
         bus::stream::{BusStream, DetachedStream},
         routing::PeerIndex,
@@ -52,6 +54,12 @@ use super::{
 /// was down.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
+/// Once the replies to one read have this many bytes, the entry node has to send its further frames again.
+const OUT_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Published messages are delivered for this long at a time.
+const DELIVERY_TURN: Duration = Duration::from_micros(500);
+
 /// A connection over which another node sends requests. Dropped with its socket.
 pub(crate) struct PeerConnection {
     stream: BusStream,
@@ -59,6 +67,9 @@ pub(crate) struct PeerConnection {
     serving: Serving,
     /// Replies that the socket has not taken yet. While there are any, nothing more is read.
     unsent: Vec<u8>,
+    /// The published messages of the last read. While there are any, nothing more is read.
+    published: Vec<Box<[u8]>>,
+    charge: Charge,
 }
 
 /// The state that the requests of a link run with. It knows only frames, no sockets.
@@ -86,12 +97,19 @@ impl PeerConnection {
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
         let client = node.clients.unlisted(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
-        Ok(Self { stream, inbox: Inbox::default(), serving: Serving::new(node, client), unsent: Vec::new() })
+        Ok(Self {
+            stream,
+            inbox: Inbox::new(node),
+            serving: Serving::new(node, client),
+            unsent: Vec::new(),
+            published: Vec::new(),
+            charge: node.memory.charge(0),
+        })
     }
 
     /// Serves the peer until either side ends the connection.
     pub(crate) async fn run(mut self) {
-        let end = std::future::poll_fn(|cx| with_worker(|worker| self.poll(cx, worker))).await;
+        let Err(error) = self.serve().await;
         self.serving.node.hub.tracking.remove_follower(&self.serving.late);
         for (_, waiting) in std::mem::take(&mut self.serving.waiting) {
             self.serving.forget_waiting(Some(waiting));
@@ -99,20 +117,37 @@ impl PeerConnection {
         for (_, session) in std::mem::take(&mut self.serving.clients) {
             end_session(&self.serving.node, session);
         }
-        if let Err(error) = end
-            && error.kind() != io::ErrorKind::UnexpectedEof
-        {
+        if error.kind() != io::ErrorKind::UnexpectedEof {
             tracing::debug!(%error, "a link from another node ended");
         }
     }
 
-    /// Runs the requests that have arrived and replies with one write. Returns `Ready` only when the connection must
-    /// end.
+    async fn serve(&mut self) -> io::Result<Infallible> {
+        loop {
+            std::future::poll_fn(|cx| with_worker(|worker| self.poll(cx, worker))).await?;
+            let mut began = Instant::now();
+            for message in std::mem::take(&mut self.published) {
+                deliver(&self.serving.node, &message)?;
+                if began.elapsed() >= DELIVERY_TURN {
+                    tokio::task::yield_now().await;
+                    began = Instant::now();
+                }
+            }
+            self.charge.set_if_large(self.unsent.capacity());
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Runs the requests that have arrived and replies with one write. Ready if there are published messages.
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
         let mut scratch = std::mem::take(&mut worker.read_buf);
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         let end = self.poll_with(cx, worker, &mut scratch, &mut out);
+        if out.capacity() > OUT_BYTES_MAX {
+            out = Vec::new();
+            self.serving.node.memory.count_reply_buffer(0);
+        }
         (worker.read_buf, worker.out) = (scratch, out);
         end
     }
@@ -130,8 +165,13 @@ impl PeerConnection {
             }
             let serving = &mut self.serving;
             serving.late.take(cx, out);
-            let read =
-                self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| serving.take_frame(worker, frame, out));
+            let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
+                if frame.kind != kind::PUBLISH {
+                    return serving.take_frame(worker, frame, out);
+                }
+                self.published.push(frame.payload.into());
+                Ok(())
+            });
             match read {
                 Poll::Pending if out.is_empty() => return Poll::Pending,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -144,7 +184,13 @@ impl PeerConnection {
                     Poll::Pending => 0,
                 };
                 self.unsent.extend_from_slice(out.get(sent..).unwrap_or_default());
+                self.charge.set_if_large(self.unsent.capacity());
                 out.clear();
+            }
+            if let Some(first) = self.published.first() {
+                // Only the first can be longer than one read.
+                self.charge.set_if_large(self.unsent.capacity() + first.len());
+                return Poll::Ready(Ok(()));
             }
         }
     }
@@ -161,6 +207,7 @@ impl PeerConnection {
             self.unsent.drain(..sent);
         }
         self.unsent = Vec::new();
+        self.charge.set(0);
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 }
@@ -203,16 +250,7 @@ impl Serving {
                 }
                 Ok(())
             }
-            kind::PUBLISH => {
-                let Publish { kind, channel, message } = Publish::decode(frame.payload).map_err(io::Error::other)?;
-                let channels = &self.node.hub.channels;
-                match kind {
-                    ChannelKind::Plain => channels.publish(channel, message),
-                    ChannelKind::Shard => channels.publish_to_shard(channel, message),
-                    ChannelKind::Event => channels.publish_event_of_peer(channel, message),
-                };
-                Ok(())
-            }
+            kind::PUBLISH => deliver(&self.node, frame.payload),
             kind::TRACK => {
                 let tracking = &self.node.hub.tracking;
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {
@@ -242,7 +280,7 @@ impl Serving {
         let count = forward.count().map_err(io::Error::other)?;
         worker.runner.settings.refresh(&self.node.settings);
         worker.runner.tools.scratch.clear();
-        if !self.node.cluster.guard.may_run(clock::boot_ms()) {
+        if out.len() > OUT_BYTES_MAX || !self.node.cluster.guard.may_run(clock::boot_ms()) {
             return hold_off(forward.id, count, out);
         }
         let start = out.len();
@@ -395,7 +433,19 @@ impl Serving {
     }
 }
 
-/// Replies that nothing was run: this node must first find out whether it still owns its slots.
+/// Sends a message that was published at another node to this node's subscribers.
+fn deliver(node: &Node, payload: &[u8]) -> io::Result<()> {
+    let Publish { kind, channel, message } = Publish::decode(payload).map_err(io::Error::other)?;
+    let channels = &node.hub.channels;
+    match kind {
+        ChannelKind::Plain => channels.publish(channel, message),
+        ChannelKind::Shard => channels.publish_to_shard(channel, message),
+        ChannelKind::Event => channels.publish_event_of_peer(channel, message),
+    };
+    Ok(())
+}
+
+/// Replies that nothing was run: this node must first send earlier replies, or find out whether it still owns its slots.
 fn hold_off(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     let begun = frame::begin(out, kind::REPLY, 0);
     ReplyEncoder::begin(out, id, count).finish(out, Status::Later);

@@ -10,8 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_commands::executor::room::evict_in_steps;
 use rondache_node::{
     Node,
+    memory::budget::Charge,
     peers::{
         bus::{
             credentials::Credentials,
@@ -64,12 +66,18 @@ async fn run(node: Arc<Node>, peer: PeerIndex) {
     }
 }
 
-async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> {
+/// Opens a connection for frames that the peer's [`owner`](super::owner) takes.
+pub(super) async fn connect(node: &Node, peer: PeerIndex) -> io::Result<BusStream> {
     let known = node.cluster.routing.peer(peer).ok_or(io::ErrorKind::NotFound)?;
     let dialled = node.cluster.forwarding.dialler().dial(known);
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, dialled).await.map_err(|_| io::ErrorKind::TimedOut)??;
     reset_on_close(stream.socket())?;
-    let mut socket = Socket { node: node.clone(), peer, stream, inbox: Inbox::default() };
+    Ok(stream)
+}
+
+async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> {
+    let stream = connect(node, peer).await?;
+    let mut socket = Socket { node: node.clone(), peer, stream, inbox: Inbox::new(node) };
     std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await
 }
 
@@ -120,7 +128,7 @@ impl Socket {
                 Poll::Ready(Ok(len)) => worker.links.sent(peer, len),
             }
         }
-        if !worker.links.queued(peer).is_empty() {
+        if !worker.links.queued(peer).is_empty() || worker.links.has_counted_memory() {
             worker.links.count_memory(&node.memory);
         }
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
@@ -181,12 +189,17 @@ const STEP_MIN: usize = 64 * 1024;
 const STEP_MAX: usize = 1024 * 1024;
 
 /// The received part of an incomplete frame.
-#[derive(Debug, Default)]
 pub(super) struct Inbox {
     pending: Vec<u8>,
+    charge: Charge,
+    node: Arc<Node>,
 }
 
 impl Inbox {
+    pub(super) fn new(node: &Arc<Node>) -> Self {
+        Self { pending: Vec::new(), charge: node.memory.charge(0), node: node.clone() }
+    }
+
     /// Reads once and passes the complete frames to `each`. Most reads go into `scratch`, and bytes are copied only if
     /// a frame is incomplete.
     pub(super) fn poll_read(
@@ -208,14 +221,19 @@ impl Inbox {
         }
         let before = self.pending.len();
         self.pending.resize(before + before.clamp(STEP_MIN, STEP_MAX), 0);
+        self.charge.set_if_large(self.pending.capacity());
         let read = poll_once(cx, stream, self.pending.get_mut(before..).unwrap_or_default());
         let len = if let Poll::Ready(Ok(len)) = &read { *len } else { 0 };
         self.pending.truncate(before + len);
         ready!(read)?;
         let used = take_frames(&self.pending, each)?;
         self.pending.drain(..used);
-        if self.pending.is_empty() {
+        if used > 0 {
             self.pending.shrink_to(PENDING_KEPT_MAX);
+            evict_in_steps(&self.node, used);
+            self.charge.set_if_large(self.pending.capacity());
+        }
+        if self.pending.is_empty() {
             SPARE.set(std::mem::take(&mut self.pending));
         }
         Poll::Ready(Ok(()))

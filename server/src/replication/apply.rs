@@ -19,6 +19,7 @@ use rondache_commands::{
 };
 use rondache_node::{
     Node,
+    memory::budget::Charge,
     peers::{problems, routing::Route},
     session::{Session, caller::Caller},
 };
@@ -68,6 +69,8 @@ pub struct Applier {
     session: Session,
     tools: Tools,
     scratch: Scratch,
+    /// For the parts of a long record.
+    charge: Charge,
 }
 
 #[derive(Default)]
@@ -78,6 +81,8 @@ struct Scratch {
     /// The effects of the current frame that are evictions.
     deleted: usize,
     arriving: Arriving,
+    /// Whether the current frame has copies of keys.
+    has_copies: bool,
 }
 
 /// The keys of a copy that have just gone into one table. They come in hash order, so in a table that only grows when it
@@ -154,6 +159,7 @@ impl Applier {
             // The owner has replaced random choices by their results, so the seed does not matter.
             tools: Tools::new(0),
             scratch: Scratch::default(),
+            charge: replication.node.memory.charge(0),
         }
     }
 
@@ -218,6 +224,7 @@ impl Applier {
         };
         let mut parts = std::mem::take(&mut frame.inbound.parts);
         let applied = frame.apply_all(Records::new(records), Some(&mut parts));
+        self.charge.set_if_large(parts.capacity());
         frame.inbound.parts = parts;
         applied?;
         if self.scratch.out.capacity() > OUT_KEPT_MAX {
@@ -225,6 +232,9 @@ impl Applier {
         }
         ks.release();
         while node.store.age_newcomers() {}
+        if std::mem::take(&mut self.scratch.has_copies) && node.store.savings().values > 0 {
+            node.memory.note_unpacked();
+        }
         node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
         Ok(())
     }
@@ -456,6 +466,7 @@ impl Frame<'_, '_, '_> {
         let before = len(ks);
         ks.put_restored(&key, value, ttl);
         ks.set_history(&key, entry.access);
+        self.scratch.has_copies = true;
         if len(ks) > before
             && let Some(expected) = self.scratch.arriving.add((shard, db), key.hash)
         {

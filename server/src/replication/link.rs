@@ -31,8 +31,7 @@ pub(crate) const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
 const PAYLOAD_LEN_MAX: usize = 4 * PART_LEN_MAX + FRAME_HEAD_LEN;
 /// About how many bytes are sent in one write.
 const WRITE_LEN_MAX: usize = 512 * 1024;
-/// The limits of the size of a read. A node has streams from all members, and their buffers count against `maxmemory`.
-/// So only a busy stream has a large one.
+/// The limits of the size of a read. A node has streams from all members, so only a busy stream has a large buffer.
 const READ_LEN_MIN: usize = 4096;
 const READ_LEN_MAX: usize = 256 * 1024;
 /// A replica that acknowledges nothing for this long counts as gone. Idle streams carry a heartbeat each second, so
@@ -96,6 +95,7 @@ pub(crate) async fn send(
     }
     let sending = async {
         let (mut out, mut write_len) = (Vec::new(), 0);
+        let mut charge = replication.node.memory.charge(0);
         let mut frames: Vec<Arc<Frame>> = Vec::new();
         let mut sent_at = Instant::now();
         loop {
@@ -115,11 +115,13 @@ pub(crate) async fn send(
             for taken in frames.drain(..) {
                 frame::encode(&mut out, KIND_RECORDS, 0, &taken.bytes, PAYLOAD_LEN_MAX)?;
             }
+            charge.set(out.capacity());
             timeout(SILENCE_MAX, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
             write_len = out.len().max(write_len - write_len / 8).min(WRITE_LEN_MAX);
             out.clear();
             if out.capacity() > 4 * write_len {
                 out = Vec::new();
+                charge.set(0);
             }
         }
     };
@@ -152,6 +154,7 @@ pub(crate) async fn receive(
     mut connection: impl AsyncRead + AsyncWrite + Unpin,
 ) -> Result<(), LinkError> {
     let mut applier = Applier::new(replication, from, stream, session);
+    let mut charge = replication.node.memory.charge(0);
     let mut records = FrameReader::new();
     let (mut payload, mut out) = (Vec::new(), Vec::new());
     let mut requests = ShedRequests::new(&replication.node);
@@ -175,6 +178,7 @@ pub(crate) async fn receive(
             biased;
             read = timeout_at(deadline, records.read(&mut connection)) => {
                 read.map_err(|_| LinkError::Silent)??;
+                charge.set(records.buf.capacity());
                 let began = Instant::now();
                 records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
                 let now = Instant::now();

@@ -22,6 +22,7 @@ mod shedding;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},

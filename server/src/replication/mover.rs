@@ -9,10 +9,13 @@ use std::{
 };
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
-use rondache_store::{SHARDS, replicate::filling::FillStep};
+use rondache_store::{
+    SHARDS,
+    replicate::{filling::FillStep, outgoing::Outgoing},
+};
 use rondache_system::clock;
 
-use super::Replication;
+use super::{Replication, window::Window};
 
 /// No chunk is sent while the replica's stream has more unacknowledged bytes than this, because live effects come
 /// first.
@@ -66,6 +69,8 @@ pub(crate) struct Mover {
     current: Option<(u16, Identity)>,
     /// The bytes that it was sent since it was taken from the queue.
     turn_bytes: usize,
+    /// One for each stream that has carried chunks since the mover was last idle.
+    windows: Vec<(Arc<Outgoing>, Window)>,
     /// How many checks of existing replicas there were. The next field is the time of the next one.
     cares: u64,
     care_due_ms: u64,
@@ -82,6 +87,7 @@ impl Mover {
             pace: Pace::new(now_ms),
             current: None,
             turn_bytes: 0,
+            windows: Vec::new(),
             cares: 0,
             care_due_ms: 0,
             compared: 0,
@@ -92,7 +98,9 @@ impl Mover {
     fn work_from(&mut self, began: Instant) -> Step {
         let bytes_per_s = self.replication.node.settings.load().cluster.rebalance_bytes_per_s;
         loop {
-            let step = self.step(bytes_per_s, clock::unix_ms());
+            let now_ms = clock::unix_ms();
+            let is_full = self.windows.iter_mut().any(|(stream, window)| window.is_full(stream.acked(), now_ms));
+            let step = if is_full { Step::Wait(1) } else { self.step(bytes_per_s, now_ms) };
             if step != Step::Sent || began.elapsed() >= WORK_MAX {
                 return step;
             }
@@ -121,6 +129,7 @@ impl Mover {
     /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
     pub(crate) fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
         let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else {
+            self.windows.clear();
             return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_REST_MS) };
         };
         let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
@@ -155,6 +164,11 @@ impl Mover {
             self.turn_bytes = 0;
         }
         self.pace.spend(bytes);
+        let at = self.windows.iter().position(|(stream, _)| Arc::ptr_eq(stream, &outgoing)).unwrap_or_else(|| {
+            self.windows.push((outgoing.clone(), Window::default()));
+            self.windows.len() - 1
+        });
+        self.windows[at].1.note_sent(outgoing.last_position(), bytes, now_ms);
         self.replication.stats.copied_bytes.fetch_add(bytes as u64, Relaxed);
         Step::Sent
     }

@@ -33,8 +33,7 @@ fn run(node: &Node) {
     // The passes since anything has changed. After two rounds, one for a sample, the walk would find nothing new.
     let (mut seen, mut calm_passes) = (None, 0);
     let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
-    let mut sample_bytes = 0;
-    let mut count_sample = |bytes| memory.count_passing(std::mem::replace(&mut sample_bytes, bytes), bytes);
+    let mut sample = node.memory.charge(0);
     while !node.shutdown.is_cancelled() {
         let (settings, now_ms) = (node.settings.load(), clock::boot_ms());
         if let Some(allocator) = memory.pages() {
@@ -46,7 +45,7 @@ fn run(node: &Node) {
         }
         let task = policy.task(memory, &settings, now_ms);
         compactor.tend(task, memory.room_bytes(), now_ms);
-        count_sample(compactor.sample_bytes());
+        sample.set(compactor.sample_bytes());
         let activity = (task.strings, node.stats.sum(|worker| worker.changes.get()), memory.used_bytes() >> 18);
         if seen.replace(activity) != Some(activity) {
             calm_passes = 0;
@@ -73,7 +72,7 @@ fn run(node: &Node) {
             has_freed |= work.moved + work.sampled_bytes > 0;
             state.moved_blocks.fetch_add(work.moved, Relaxed);
         }
-        count_sample(compactor.sample_bytes());
+        sample.set(compactor.sample_bytes());
         let worked = began.elapsed();
         state.busy_us.fetch_add(worked.as_micros() as u64, Relaxed);
         rested_at = began + worked + policy.rest(task, worked, settings.threads);

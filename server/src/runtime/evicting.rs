@@ -20,6 +20,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// The pause between two steps, in which clients are served.
 const REST: Duration = Duration::from_millis(1);
 
+/// The steps by which each tick advances the measurement of kept keys.
+const KEPT_STEPS: u64 = 256;
+
 /// Evicts until the node shuts down.
 pub(super) async fn run(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(TICK);
@@ -31,6 +34,7 @@ pub(super) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
         }
         node.memory.tick();
+        node.memory.measure_kept(&node.store, &node.settings.load(), KEPT_STEPS);
         let began = Instant::now();
         while began.elapsed() < TICK && !node.pause.holds_writes(clock::unix_ms()) && node.memory.lower_limit() {
             // If the policy permits no further eviction, writes are refused instead.

@@ -1,11 +1,18 @@
-//! Fits the node to the limits of its machine or container: open files, and memory.
+//! Fits the node to the limits of its machine or container: open files, memory, and disks.
+
+use std::time::Duration;
 
 use rondache_config::{settings::Settings, sizes::human_size};
-use rondache_node::{Node, memory::BACKLOG_BYTES_MIN, peers::problems};
-use rondache_system::{limits, os};
+use rondache_node::{
+    Node,
+    memory::budget::{BUDGET_BYTES_MIN, PROCESS_BYTES},
+    peers::problems,
+    report::log_queue,
+};
+use rondache_system::{disk, limits, os};
 
-/// The memory that a node needs beside its keys, clients and backlog.
-const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
+/// A write that takes longer is reported.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
 /// Only for a node that has the process to itself. Redis has no such defaults.
@@ -14,7 +21,7 @@ pub fn fit_memory(settings: &mut Settings) {
     let is_set = |name| settings.cluster.configured.contains(&name);
     let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
     if !has_maxmemory {
-        settings.maxmemory_bytes = (limit.saturating_sub(PROCESS_BYTES + BACKLOG_BYTES_MIN) / 4 * 3).max(limit / 4);
+        settings.maxmemory_bytes = (limit.saturating_sub(PROCESS_BYTES + BUDGET_BYTES_MIN) / 4 * 3).max(limit / 4);
     }
     if !has_clients {
         settings.maxmemory_clients = (limit / 10).cast_signed();
@@ -57,6 +64,21 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
     }
     if (1..1 << 20).contains(&settings.maxmemory_bytes) {
         raise(format!("maxmemory is only {} bytes", settings.maxmemory_bytes), "give it a unit, such as 512mb");
+    }
+    if node.memory.are_kept_keys_full(&settings) {
+        raise(
+            "kept keys fill half of maxmemory, so writes that would add to them get OOM".to_owned(),
+            "let the queues drain, name fewer keys in 'keep', or raise maxmemory",
+        );
+    }
+    if disk::longest_wait() > DISK_WAIT_MAX {
+        raise(
+            "a write to the disk of 'dir' hangs".to_owned(),
+            "check that disk: snapshots and a planned stop wait for it, and a restart of all nodes may use outdated keys",
+        );
+    }
+    if log_queue::wait() > DISK_WAIT_MAX {
+        raise("a write to the log hangs".to_owned(), "check its disk, or the program that reads it: lines are dropped");
     }
     if node.memory.is_capped() {
         node.cluster.problems.raise(

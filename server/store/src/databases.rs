@@ -1,5 +1,7 @@
 //! Operations on all keys of a database: sizes, FLUSHALL, SWAPDB.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use rondache_protocol::bus::changes::{ALL_DATABASES, EVERY_KEY, Kind};
 
 use super::{
@@ -196,6 +198,7 @@ impl Keyspace<'_> {
             }
         });
         self.store().sampler.note_flush(db);
+        self.store().snapshot.holds_flushed.fetch_or(dropped.len > 0, Relaxed);
         self.effects.wakes = wakes;
         self.ready.append(&mut ready);
         if self.interest.tracking() {
@@ -264,7 +267,7 @@ impl Keyspace<'_> {
 /// Whether a key is in a database of this shard, even if it has expired. For a watched key, that means that it existed
 /// when the watch started or later: an expired key is deleted at the start of a watch.
 fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
-    shard.db(db).is_some_and(|db| db.table.find(db.table.hash(key), key).is_some())
+    shard.db(db).is_some_and(|db| db.get(key).is_some())
 }
 
 /// Whether a key is in a database of this shard and has not expired.

@@ -750,6 +750,15 @@ impl<'a> Value<'a> {
         matches!(self, Self::Object(object) if object.len() > QUICK_LEN_MAX)
     }
 
+    /// The collection, if it is too large to be encoded while its shard is locked once.
+    pub(crate) fn as_large(self) -> Option<&'a Object> {
+        const LEN_MAX: usize = 4096;
+        const BYTES_MAX: usize = 1024 * 1024;
+        let Self::Object(object) = self else { return None };
+        let is_one_block = matches!(object.encoding(), "listpack" | "intset");
+        (!is_one_block && (object.len() > LEN_MAX || object.memory_usage() > BYTES_MAX)).then_some(object)
+    }
+
     /// The type of the value.
     #[must_use]
     pub fn kind(self) -> Kind {

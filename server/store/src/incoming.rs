@@ -54,6 +54,11 @@ impl IncomingString {
         self.string.len()
     }
 
+    /// The allocated bytes.
+    pub fn memory_usage(&self) -> usize {
+        self.string.memory_usage()
+    }
+
     /// Returns the string, which must be complete.
     pub fn finish(self) -> LongString {
         debug_assert_eq!(self.missing, 0);

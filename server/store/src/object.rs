@@ -115,6 +115,23 @@ impl Typed for Stream {
     }
 }
 
+/// Encodes as many elements of a large collection as one lock of its shard allows. Returns their number.
+pub(crate) fn put_piece<T>(
+    out: &mut Vec<u8>,
+    mut elements: impl Iterator<Item = T>,
+    mut put: impl FnMut(&mut Vec<u8>, T),
+) -> usize {
+    const PIECE_BYTES: usize = 32 * 1024;
+    let (end, mut count) = (out.len() + PIECE_BYTES, 0);
+    while out.len() < end
+        && let Some(element) = elements.next()
+    {
+        put(out, element);
+        count += 1;
+    }
+    count
+}
+
 impl Object {
     /// The type of the collection.
     #[must_use]

@@ -10,7 +10,7 @@ use rondache_protocol::slot::{Database, WholeDatabases};
 
 use super::{
     SLOTS_PER_SHARD,
-    entry::{EntryBox, Value},
+    entry::{EntryBox, EntryRef, Value},
     evict::Evictor,
     key::Key,
     object::Object,
@@ -90,6 +90,11 @@ impl Db {
             field_deadlines: None,
             slot_keys: [0; SLOTS_PER_SHARD],
         }
+    }
+
+    /// The entry of a key, even if it has expired.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<EntryRef<'_>> {
+        self.table.find(self.table.hash(key), key).map(|place| self.table.entry(place))
     }
 
     /// The number of keys in some of the slots.

@@ -9,6 +9,7 @@ use crate::{
     entry::{EntryBox, EntryRef, Marks},
     rdb::{Format, file::Records},
     replicate::ShardSlots,
+    shard::Db,
 };
 
 /// The name of an auxiliary field that gives the [`Marks`] of the next key, as one byte.
@@ -20,6 +21,8 @@ pub(crate) struct Running {
     /// Set while all shards are locked, so a write sees it.
     pub(crate) is_on: AtomicBool,
     pub(crate) is_disturbed: AtomicBool,
+    /// Whether it holds keys that a client has flushed.
+    pub(crate) holds_flushed: AtomicBool,
     /// The keys that writes have saved. A leaf lock. Bound: each key once; the walk takes them at every step.
     pub(crate) ahead: Mutex<Records>,
     /// The same for compressed strings, with their databases. Unpacked, they could need many times the node's memory.
@@ -32,14 +35,13 @@ impl Running {
         self.is_on.load(Relaxed)
     }
 
-    /// Records that keys have changed their places, which the walk cannot follow.
+    /// Makes the snapshot fail.
     pub(crate) fn disturb(&self) {
         self.is_disturbed.store(true, Relaxed);
     }
 }
 
 /// The keys of a shard that the snapshot still needs.
-#[derive(Debug)]
 pub(crate) struct Unsaved {
     pub(crate) slots: ShardSlots,
     /// The first database and position that the walk has not passed.
@@ -48,6 +50,35 @@ pub(crate) struct Unsaved {
     pub(crate) written: HashSet<u64>,
     /// The format, and when the snapshot began (Unix time in ms).
     pub(crate) terms: (Format, u64),
+    /// The tables that were flushed since then, with their databases. The walk reads them instead of the new ones.
+    pub(crate) flushed: Vec<(usize, Db)>,
+    /// The same for single entries, where only some of a table's slots were flushed.
+    pub(crate) removed: Vec<(usize, EntryBox)>,
+    /// The large collections of the last bucket, which are saved in pieces, the last one first.
+    pub(crate) large: Vec<(usize, Box<[u8]>)>,
+    /// Where its next piece begins.
+    pub(crate) next_piece: usize,
+    /// All further pieces, if one of these collections was about to change.
+    pub(crate) pieces_ahead: Records,
+}
+
+impl Unsaved {
+    pub(crate) fn new(slots: ShardSlots, terms: (Format, u64)) -> Self {
+        let (cursor, written, flushed, removed, large, next_piece, pieces_ahead) = Default::default();
+        Self { slots, cursor, written, terms, flushed, removed, large, next_piece, pieces_ahead }
+    }
+
+    pub(crate) fn flushed(&self, db: usize) -> Option<&Db> {
+        self.flushed.iter().find(|(of, _)| *of == db).map(|(_, content)| content)
+    }
+
+    /// Whether the snapshot still needs a key. If so, the walk will skip it, and the caller must save it.
+    pub(crate) fn claim(&mut self, db: usize, slot: u16, hash: u64) -> bool {
+        self.slots.has(slot)
+            && (db, (hash >> 32) as u32) >= self.cursor
+            && self.flushed(db).is_none()
+            && self.written.insert(name_of(db, hash))
+    }
 }
 
 pub(crate) fn name_of(db: usize, hash: u64) -> u64 {

@@ -45,7 +45,7 @@ use super::{
 pub const MAGIC: [u8; 8] = *b"RONDACHE";
 
 /// The oldest and the newest version that a cluster of this program may have. CONTRIBUTING.md says when they change.
-pub const VERSIONS: (u16, u16) = (1, 1);
+pub const VERSIONS: (u16, u16) = (1, 2);
 
 /// The longest payload of a handshake frame.
 pub const HELLO_LEN_MAX: usize = 10 * 1024;

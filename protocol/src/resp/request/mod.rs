@@ -224,6 +224,17 @@ impl RequestParser {
         self.place.bulk_len.map(|len| OpenBulk { index: self.partial.len(), start: self.place.pos, len })
     }
 
+    /// Removes the parsed part of a cut request from `buf`, which begins with that request. [`next`](Self::next) then
+    /// still finds the request's end, but not its arguments.
+    pub fn discard(&mut self, buf: &mut Vec<u8>) {
+        let Cursor { pos: pos @ 1.., bulk_len, args_left, .. } = self.place else { return };
+        let of_bulk = bulk_len.unwrap_or(0).min(buf.len().saturating_sub(pos));
+        // One byte stays, because position 0 means that a request begins.
+        buf.drain(..buf.len().min(pos + of_bulk - 1));
+        self.place = Cursor { pos: 1, scanned: 0, args_left, bulk_len: bulk_len.map(|len| len - of_bulk) };
+        self.partial.clear();
+    }
+
     /// Parses the next request of `buf`, which begins at offset `from`.
     ///
     /// On [`Step::Request`] the ranges of the arguments (offsets in `buf`) were appended to `args`. On

@@ -207,3 +207,20 @@ fn every_wrong_byte_in_a_line_end_is_refused() {
         }
     }
 }
+
+#[test]
+fn end_of_a_discarded_request_is_found_however_it_is_cut() {
+    let request = format!("*3\r\n$3\r\nSET\r\n$0\r\n\r\n$120\r\n{}\r\n", "\r\n$1".repeat(30));
+    for len in 1..request.len() {
+        let (mut parser, mut buf, mut ends) = (RequestParser::default(), Vec::new(), Vec::new());
+        for (nth, piece) in request.as_bytes().chunks(len).enumerate() {
+            buf.extend_from_slice(piece);
+            match parser.next(&buf, 0, &mut Vec::new()).unwrap() {
+                Step::Request { end, .. } => ends.push((nth + 1, end)),
+                _ => parser.discard(&mut buf),
+            }
+            assert!(buf.len() < len + 8);
+        }
+        assert_eq!(ends, [(request.len().div_ceil(len), buf.len())]);
+    }
+}

@@ -55,6 +55,9 @@ const PLANNED_ARGS_MAX: usize = 4096;
 /// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024;
 
+/// A pipeline that has run for longer than this gives way to other clients.
+const TURN_MS: u64 = 1;
+
 /// Why a batch ended.
 #[derive(Debug)]
 pub enum BatchEnd {
@@ -75,6 +78,8 @@ pub enum BatchEnd {
 pub enum Delay {
     /// The replies of the earlier requests: it must be alone in its batch.
     Replies,
+    /// The turns of the worker's other connections.
+    Turn,
     /// The end of CLIENT PAUSE.
     Pause,
     /// This time: it has no reply yet.
@@ -170,6 +175,12 @@ impl Batch {
                 return end;
             }
             match stop {
+                None if *from < buf.len()
+                    && !executor.terms.caller.is_node()
+                    && clock::unix_ms() > executor.ks.now_ms() + TURN_MS =>
+                {
+                    return BatchEnd::Before(Delay::Turn);
+                }
                 None | Some(Ok(Step::Request { .. })) => {}
                 Some(Ok(Step::Incomplete)) => return BatchEnd::Drained,
                 Some(Ok(Step::Inline { args, end })) => {
@@ -563,7 +574,7 @@ impl Runner {
         ks.release();
         node.store.age_newcomers();
         node.memory.count_reply_buffer(out.capacity());
-        node.memory.publish();
+        node.memory.publish_unless_large();
         self.tools.stats.add_keyspace(&ks.take_counts());
         if end.is_err() {
             tracing::error!(client = session.client.id, "a command panicked; its connection is closed");

@@ -145,6 +145,7 @@ impl Executor<'_, '_> {
             self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
+        self.node.memory.check_len(transaction.bytes() + args.encoded_len())?;
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
             let mut facts = session.client.facts.lock();

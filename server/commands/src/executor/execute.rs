@@ -307,12 +307,12 @@ impl<'e, 's> Executor<'e, 's> {
             self.check_as_cluster(session, spec, planned);
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
-        if spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS)
-            && self.node.memory.is_limited()
-            && !self.make_room()
-            && spec.flags.contains(Flags::DENYOOM)
-        {
-            return Err(CommandError::OutOfMemory);
+        if spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) && self.node.memory.is_limited() {
+            let has_room = self.make_room();
+            if spec.flags.contains(Flags::DENYOOM) {
+                has_room.then_some(()).ok_or(CommandError::OutOfMemory)?;
+                self.node.memory.check_kept(self.settings, session.db, spec, &planned.args)?;
+            }
         }
         if !session.is_plain && !session.caller.is_node() && session.client.mailbox.is_filled() {
             // Invalidations of keys that were evicted for this command must precede its reply.
@@ -537,6 +537,10 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Evicts keys until there is room. Returns `false` if that is impossible.
     pub(super) fn make_room(&mut self) -> bool {
+        if !self.settings.keep.is_empty() {
+            self.ks.release();
+            self.node.memory.measure_kept(&self.node.store, self.settings, 0);
+        }
         if self.node.memory.has_room() {
             return true;
         }

@@ -24,4 +24,5 @@ mod foreign;
 pub mod harness;
 pub mod place;
 pub(crate) mod redirect;
+pub mod room;
 pub(crate) mod transaction;

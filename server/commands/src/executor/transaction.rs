@@ -124,6 +124,15 @@ impl Executor<'_, '_> {
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));
         }
+        let mut db = session.db;
+        for Queued { command, args, .. } in commands.iter().filter(|_| !self.settings.keep.is_empty()) {
+            if command.spec.flags.contains(Flags::DENYOOM)
+                && let Err(error) = self.node.memory.check_kept(self.settings, db, command.spec, args)
+            {
+                return Err(CommandError::Other(format!("EXECABORT Transaction discarded because of: {error}").into()));
+            }
+            db = selected_db(command.spec, args).unwrap_or(db);
+        }
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
             // Before the transaction's shards are locked, because WAIT needs the shards of earlier writes.
             self.ks.release();

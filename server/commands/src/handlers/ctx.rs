@@ -1,7 +1,13 @@
 //! The context of a command handler.
 
 use rondache_config::settings::Settings;
-use rondache_node::{Node, clients::client::Client, report::stats::WorkerStats, session::Session};
+use rondache_node::{
+    Node,
+    clients::client::Client,
+    memory::budget::SMALL_BYTES_MAX,
+    report::stats::WorkerStats,
+    session::{Session, caller::Caller},
+};
 use rondache_protocol::{
     command::{CommandSpec, Flags, keys_of},
     resp::writer::ReplyWriter,
@@ -109,6 +115,21 @@ impl Ctx<'_, '_> {
         from: usize,
     ) -> Result<Vec<Option<StringRef<'_>>>, CommandError> {
         (from..args.len()).map(|index| Ok(self.ks.read_string(&self.key(args, index))?)).collect()
+    }
+
+    /// Lengthens a string from `old_len` to `len` bytes, or creates it.
+    ///
+    /// # Errors
+    /// The key holds a collection, or no eviction could make room. A replica follows its owner in any case.
+    pub(crate) fn lengthen_string(&mut self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
+        if len > SMALL_BYTES_MAX && self.session.caller != Caller::Replication {
+            self.node.memory.check_len(len.saturating_sub(old_len))?;
+            let len_max = self.node.memory.value_len_max();
+            if len > len_max {
+                return Err(CommandError::NoRoom(len_max));
+            }
+        }
+        Ok(self.ks.resize_string(key, len)?)
     }
 
     /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it

@@ -1,4 +1,4 @@
-//! Stands for a later release in the tests of upgrades: it speaks cluster version 2, which has an effect of its own.
+//! Stands for a later release in the tests of upgrades: it speaks cluster version 3, which has an effect of its own.
 //! `Control::Next` is its message, and `next-setting` its setting.
 
 use std::sync::Once;
@@ -21,6 +21,6 @@ pub(super) fn replace_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
 pub fn command_of(name: &[u8], settings: &Settings) -> Option<u16> {
     static ARRIVED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;
-    ARRIVED.call_once(|| tracing::info!("an effect of version 2 has arrived"));
+    ARRIVED.call_once(|| tracing::info!("an effect of version 3 has arrived"));
     command::lookup(name)
 }

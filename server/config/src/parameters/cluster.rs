@@ -307,5 +307,5 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     )
     .of_cluster(),
     #[cfg(feature = "next-version")]
-    Parameter::number("next-setting", Form::from(0), |_| 0, |_, _| {}, "Only version 2 has this.").of_cluster().since(2),
+    Parameter::number("next-setting", Form::from(0), |_| 0, |_, _| {}, "Only version 3 has this.").of_cluster().since(3),
 ];

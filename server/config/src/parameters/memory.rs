@@ -1,6 +1,12 @@
 //! Parameters of memory, eviction, and expiry.
 
-use super::{Form, Parameter};
+use rondache_protocol::slot::WholeDatabases;
+use rondache_store::evict::kept::Keep;
+
+use super::{
+    Form, Parameter,
+    cluster_texts::{read_databases, show_databases},
+};
 use crate::{settings::EvictionPolicy, shield};
 
 const POLICIES: [&str; EvictionPolicy::NAMED.len()] = {
@@ -12,6 +18,25 @@ const POLICIES: [&str; EvictionPolicy::NAMED.len()] = {
     }
     names
 };
+
+fn read_keep(text: &str) -> Result<Keep, String> {
+    let mut keep = Keep::default();
+    for word in text.split_ascii_whitespace() {
+        if word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b',')) {
+            keep.databases |= read_databases(word)?.bits();
+        } else if word.contains(['*', ',']) {
+            return Err(format!("'{word}' looks like a pattern or a list: write plain prefixes, separated by blanks"));
+        } else {
+            keep.prefixes.push(word.to_owned());
+        }
+    }
+    Ok(keep)
+}
+
+fn show_keep(keep: &Keep) -> String {
+    let databases = (keep.databases != 0).then(|| show_databases(WholeDatabases::from_bits(keep.databases)));
+    Vec::from_iter(databases.into_iter().chain(keep.prefixes.iter().cloned())).join(" ")
+}
 
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::number(
@@ -36,6 +61,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          instead.",
     )
     .of_cluster(),
+    Parameter::text(
+        "keep",
+        Form::Text("databases and prefixes, separated by blanks"),
+        |s| show_keep(&s.keep),
+        |s, text| read_keep(text).map(|keep| s.keep = keep),
+        "The keys that are [never evicted](memory.md#kept-keys): `8-9 session:`. Numbers and ranges are databases. Any \
+         other word is a prefix of keys, in every database. Kept keys still expire, and may fill half of `maxmemory`.",
+    )
+    .of_cluster().since(2),
     Parameter::number(
         "maxmemory-clients",
         Form::SizeOrPercent,

@@ -119,7 +119,6 @@ impl Parameter {
         self
     }
 
-    #[cfg_attr(not(feature = "next-version"), expect(dead_code, reason = "there is only one cluster version so far"))]
     const fn since(mut self, version: u16) -> Self {
         self.since = version;
         self

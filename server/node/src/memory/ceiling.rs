@@ -39,6 +39,10 @@ pub(super) struct Ceiling {
 }
 
 impl Ceiling {
+    pub(super) fn container_bytes(&self) -> Option<u64> {
+        self.bytes_and_reserve.get().map(|(ceiling, reserve)| ceiling + reserve)
+    }
+
     pub(super) fn fit(&self, container_bytes: u64) {
         let reserve = (container_bytes / RESERVE_SHARE).max(RESERVE_BYTES_MIN).min(container_bytes / 4);
         self.bytes_and_reserve.get_or_init(|| (container_bytes - reserve, reserve));

@@ -201,7 +201,9 @@ impl Policy {
         let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
         let was_paused = self.behind_since_ms.is_some() && !state.is_outrun.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        let is_outrun = self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
+        // Beyond the limit the pause ends by itself: by compression, or else by eviction.
+        let is_outrun =
+            percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
         state.is_outrun.store(is_outrun, Relaxed);
         if was_paused != (is_behind && !is_outrun) {
             memory.pressure.repeat_demand();

@@ -98,6 +98,12 @@ impl Limit {
         self.uncapped_bytes().min(self.cap_bytes.unwrap_or(u64::MAX))
     }
 
+    /// `maxmemory` without the empty node. `None`: no limit.
+    pub(super) fn bytes_for_keys(&self) -> Option<u64> {
+        let bytes = Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0)?;
+        Some((bytes + self.allowance_bytes(bytes)).saturating_sub(self.empty_bytes))
+    }
+
     fn uncapped_bytes(&self) -> u64 {
         if self.maxmemory_bytes == 0 {
             return 0;

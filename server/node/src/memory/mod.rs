@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `meters` | how much memory the node's threads have allocated |
 //! | `limit` | how much they may allocate |
+//! | `budget` | admits the memory that is in flight, for which no key is evicted |
+//! | `kept` | limits the keys that are never evicted |
 //! | `ceiling` | keeps the process below its container's limit |
 //! | `pressure` | divides eviction between the node's own keys and its replicas |
 //! | `compaction` | when strings are compressed and blocks are moved, and at what pace |
@@ -13,9 +15,11 @@
 //! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
 //! the control thread evicts keys (`runtime/evicting.rs`).
 
+pub mod budget;
 mod ceiling;
 pub mod compaction;
 mod freeing;
+mod kept;
 mod limit;
 mod meters;
 pub mod pressure;
@@ -29,7 +33,7 @@ use parking_lot::Mutex;
 use rondache_config::settings::{EvictionPolicy, Settings};
 use rondache_protocol::{
     bus::identity::Identity,
-    resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
+    resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_store::{
     Store,
@@ -37,7 +41,7 @@ use rondache_store::{
     evict::{Candidates, Scope, sampled::Criterion},
     keyspace::Keyspace,
 };
-use rondache_system::os;
+use rondache_system::{clock, os};
 use tikv_jemalloc_ctl::{epoch, stats};
 
 use self::{
@@ -56,19 +60,14 @@ const PORTION_BYTES: u64 = 256 * 1024;
 /// A lower limit waits this many ticks for compression to make progress.
 const GRACE_TICKS: u64 = 10;
 
-/// Writes that wait for replicas may use this part of `maxmemory` in addition to it …
-const BACKLOG_SHARE: u64 = 8;
-/// … and at least this many bytes.
-pub const BACKLOG_BYTES_MIN: u64 = 32 * 1024 * 1024;
+/// See [`Memory::note_unpacked`].
+const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A node without a limit that uses less has no smaller size worth simulating.
 pub(crate) const DIVISIBLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
-
-/// A reply may always have this many bytes.
-pub(crate) const REPLY_BYTES_ALLOWED: usize = 64 * 1024 * 1024;
 
 /// The allocator of a process that belongs to one node.
 pub trait Allocator: Pages + Sync + std::fmt::Debug {
@@ -82,6 +81,8 @@ pub trait Allocator: Pages + Sync + std::fmt::Debug {
 #[derive(Debug, Default)]
 pub struct Memory {
     meters: Meters,
+    budget: budget::Budget,
+    kept: kept::Kept,
     freeing: Freeing,
     pressure: Pressure,
     ceiling: Ceiling,
@@ -94,6 +95,8 @@ pub struct Memory {
     client_bytes_max: AtomicU64,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
+    /// See [`Memory::evict_unless_futile`].
+    futile_until_ms: AtomicU64,
     /// Grows while a single write evicts very many keys, which is progress although no command ends.
     pub(crate) long_evictions: AtomicU64,
     /// The highest measured use, for INFO.
@@ -116,10 +119,7 @@ impl Memory {
     /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.
     pub fn apply(&self, store: &Store, settings: &Settings) {
         self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
-        self.backlog().set_limit(match settings.maxmemory_bytes {
-            0 => 0,
-            bytes => (bytes / BACKLOG_SHARE).max(BACKLOG_BYTES_MIN) as usize,
-        });
+        self.set_budget(settings);
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
@@ -192,7 +192,7 @@ impl Memory {
     /// A writer for a command's reply, within the node's limit.
     #[inline]
     pub fn reply_writer<'a>(&'a self, out: &'a mut Vec<u8>, version: RespVersion) -> ReplyWriter<'a> {
-        ReplyWriter::new(out, version).limited(REPLY_BYTES_ALLOWED, Some(self))
+        ReplyWriter::new(out, version).limited(budget::SMALL_BYTES_MAX, Some(self))
     }
 
     /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`.
@@ -222,7 +222,10 @@ impl Memory {
             if self.freeing.await_progress() {
                 continue;
             }
-            let has_failed = !evict_one(ks, settings, None, rng);
+            let has_failed = !self.evict_unless_futile(ks, settings, rng);
+            if has_failed && ks.store().release_flushed_keys() && !self.exceeds_limit_by(8) {
+                return true;
+            }
             if has_failed && self.pressure.has_owners() && scope_of(settings.maxmemory_policy) == Some(Scope::All) {
                 // All its keys are replicas, whose owners are about to evict.
                 return true;
@@ -236,6 +239,19 @@ impl Memory {
             self.pressure.note_evicted_by_write();
         }
         true
+    }
+
+    /// To find that all keys have kept prefixes means to read them all. Such searches get a tenth of the time at most.
+    fn evict_unless_futile(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
+        if settings.keep.prefixes.is_empty() {
+            return evict_one(ks, settings, None, rng);
+        }
+        let began_ms = clock::boot_ms();
+        let has_evicted = began_ms >= self.futile_until_ms.load(Relaxed) && evict_one(ks, settings, None, rng);
+        if !has_evicted {
+            self.futile_until_ms.fetch_max(began_ms + 10 * (clock::boot_ms() - began_ms), Relaxed);
+        }
+        has_evicted
     }
 
     /// Records the present use as that of an empty node. It does not count against a small `maxmemory`.
@@ -255,6 +271,7 @@ impl Memory {
 
     /// Measures the used and the resident memory. Called every 100 ms.
     pub fn tick(&self) {
+        self.meters.tick();
         let held = self.held();
         self.peak_bytes.fetch_max(held.total, Relaxed);
         if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
@@ -271,6 +288,18 @@ impl Memory {
         limit.look(held.by_keys() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+    }
+
+    /// Called after copies of keys have arrived at a node whose values compress. They are plain for a moment, and no key
+    /// shall be evicted for that. So the limit in force rises with them, and then follows the compression down.
+    pub fn note_unpacked(&self) {
+        let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
+        let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
+        let next = needed.min(limit.bytes() + UNPACKED_BYTES_MAX);
+        if now > 0 && next > now && !limit.is_capped() {
+            self.limit_bytes.store(next, Relaxed);
+            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+        }
     }
 
     /// Lowers the limit in force by the room that compression has made. As long as that goes on, no key is evicted for a
@@ -311,20 +340,6 @@ impl Memory {
     }
 }
 
-/// A short request can name a large value many times. A reply that repeats nothing is hardly larger than the node's
-/// data, so that is its limit, unless `maxmemory-clients` is lower.
-impl ReplyLimit for Memory {
-    fn len_max(&self) -> usize {
-        // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
-        let data_bytes = self.meters.sum().by_keys();
-        let bytes = match self.client_bytes_max.load(Relaxed) {
-            0 => data_bytes,
-            client_bytes_max => data_bytes.min(client_bytes_max),
-        };
-        REPLY_BYTES_ALLOWED.saturating_add(bytes as usize)
-    }
-}
-
 /// The free bytes in the allocator's pages that are in use.
 fn gap_bytes() -> Option<u64> {
     epoch::advance().ok()?;
@@ -345,7 +360,7 @@ fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
 fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
     use EvictionPolicy::*;
     let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
-    let candidates = Candidates { scope, replica };
+    let candidates = Candidates { scope, replica, keep: &settings.keep };
     let (criterion, samples) = match settings.maxmemory_policy {
         NoEviction => return false,
         AllKeysS3Fifo | VolatileS3Fifo => return ks.evict_s3fifo(candidates, rng),

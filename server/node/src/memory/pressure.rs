@@ -164,14 +164,14 @@ impl Memory {
         settings: &Settings,
         rng: &mut fastrand::Rng,
     ) -> Option<f64> {
-        let census = ks.census(Candidates { scope, replica: None });
+        let census = ks.census(Candidates { scope, replica: None, keep: &settings.keep });
         let excess = self.excess().filter(|_| census.held_keys > census.keys)?;
         let (share, count) = {
             let mut balance = self.pressure.balance.lock();
             balance.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
             balance.start_round(excess, census.keys as f64, census.held_keys as f64)?
         };
-        (0..count).all(|_| evict_one(ks, settings, None, rng));
+        (0..count).all(|_| self.evict_unless_futile(ks, settings, rng));
         Some(share)
     }
 
@@ -189,7 +189,7 @@ impl Memory {
         let limit_bytes = self.limit_bytes.load(Relaxed);
         let has_room = limit_bytes == 0 || self.held().by_keys() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
         let replica = has_room.then_some(replica);
-        let keys = ks.census(Candidates { scope, replica }).keys;
+        let keys = ks.census(Candidates { scope, replica, keep: &settings.keep }).keys;
         // Rounded at random, so that a small share of a few large keys is right on average.
         let count = (share * keys as f64 + rng.f64()) as usize;
         (0..count).all(|_| evict_one(ks, settings, replica, rng));
@@ -210,6 +210,7 @@ impl Memory {
 
 /// Whether the policy lets this node make room at a replica.
 pub fn can_shed(ks: &mut Keyspace<'_>, settings: &Settings, replica: Identity) -> bool {
-    scope_of(settings.maxmemory_policy)
-        .is_some_and(|scope| scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica) }))
+    scope_of(settings.maxmemory_policy).is_some_and(|scope| {
+        scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica), keep: &settings.keep })
+    })
 }

@@ -86,6 +86,9 @@ pub struct ClusterStatus {
     /// For a single node: what its clients do that a cluster would refuse.
     #[serde(default)]
     pub obstacles: Option<Vec<Problem>>,
+    /// Observations that are problems for some applications only.
+    #[serde(default)]
+    pub hints: Vec<Problem>,
 }
 
 /// The state of a member.
@@ -322,6 +325,7 @@ impl ClusterStatus {
             headroom_bytes: None,
             problems: Vec::new(),
             obstacles: None,
+            hints: Vec::new(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fs::File,
     hash::Hash,
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::OnceLock,
@@ -14,43 +14,36 @@ use std::{
 use parking_lot::Mutex;
 use rondache_config::settings::{LogFormat, Settings};
 use rondache_system::clock;
-use tracing_subscriber::{
-    Registry,
-    filter::LevelFilter,
-    fmt::writer::{BoxMakeWriter, OptionalWriter},
-    layer::SubscriberExt,
-    reload,
-    util::SubscriberInitExt,
-};
+use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
+
+use super::log_queue;
 
 /// The level in force. Global, because the process has only one subscriber.
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Writes log lines to `logfile`, or else to a standard stream.
+/// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned work on a new thread.
 /// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
 ///
 /// # Errors
 /// The file cannot be opened.
-pub fn install(settings: &Settings) -> io::Result<()> {
+pub fn install(settings: &Settings) -> io::Result<impl FnOnce() + Send + use<>> {
     let path = Path::new(&settings.dir).join(&settings.process.log_file);
     let open = move || File::options().create(true).append(true).open(&path);
-    let (writer, is_terminal) = match settings.process.log_file.as_str() {
-        "" if settings.as_redis.is_some() => (BoxMakeWriter::new(io::stdout), io::stdout().is_terminal()),
-        "" => (BoxMakeWriter::new(io::stderr), io::stderr().is_terminal()),
-        name => {
-            open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
-            (BoxMakeWriter::new(move || OptionalWriter::from(open().ok())), false)
-        }
-    };
+    let (name, uses_stdout) = (&settings.process.log_file, settings.as_redis.is_some());
+    let has_file = !name.is_empty();
+    if has_file {
+        open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
+    }
+    let is_terminal = !has_file && if uses_stdout { io::stdout().is_terminal() } else { io::stderr().is_terminal() };
+    let writer = log_queue::writer(move |lines| match (has_file, uses_stdout) {
+        (true, _) => open()?.write_all(lines),
+        (false, true) => io::stdout().write_all(lines),
+        (false, false) => io::stderr().write_all(lines),
+    });
     let (filter, handle) = reload::Layer::new(filter_of(settings.log_level));
     let registry = tracing_subscriber::registry().with(filter);
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(writer)
-        .with_ansi(is_terminal)
-        // A line that cannot be written is lost, for example on a full disk. Reporting it would panic for the same
-        // reason.
-        .log_internal_errors(false)
-        .with_target(false);
+    let lines =
+        tracing_subscriber::fmt::layer().with_writer(|| log_queue::Lines).with_ansi(is_terminal).with_target(false);
     let installed = match settings.log_format {
         LogFormat::Text => registry.with(lines).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
@@ -59,7 +52,7 @@ pub fn install(settings: &Settings) -> io::Result<()> {
         // Cannot fail, because only the first installation succeeds.
         let _ = LEVEL.set(handle);
     }
-    Ok(())
+    Ok(writer)
 }
 
 /// Warns that settings have no effect, although a user who knows Redis may rely on them.

@@ -39,6 +39,12 @@ impl Node {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.alone(&self.settings.load());
         (status.problems, status.obstacles) = (present.problems, present.obstacles);
+        if self.store.has_evicted_data() && self.settings.load().keep.is_empty() {
+            status.hints.push(crate::peers::problems::problem(
+                "lists, streams or keys without a TTL have been evicted".to_owned(),
+                "if they are jobs or sessions, name their databases or prefixes in 'keep': CONFIG SET keep '8 session:'",
+            ));
+        }
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
         if let Some(me) = status.members.get_mut(myself) {
             me.keys = Some(keys);

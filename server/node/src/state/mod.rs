@@ -125,7 +125,7 @@ impl Node {
         let memory = Arc::new(memory::Memory::default());
         let _visit = memory.visit();
         let settings = SettingsCell::new(settings);
-        let hub = hub::Hub::new(&settings);
+        let hub = hub::Hub::new(&settings, memory.clone());
         // Has no effect if the process already runs another node: its collections use the existing keys.
         let _ = hashing::set_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
         let started_ms = clock::unix_ms();

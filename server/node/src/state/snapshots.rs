@@ -23,6 +23,8 @@ pub struct Snapshots {
     pub is_wanted: Notify,
     /// Locked while a file is written. Lock order: before all others.
     pub saving: Mutex<()>,
+    /// Locked while the `.run` file is written.
+    pub recording: Mutex<()>,
     /// Whether a file is being loaded.
     pub is_loading: AtomicBool,
     /// The length of that file.
@@ -46,6 +48,8 @@ pub struct State {
     pub wanted: u64,
     /// The number of the last save that has begun.
     pub begun: u64,
+    /// The number of the last save whose content is fixed.
+    pub fixed: u64,
     /// The number of the last save that has ended.
     pub ended: u64,
     /// When the last save began.
@@ -99,6 +103,11 @@ impl State {
     pub fn is_saving(&self) -> bool {
         self.wanted.max(self.begun) > self.ended
     }
+
+    /// Whether a save runs that this client does not wait for.
+    pub fn is_saving_without(&self, client: u64) -> bool {
+        self.is_saving() && !self.waiting.contains_key(&client)
+    }
 }
 
 impl Snapshots {
@@ -111,10 +120,19 @@ impl Snapshots {
 
     /// Asks for a save at a client's first call. Returns its result once it has ended.
     pub fn poll(&self, client: u64) -> Option<Result<(), String>> {
+        self.poll_until(client, |state| state.ended)
+    }
+
+    /// As [`Snapshots::poll`], until later writes cannot get into the snapshot any more.
+    pub fn poll_begin(&self, client: u64) -> Option<()> {
+        self.poll_until(client, |state| state.fixed.max(state.ended)).map(drop)
+    }
+
+    fn poll_until(&self, client: u64, reached: fn(&State) -> u64) -> Option<Result<(), String>> {
         let state = &mut *self.state.lock();
         state.waiting.retain(|_, (_, asked)| asked.elapsed() < ABANDONED_AFTER);
         let number = state.waiting.remove(&client).map_or_else(|| self.request(state), |(number, _)| number);
-        if state.ended < number {
+        if reached(state) < number {
             state.waiting.insert(client, (number, Instant::now()));
             return None;
         }

@@ -7,9 +7,10 @@
 //! 4. What the socket does not accept is kept. Until it is sent, no further request of this connection is executed, so
 //!    a client that does not read its replies cannot use more and more memory.
 //!
-//! `handshake` begins a connection with TLS. `receiving` handles long arguments, `remote` requests for other nodes, and
-//! `waiting` commands that are blocked or delayed.
+//! `handshake` begins a connection with TLS. `admission` and `receiving` handle large requests, `remote` requests for
+//! other nodes, and `waiting` commands that are blocked or delayed.
 
+mod admission;
 mod handshake;
 mod receiving;
 mod remote;
@@ -24,16 +25,22 @@ use std::{
 };
 
 use bytes::BufMut;
-use rondache_commands::executor::batch::{BatchEnd, BatchMode, Delay, Input};
+use rondache_commands::executor::{
+    batch::{BatchEnd, BatchMode, Delay, Input},
+    room::evict_in_steps,
+};
 use rondache_config::settings::OutputLimit;
 use rondache_node::{
     Node,
-    clients::{client::Client, mailbox::CloseReason},
-    memory::compaction::SLOWED_BYTES_MIN,
+    clients::{client::Client, hub::broadcasts::take_published_bytes, mailbox::CloseReason},
+    memory::{
+        budget::{Charge, SMALL_BYTES_MAX},
+        compaction::SLOWED_BYTES_MIN,
+    },
     session::{Session, transaction::forget_watch},
 };
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
-use rondache_request::args::LongArg;
+use rondache_request::{args::LongArg, error::CommandError};
 use rondache_system::clock;
 
 use self::receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg};
@@ -49,6 +56,9 @@ const PENDING_KEPT_MAX: usize = 16 * 1024;
 
 /// If a worker's reply buffer is larger than this, it is freed after the turn.
 const OUT_KEPT_MAX: usize = 4 * 1024 * 1024;
+
+/// After publishing this many bytes, a client waits for the other nodes to catch up.
+const PUBLISHED_BYTES_MAX: usize = 32 * 1024;
 
 /// A client's connection.
 pub(crate) struct Connection {
@@ -75,6 +85,14 @@ pub(crate) struct Connection {
     is_draining: bool,
     /// The remote requests of the last batch. Their replies are awaited before anything else.
     remote: Option<RemoteBatchKey>,
+    /// For the buffers of those requests.
+    remote_charge: Charge,
+    /// Set while the incomplete request is read beyond the budget.
+    loan: Option<Box<admission::Loan>>,
+    /// Set while the incomplete request is discarded.
+    refusal: Option<CommandError>,
+    /// The messages for other nodes that its commands have caused since it last waited for them.
+    published_bytes: usize,
 }
 
 impl Connection {
@@ -106,6 +124,10 @@ impl Connection {
             counted_bytes: 0,
             is_draining: false,
             remote: None,
+            remote_charge: node.memory.charge(0),
+            loan: None,
+            refusal: None,
+            published_bytes: 0,
         })
     }
 
@@ -121,7 +143,10 @@ impl Connection {
         loop {
             self.session.client.awaits_replies.store(false, Ordering::Relaxed);
             let received_before = self.session.client.bytes_in.load(Ordering::Relaxed);
-            let mut end = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await;
+            let mut end = match self.pending.is_empty() {
+                true => poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await,
+                false => Box::pin(self.admitted_turn()).await,
+            };
             self.session.client.awaits_replies.store(true, Ordering::Relaxed);
             if let Some(key) = self.remote.take()
                 && !self.wait_for_remote(key, &mut end).await
@@ -140,11 +165,39 @@ impl Connection {
             if !goes_on {
                 return;
             }
-            if self.node.memory.is_overgrown()
-                && self.session.client.bytes_in.load(Ordering::Relaxed) >= received_before + SLOWED_BYTES_MIN
-            {
-                self.node.memory.await_defragmentation().await;
+            let received = self.session.client.bytes_in.load(Ordering::Relaxed) - received_before;
+            if received >= SLOWED_BYTES_MIN || self.published_bytes >= PUBLISHED_BYTES_MAX {
+                Box::pin(self.give_way()).await;
             }
+        }
+    }
+
+    /// A turn that continues an incomplete request.
+    async fn admitted_turn(&mut self) -> BatchEnd {
+        if !self.admit().await {
+            return BatchEnd::Close;
+        }
+        let has_loan = self.loan.is_some();
+        let turn = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker)));
+        if !has_loan {
+            return turn.await;
+        }
+        let end = tokio::time::timeout(admission::CHECK_INTERVAL, turn).await.unwrap_or(BatchEnd::Drained);
+        // The connection is going to wait for something else.
+        self.loan.take_if(|_| self.has_more || !self.unsent.is_empty());
+        end
+    }
+
+    /// Slows a client that sends or publishes much, so that other clients need not wait.
+    async fn give_way(&mut self) {
+        self.node.memory.await_defragmentation().await;
+        if self.published_bytes >= PUBLISHED_BYTES_MAX {
+            self.published_bytes = 0;
+            self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_peers()).await;
+        }
+        if !self.pending.is_empty() {
+            // Its socket probably has more, and would keep the worker for many further turns.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -158,9 +211,9 @@ impl Connection {
         if out.capacity() > OUT_KEPT_MAX {
             out = Vec::with_capacity(READ_BUF_LEN);
         }
+        self.note_buffers();
         self.node.memory.count_reply_buffer(out.capacity());
         (worker.out, worker.read_buf) = (out, read_buf);
-        self.note_buffers();
         turn
     }
 
@@ -178,7 +231,10 @@ impl Connection {
         self.node.hub.tracking.flush();
         if let Some(remote) = self.remote {
             // The replies of this node wait for those of other nodes.
-            worker.links.remote(remote).into_iter().for_each(|remote| std::mem::swap(&mut remote.local, out));
+            worker.links.remote(remote).into_iter().for_each(|remote| {
+                std::mem::swap(&mut remote.local, out);
+                self.remote_charge.set_if_large(remote.memory_usage());
+            });
             return turn;
         }
         // Messages that the commands have caused follow their replies.
@@ -253,17 +309,24 @@ impl Connection {
     }
 
     fn execute_pending(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> BatchEnd {
+        if self.refusal.is_some() {
+            return self.discard_refused(out);
+        }
+        self.note_buffers();
         let mut pending = std::mem::take(&mut self.pending);
         let mut from = 0;
         worker.runner.batch.long = self.long_arg.take();
         let turn = self.execute(worker, &pending, &mut from, out);
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
+        self.loan.take_if(|_| from > 0);
         if self.cuts_long_arg(worker) {
             self.keep(worker, &pending[from..]);
         } else {
             pending.drain(..from);
             if pending.is_empty() && pending.capacity() > PENDING_KEPT_MAX {
                 pending = Vec::new();
+            } else if from > 0 {
+                pending.shrink_to(SMALL_BYTES_MAX);
             }
             self.pending = pending;
         }
@@ -303,6 +366,7 @@ impl Connection {
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
         } else if self.node.cluster.guard.may_run(clock::boot_ms()) {
             let end;
+            take_published_bytes();
             (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).collect(
                 &mut self.parser,
                 buf,
@@ -310,6 +374,7 @@ impl Connection {
                 out,
                 Instant::now,
             );
+            self.published_bytes += take_published_bytes();
             if self.remote.is_none() {
                 self.release_if_done(worker);
             }
@@ -388,7 +453,15 @@ impl Connection {
 
     /// Updates the sizes of the buffers for CLIENT LIST and the limits.
     fn note_buffers(&mut self) {
-        self.count_buffers(self.unsent.len() + self.pending.capacity());
+        let bytes = self.unsent.memory_usage()
+            + self.pending.capacity()
+            + self.incoming.as_ref().map_or(0, |arg| arg.string.memory_usage())
+            + self.long_arg.as_ref().map_or(0, LongArg::memory_usage)
+            + self.session.transaction.as_ref().map_or(0, |open| open.bytes());
+        if bytes < self.counted_bytes {
+            evict_in_steps(&self.node, self.counted_bytes - bytes);
+        }
+        self.count_buffers(bytes);
         let client = &self.session.client;
         client.mailbox.set_unsent(self.unsent.len());
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received());
@@ -455,6 +528,7 @@ impl Drop for Connection {
     /// Removes all registrations of the connection. As a destructor it also runs after a panic, so that the connection
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
+        (self.pending, self.incoming, self.long_arg, self.unsent, self.session.transaction) = Default::default();
         self.count_buffers(0);
         self.session.client.end_remote_wait();
         self.session.client.mailbox.shut();

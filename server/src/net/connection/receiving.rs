@@ -14,6 +14,7 @@ use std::{
 };
 
 use rondache_commands::executor::batch::BatchEnd;
+use rondache_node::memory::budget::SMALL_BYTES_MAX;
 use rondache_request::args::LongArg;
 use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 
@@ -45,6 +46,7 @@ impl Connection {
                 bulk.len > EMBEDDED_LEN_MAX
                     && bulk.index >= INDEX_MIN
                     && bulk.len <= worker.runner.settings.query_buffer_len_max
+                    && (bulk.len <= SMALL_BYTES_MAX || bulk.start + bulk.len <= self.node.memory.request_len_max())
             })
     }
 

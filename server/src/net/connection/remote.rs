@@ -110,9 +110,13 @@ impl Connection {
             *end = BatchEnd::Blocked(blocked);
         }
         start_tasks(&self.node, worker);
+        if self.remote_charge.bytes() > 0 {
+            worker.links.count_memory(&self.node.memory);
+        }
         let Some(remote) = worker.links.remote(key).filter(|_| matches!(progress, Progress::Waiting)) else {
             return Poll::Ready(Some(progress));
         };
+        self.remote_charge.set_if_large(remote.memory_usage());
         remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
         if interruptions.yields_to_input && self.transport.poll_more(cx).is_ready() {
             interruptions.yields_to_input = false;
@@ -137,7 +141,10 @@ impl Connection {
         let began = Instant::now();
         let is_sent = with_worker(|worker| {
             let mut out = Vec::new();
-            worker.links.remote(key).into_iter().for_each(|remote| remote.take_ready(&mut out));
+            worker.links.remote(key).into_iter().for_each(|remote| {
+                remote.take_ready(&mut out);
+                self.remote_charge.set(remote.memory_usage() + out.capacity());
+            });
             !self.is_over_limit(worker, out.len()) && self.send(worker, &out)
         });
         self.note_buffers();
@@ -202,11 +209,10 @@ impl Connection {
         if !is_sent {
             self.unsent.clear();
         }
-        if out.capacity() <= OUT_KEPT_MAX {
-            worker.out = out;
-        }
-        self.note_buffers();
+        worker.out = Some(out).filter(|out| out.capacity() <= OUT_KEPT_MAX).unwrap_or_default();
         worker.links.give_back(remote);
+        self.note_buffers();
+        self.remote_charge.set(0);
         self.release_if_done(worker);
         is_sent
     }

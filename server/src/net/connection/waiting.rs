@@ -94,6 +94,7 @@ impl Connection {
         let reads = &mut self.session.read_wait;
         match delay {
             Delay::Replies => {}
+            Delay::Turn => tokio::task::yield_now().await,
             Delay::Pause => return self.wait_paused().await,
             Delay::Thaw => self.node.cluster.guard.wait_open().await,
             Delay::Pending(pause) => tokio::select! {

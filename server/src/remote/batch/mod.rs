@@ -361,6 +361,12 @@ impl RemoteBatch {
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
         self.schedule = Schedule::new(self.schedule.began, None);
     }
+
+    /// The memory of its buffers in bytes.
+    pub(crate) fn memory_usage(&self) -> usize {
+        let items = self.items.capacity() * size_of::<RemoteRequest>();
+        self.requests.capacity() + self.local.capacity() + self.replies.capacity() + items
+    }
 }
 
 /// The slot of an item that goes to a node rather than to a slot's owner.

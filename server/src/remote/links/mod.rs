@@ -197,6 +197,11 @@ impl Links {
         }
     }
 
+    /// Whether [`Links::count_memory`] has counted any.
+    pub(crate) fn has_counted_memory(&self) -> bool {
+        self.counted_bytes > 0
+    }
+
     /// The bytes that wait to be sent to a peer.
     pub(crate) fn queued(&mut self, peer: PeerIndex) -> &[u8] {
         &self.link(peer).out
@@ -209,7 +214,7 @@ impl Links {
         link.leaders.clear();
         if len == link.out.len() {
             link.out.clear();
-            link.out.shrink_to(LINK_QUEUE_BYTES_MAX);
+            link.out.shrink_to(QUEUE_BYTES_KEPT);
         } else {
             link.out.drain(..len);
         }

@@ -3,7 +3,14 @@
 use std::time::Duration;
 
 use rondache_protocol::bus::frame;
-use rondache_store::evict::{Candidates, Scope};
+use rondache_store::{
+    evict::{Candidates, Scope},
+    rdb::{
+        Format,
+        file::{self, FileError, Record, Records, Writer},
+    },
+    types::list::List,
+};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
@@ -66,7 +73,7 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     let circumstances = Circumstances::at(NOW_MS);
     let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
     for _ in 0..100_000 {
-        assert!(steps.time(|| ks.evict_s3fifo(Candidates { scope: Scope::All, replica: None }, &mut rng)));
+        assert!(steps.time(|| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     }
     is_fast &= steps.report("eviction");
     world.pump_all();
@@ -78,6 +85,92 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     assert!(world.0[1].content(slot).is_empty());
     assert_eq!(world.0[0].events(), []);
     assert!(is_fast);
+}
+
+/// For each type: the command that adds the element `#`, and writes that move elements.
+const COLLECTIONS: [(&str, &[&str]); 6] = [
+    ("HSET {t}hash # v#", &["HDEL {t}hash #", "HPEXPIRE {t}hash 9# FIELDS 1 #", "PEXPIRE {t}hash 9999#"]),
+    ("SADD {t}set m#", &["SPOP {t}set", "SMOVE {t}set {t}few m#"]),
+    ("ZADD {t}zset 0.# #", &["ZREM {t}zset #", "ZADD {t}zset -inf #", "COPY {t}zset {t}copy REPLACE"]),
+    ("RPUSH {t}list #", &["LMOVE {t}list {t}other LEFT RIGHT"]),
+    ("RPUSH {t}other #", &["LPOP {t}other"]),
+    (
+        "XADD {t}log #-1 f #",
+        &["XGROUP CREATE {t}log g 0", "XREADGROUP GROUP g c COUNT 3 STREAMS {t}log >", "XDEL {t}log #-1"],
+    ),
+];
+
+fn world_with_large_collections(seed: u64) -> World {
+    let mut world = World::new(2, seed);
+    world.begin(slot_of(b"{t}"));
+    for (add, writes) in COLLECTIONS {
+        let lines = (1..6000).map(|number| (add, number)).chain(writes.iter().copied().zip(1..));
+        lines.for_each(|(line, number)| drop(world.0[0].run(&line.replace('#', &number.to_string()))));
+    }
+    world
+}
+
+fn write_to_a_collection(world: &mut World, rng: &mut fastrand::Rng) {
+    let line = rng.choice(COLLECTIONS).and_then(|(_, writes)| rng.choice(writes)).expect("a write");
+    world.0[0].run(&line.replace('#', &rng.u32(1..6000).to_string()));
+}
+
+#[test]
+fn large_collections_are_copied_in_pieces_while_they_change() {
+    for seed in 0..6 {
+        let (mut world, mut rng) = (world_with_large_collections(seed), fastrand::Rng::with_seed(seed));
+        let (slot, replica) = (slot_of(b"{t}"), world.id(1));
+        world.0[0].storage.order(slot, Order::Fill(replica));
+        for _ in 0..1000 {
+            if world.0[0].mover.step(0, NOW_MS) == Step::Idle {
+                break;
+            }
+            assert!(world.0[0].replication.outgoing(replica, slot).lag(0).bytes < 64 * 1024);
+            (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
+            world.pump_all();
+            // A failover at this moment must not show half a list.
+            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, Circumstances::at(NOW_MS));
+            let key = ks.key(b"{t}list");
+            ks.hold_one(key.shard());
+            assert!(ks.read_object::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
+        }
+        assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })], "seed {seed}");
+        world.assert_same(slot, 0, 1, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+fn large_collections_are_saved_in_pieces_as_they_were() {
+    let (mut world, mut rng) = (world_with_large_collections(1), fastrand::Rng::with_seed(1));
+    let node = world.0[0].node.clone();
+    let save = |between: &mut dyn FnMut()| {
+        let mut ks = Keyspace::new(&node.store, &NoObserver, Circumstances::at(NOW_MS));
+        let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+        let (mut writer, mut records) = (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), Records::default());
+        while snapshot.step(&mut records).unwrap() {
+            if records.bytes_len() > 0 {
+                between();
+            }
+            writer.write(&mut records).unwrap();
+            snapshot.take_ahead(&mut records);
+            writer.write(&mut records).unwrap();
+        }
+        let mut saved = Vec::new();
+        file::read(&mut &writer.finish().unwrap()[..], &Default::default(), |record| {
+            let Record::Key { key, deadline_ms, value, .. } = record else { panic!("{record:?}") };
+            saved.push((key.to_vec(), deadline_ms, value.digest(NOW_MS)));
+            Ok::<_, FileError>(())
+        })
+        .unwrap();
+        saved.sort();
+        saved
+    };
+    let mut steps = 0;
+    assert!(save(&mut || steps += 1).len() == 8 && steps > 8);
+    for _ in 0..3 {
+        assert_eq!(save(&mut || ()), save(&mut || write_to_a_collection(&mut world, &mut rng)));
+    }
+    assert_eq!(save(&mut || ()), save(&mut || drop(world.0[0].run("FLUSHALL"))));
 }
 
 #[tokio::test]

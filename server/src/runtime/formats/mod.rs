@@ -124,7 +124,7 @@ fn add_file<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, 
 fn add_digests(lines: &mut Lines, node: &mut Harness) {
     lines.insert("digest of values".to_owned(), node.run("DEBUG DIGEST"));
     let key = Key::new(node.node().store.database(0), b"{t}", 1);
-    lines.insert("digest of a slot".to_owned(), digest_of(&node.node().store, key.slot).to_string());
+    lines.insert("digest of a slot".to_owned(), digest_of(&node.node().store, key.slot).unwrap().to_string());
     lines.insert("digest of a key".to_owned(), format!("{} {}", key.hash, key.slot));
     lines.insert("digest of a user".to_owned(), User::new("u", false).id().to_string());
     let [owner, replica, learner] = [1, 2, 3].map(|id| Identity { generation: 4, id: NodeId(id) });

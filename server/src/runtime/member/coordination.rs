@@ -280,7 +280,7 @@ impl Coordination {
             }
             Control::Report(report) => self.reports.note(from, *report, &self.view),
             #[cfg(feature = "testing")]
-            Control::Next => tracing::info!("a message of version 2 has arrived"),
+            Control::Next => tracing::info!("a message of version 3 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {
                 self.node.cluster.control.stops_all.store(true, Relaxed);

@@ -27,7 +27,7 @@ use rondache_protocol::bus::{
 };
 use rondache_store::DATABASES;
 use rondache_system::clock;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 
 use super::coordination::{Coordination, Output, TICK};
 use crate::runtime::snapshots::{
@@ -68,7 +68,7 @@ pub(super) struct Restart {
     /// The generations of all members since the start. Bound: as the peers of the routes.
     generations: BTreeSet<u64>,
     /// The run in the `.run` file, and whether that says it is cut off.
-    recorded: Option<(Run, bool)>,
+    recorded: Arc<Mutex<Option<(Run, bool)>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Restart {
             loaded: None,
             outdated: None,
             generations: BTreeSet::new(),
-            recorded: None,
+            recorded: Arc::default(),
         }
     }
 
@@ -317,23 +317,33 @@ impl Coordination {
         }
     }
 
-    /// Writes the `.run` file, if the node serves and the file is not up to date.
+    /// Lets another thread write the `.run` file, if the node serves and the file is not up to date.
     pub(super) fn record_run(&mut self) {
-        let is_cut_off = !self.view.has_quorum();
-        if let Some((cluster, Some(run), _)) = self.node.cluster.control.membership()
-            && !self.node.snapshots.is_restarting.load(Relaxed)
-            && !self.stop.is_final()
-            && self.restart.recorded != Some((run, is_cut_off))
-        {
-            match (LastRun { cluster, run, is_cut_off, ended: None }).write(&self.node.settings.load()) {
-                Ok(()) => self.restart.recorded = Some((run, is_cut_off)),
-                Err(failure) => self.node.cluster.problems.raise(
+        let job = self.recording();
+        self.outputs.extend(job.map(|job| Output::Job(Box::new(job))));
+    }
+
+    /// The job that updates the `.run` file. `None` while an earlier one runs, which may be for as long as a disk hangs.
+    fn recording(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+        let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
+        let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
+        let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
+        let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.is_final();
+        (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
+            let _alone = node.snapshots.recording.lock();
+            // A node that has stopped writes the file's last content.
+            if node.shutdown.is_cancelled() {
+                return;
+            }
+            match (LastRun { cluster, run, is_cut_off, ended: None }).write(&node.settings.load()) {
+                Ok(()) => *recorded = Some((run, is_cut_off)),
+                Err(failure) => node.cluster.problems.raise(
                     problems::PRESENT,
                     failure,
                     "a restart of all nodes may use outdated keys: make room in 'dir', or let this node write there",
                 ),
             }
-        }
+        })
     }
 
     /// Makes the snapshot of the last stop unusable for a later start. If that fails, the node ends before it serves,
@@ -342,14 +352,15 @@ impl Coordination {
         if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
             return;
         }
-        self.record_run();
+        // Only this first write is awaited.
+        self.recording().into_iter().for_each(|job| job());
         let node = self.node.clone();
         let remove = move || {
             let _no_save = node.snapshots.saving.lock();
             files::remove_stop(&node.settings.load())
                 .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
         };
-        if self.restart.recorded.is_some() {
+        if self.restart.recorded.try_lock().is_ok_and(|recorded| recorded.is_some()) {
             // The `.run` file outdates the snapshot, and deleting a large file takes a moment.
             self.outputs
                 .push(Output::Job(Box::new(move || remove().unwrap_or_else(|failure| tracing::warn!("{failure}")))));

@@ -113,6 +113,9 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
     let mut source = Source { file, node, path: &found.path, mentioned: began };
     file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
     (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
+    if node.store.savings().values > 0 {
+        node.memory.note_unpacked();
+    }
     let Counts { loaded, expired, left_out, libraries } = loader.counts;
     for text in &libraries {
         let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;
@@ -235,9 +238,9 @@ impl Loader<'_> {
             return Ok(());
         }
         let is_long = matches!(&value, Restored::String(bytes) if bytes.len() > LONG_STRING_LEN);
-        if self.counts.left_out > 0
-            || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK)) && !self.has_room(name)?
-        {
+        let is_full = self.counts.left_out > 0
+            || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK)) && !self.has_room(name)?;
+        if is_full && !self.settings.keep.has(db, name) {
             self.counts.left_out += 1;
             return Ok(());
         }

@@ -162,6 +162,7 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
             (stopped.members, saved)
         }
     };
+    let _alone = snapshots.recording.lock();
     // Only now, because the other node may have begun to serve while this one was saving.
     let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
     if me.and(LastRun::on_disk(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
@@ -211,6 +212,10 @@ fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Res
 fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
     let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
     let mut snapshot = node.keyspace().begin_snapshot(format, |slot| header.is_none_or(|it| it.held.contains(slot)));
+    {
+        let state = &mut *node.snapshots.state.lock();
+        state.fixed = state.begun;
+    }
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
     let (mut records, mut ahead) = (Records::default(), Records::default());
     records.aux("redis-ver", REDIS_VERSION.as_bytes());
@@ -226,8 +231,6 @@ fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool
     while has_more {
         while has_more && records.bytes_len() < WRITE_LEN {
             has_more = snapshot.step(&mut records).map_err(io::Error::other)?;
-            // A worker that shares this processor must not wait for a whole time slice.
-            std::thread::yield_now();
         }
         if !is_last && node.shutdown.is_cancelled() {
             return Err(io::Error::other("the node is shutting down"));

@@ -103,7 +103,7 @@ impl Default for Options {
             lacks_memory: false,
             is_whole: false,
             forget_after: Tuning::default().forget_after,
-            versions: (1, 1),
+            versions: rondache_protocol::bus::hello::VERSIONS,
         }
     }
 }

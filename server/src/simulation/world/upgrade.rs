@@ -2,18 +2,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use rondache_protocol::bus::hello::VERSIONS;
+
 use super::{Situation, World};
 use crate::simulation::scenarios::SETTLE_MS;
 
-const OLD: (u16, u16) = (1, 1);
-const NEW: (u16, u16) = (1, 2);
+const OLD: (u16, u16) = VERSIONS;
+const NEW: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
 
 impl World {
     /// `fault` causes one fault, and lets the cluster recover.
     pub(in crate::simulation) fn upgrade(&mut self, fault: fn(&mut Self)) {
         for program in [NEW, OLD, NEW] {
             self.roll(program, fault);
-            if self.versions().any(|version| version != 1) {
+            if self.versions().any(|version| version != OLD.1) {
                 self.fail("the version has risen before its time");
             }
             self.end_round();
@@ -23,8 +25,8 @@ impl World {
         self.hosts[host].node.iter().for_each(|node| drop(node.run_alone("CONFIG SET upgrade-delay 1s")));
         self.run(500);
         fault(self);
-        self.run_while(SETTLE_MS, |world| world.versions().any(|version| version != 2));
-        if self.versions().any(|version| version != 2) {
+        self.run_while(SETTLE_MS, |world| world.versions().any(|version| version != NEW.1));
+        if self.versions().any(|version| version != NEW.1) {
             self.fail("the version has not risen");
         }
         self.reached.insert(Situation::VersionRaised);

@@ -5,7 +5,9 @@
 
 use std::{ops::Range, sync::Arc};
 
-use super::{Candidates, Scope};
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Candidates, Scope, kept::Keep};
 use crate::{
     SHARDS, Store,
     keyspace::Keyspace,
@@ -35,16 +37,16 @@ pub struct Census {
 }
 
 impl Census {
-    fn take(store: &Store, candidates: Candidates) -> Self {
+    fn take(store: &Store, candidates: Candidates<'_>) -> Self {
         let mut census = Self { keys: 0, held_keys: 0, sums: Vec::with_capacity(SHARDS) };
         for index in 0..SHARDS {
             let shard = store.lock(index);
             let filter = Filter::new(&shard, candidates);
             let mut sum = census.total();
-            for content in (0..shard.db_count()).filter_map(|db| shard.db(db)) {
+            for (db, content) in (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?))) {
                 census.keys += content.len_of(filter.slots);
                 census.held_keys += content.table.len();
-                sum += filter.count(content);
+                sum += filter.count((db, content));
             }
             census.sums.push(sum);
         }
@@ -71,7 +73,7 @@ impl Census {
 /// A census that may be reused.
 #[derive(Debug)]
 pub(super) struct Recent {
-    candidates: Candidates,
+    of: (Scope, Option<Identity>),
     taken_ms: u64,
     uses_left: usize,
     census: Arc<Census>,
@@ -85,51 +87,63 @@ impl Recent {
 
 /// Recognises the candidates of a locked shard.
 #[derive(Clone, Copy)]
-pub(super) struct Filter {
+pub(super) struct Filter<'k> {
+    keep: &'k Keep,
     scope: Scope,
     slots: ShardSlots,
 }
 
-impl Filter {
-    pub(super) fn new(shard: &Shard, candidates: Candidates) -> Self {
+impl<'k> Filter<'k> {
+    pub(super) fn new(shard: &Shard, candidates: Candidates<'k>) -> Self {
         let replicated = |replica| shard.slots_replicated_by(replica);
-        Self { scope: candidates.scope, slots: candidates.replica.map_or(shard.owned_slots(), replicated) }
+        Self {
+            keep: candidates.keep,
+            scope: candidates.scope,
+            slots: candidates.replica.map_or(shard.owned_slots(), replicated),
+        }
     }
 
-    /// The number of candidates in a database. An upper bound if only keys with a TTL count.
-    pub(super) fn count(self, content: &Db) -> usize {
+    /// The number of candidates in a database. An upper bound if only keys with a TTL count, or prefixes are kept.
+    pub(super) fn count(self, (db, content): (usize, &Db)) -> usize {
         match self.scope {
+            _ if self.keep.has_database(db) => 0,
             Scope::All => content.len_of(self.slots),
             Scope::Volatile => content.len_of(self.slots).min(content.volatile),
         }
     }
 
-    pub(super) fn accepts(self, content: &Db, place: Location) -> bool {
+    pub(super) fn accepts(self, (db, content): (usize, &Db), place: Location) -> bool {
         let entry = content.table.entry(place);
-        (self.scope == Scope::All || entry.deadline_ms().is_some()) && self.slots.has_key(content.database, entry.key())
+        (self.scope == Scope::All || entry.deadline_ms().is_some())
+            && self.slots.has_key(content.database, entry.key())
+            && !self.keep.has(db, entry.key())
     }
 
     /// The candidates in some buckets of a database.
-    pub(super) fn places(self, content: &Db, buckets: impl Iterator<Item = usize>) -> impl Iterator<Item = Location> {
+    pub(super) fn places(
+        self,
+        (db, content): (usize, &Db),
+        buckets: impl Iterator<Item = usize>,
+    ) -> impl Iterator<Item = Location> {
         buckets
             .flat_map(|bucket| content.table.bucket(bucket).occupied().map(move |lane| Location { bucket, lane }))
-            .filter(move |&place| self.accepts(content, place))
+            .filter(move |&place| self.accepts((db, content), place))
     }
 
     /// The buckets from `from` on that may be examined under one lock. Empty if the database has no candidate.
-    pub(super) fn buckets(self, content: &Db, from: usize) -> Range<usize> {
-        let end = if self.count(content) == 0 { 0 } else { content.table.bucket_count() };
+    pub(super) fn buckets(self, (db, content): (usize, &Db), from: usize) -> Range<usize> {
+        let end = if self.count((db, content)) == 0 { 0 } else { content.table.bucket_count() };
         from..end.min(from + BUCKETS_PER_LOCK_MAX)
     }
 }
 
 impl Keyspace<'_> {
     /// Returns a recent census. Releases all shards.
-    pub fn census(&mut self, candidates: Candidates) -> Arc<Census> {
+    pub fn census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
         self.release();
-        let (store, now_ms) = (self.store(), self.now_ms());
+        let (store, now_ms, of) = (self.store(), self.now_ms(), (candidates.scope, candidates.replica));
         for recent in store.evictor.censuses.lock().iter_mut() {
-            if recent.candidates == candidates && recent.is_valid(now_ms) {
+            if recent.of == of && recent.is_valid(now_ms) {
                 recent.uses_left -= 1;
                 return recent.census.clone();
             }
@@ -137,20 +151,20 @@ impl Keyspace<'_> {
         let census = Arc::new(Census::take(store, candidates));
         let uses_left = (census.total() / 4).max(USES_MIN);
         let mut censuses = store.evictor.censuses.lock();
-        censuses.retain(|recent| recent.candidates != candidates && recent.is_valid(now_ms));
-        censuses.push(Recent { candidates, taken_ms: now_ms, uses_left, census: census.clone() });
+        censuses.retain(|recent| recent.of != of && recent.is_valid(now_ms));
+        censuses.push(Recent { of, taken_ms: now_ms, uses_left, census: census.clone() });
         census
     }
 
     /// Whether there is a key to evict. Releases all shards.
-    pub fn has_candidate(&mut self, candidates: Candidates) -> bool {
+    pub fn has_candidate(&mut self, candidates: Candidates<'_>) -> bool {
         let found = (0..SHARDS).any(|shard| self.find_candidate(shard, candidates).is_some());
         self.release();
         found
     }
 
     /// Evicts the first candidate of a complete search. So an outdated census never causes an OOM error.
-    pub(super) fn evict_any(&mut self, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+    pub(super) fn evict_any(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let first = rng.usize(..SHARDS);
         (first..SHARDS).chain(0..first).any(|shard| {
             let victim = self.find_candidate(shard, candidates);
@@ -168,18 +182,18 @@ impl Keyspace<'_> {
     }
 
     /// Searches a shard in steps, between which its lock is released. The shard is locked afterwards.
-    fn find_candidate(&mut self, shard: usize, candidates: Candidates) -> Option<(usize, Location)> {
+    fn find_candidate(&mut self, shard: usize, candidates: Candidates<'_>) -> Option<(usize, Location)> {
         self.hold_one(shard);
         for db in 0..self.shard(shard).db_count() {
             let mut from = 0;
             while let Some(content) = self.shard(shard).db(db) {
                 let filter = Filter::new(self.shard(shard), candidates);
-                let buckets = filter.buckets(content, from);
+                let buckets = filter.buckets((db, content), from);
                 if buckets.is_empty() {
                     break;
                 }
                 from = buckets.end;
-                if let Some(place) = filter.places(content, buckets).next() {
+                if let Some(place) = filter.places((db, content), buckets).next() {
                     return Some((db, place));
                 }
                 self.release();

@@ -28,6 +28,7 @@
 
 pub mod census;
 mod ghost;
+pub mod kept;
 mod ring;
 mod s3fifo;
 pub mod sampled;
@@ -46,11 +47,14 @@ use rondache_protocol::bus::identity::Identity;
 use self::{
     census::{BUCKETS_PER_LOCK_MAX, Recent},
     ghost::Ghost,
+    kept::Keep,
     ring::{Record, Ring},
 };
 use super::{
     DATABASES, SHARDS, Store,
     bucket::{META_FREQUENCY, META_SMALL},
+    entry::EntryRef,
+    object::Kind,
 };
 
 /// The command by which replicas learn of an eviction. A client's deletion is always a DEL.
@@ -83,11 +87,19 @@ pub enum Scope {
 
 /// The keys among which a policy chooses. They are always in slots that this node owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Candidates {
+pub struct Candidates<'k> {
     /// Whether they need a TTL.
     pub scope: Scope,
     /// If set, only keys of the slots that have this node as a replica.
     pub replica: Option<Identity>,
+    /// The keys that are no candidates.
+    pub keep: &'k Keep,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Candidates<'static> {
+    /// Every key of this node's slots.
+    pub const ALL: Self = Self { scope: Scope::All, replica: None, keep: &Keep { databases: 0, prefixes: Vec::new() } };
 }
 
 /// A part of the eviction state. Shard *s* belongs to domain *s* mod [`DOMAINS`].
@@ -117,6 +129,8 @@ pub(crate) struct Evictor {
     domains: [CachePadded<Domain>; DOMAINS],
     /// At most one for each kind of candidates. No other lock is taken while it is held.
     censuses: Mutex<Vec<Recent>>,
+    /// See [`Store::has_evicted_data`].
+    has_evicted_data: AtomicBool,
 }
 
 impl Evictor {
@@ -147,6 +161,13 @@ impl Evictor {
         let entries = &self.domains[shard % DOMAINS].entries;
         // Saturating, because keys that existed before the evictor was turned on may be counted late.
         let _ = entries.fetch_update(Relaxed, Relaxed, |len| Some(len.saturating_sub(count)));
+    }
+
+    pub(super) fn note_evicted(&self, entry: EntryRef<'_>) {
+        let is_data = || entry.deadline_ms().is_none() || matches!(entry.value().kind(), Kind::List | Kind::Stream);
+        if !self.has_evicted_data.load(Relaxed) && is_data() {
+            self.has_evicted_data.store(true, Relaxed);
+        }
     }
 
     fn ring_len(&self) -> usize {
@@ -182,6 +203,11 @@ impl Evictor {
 }
 
 impl Store {
+    /// Whether a list, a stream or a key without a TTL was evicted since the start. Often no origin has these.
+    pub fn has_evicted_data(&self) -> bool {
+        self.evictor.has_evicted_data.load(Relaxed)
+    }
+
     /// Turns eviction on or off, when `maxmemory` is set or cleared. Existing keys count as part of main.
     pub fn set_evicting(&self, on: bool, scope: Scope) {
         self.evictor.volatile_only.store(scope == Scope::Volatile, Relaxed);

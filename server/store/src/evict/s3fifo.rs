@@ -31,7 +31,7 @@ fn is_large(census: &Census, shard: usize) -> bool {
 
 impl Keyspace<'_> {
     /// Evicts one key. Returns `false` if there is none to evict. Releases all shards, before and after.
-    pub fn evict_s3fifo(&mut self, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+    pub fn evict_s3fifo(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         self.release();
         let evictor = &self.store().evictor;
         let is_small_due = || evictor.ring_len() * 100 > SMALL_PERCENT * evictor.entries();
@@ -41,12 +41,17 @@ impl Keyspace<'_> {
             || self.evict_any(candidates, rng)
     }
 
-    fn evict_small_while(&mut self, holds: impl Fn() -> bool, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+    fn evict_small_while(
+        &mut self,
+        holds: impl Fn() -> bool,
+        candidates: Candidates<'_>,
+        rng: &mut fastrand::Rng,
+    ) -> bool {
         (0..POPS_MAX).take_while(|_| holds()).any(|_| self.evict_small(candidates, rng))
     }
 
     /// Examines the oldest new key: promotes it, or evicts it and returns `true`.
-    fn evict_small(&mut self, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+    fn evict_small(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let evictor = &self.store().evictor;
         let Some(record) = evictor.pop(evictor.fuller(rng.u64(..))) else { return false };
         let shard = record.shard();
@@ -57,7 +62,7 @@ impl Keyspace<'_> {
             let content = self.shard(shard).db(db)?;
             let bucket = content.table.bucket(place.bucket);
             let is_used = bucket.meta(place.lane) & META_FREQUENCY > 0;
-            if is_used || !filter.accepts(content, place) {
+            if is_used || !filter.accepts((db, content), place) {
                 bucket.set_meta(place.lane, 0);
                 return None;
             }
@@ -71,7 +76,7 @@ impl Keyspace<'_> {
     }
 
     /// Moves the hand that is responsible for a random candidate, until a hand finds a key to evict.
-    fn evict_main(&mut self, candidates: Candidates, rng: &mut fastrand::Rng) -> bool {
+    fn evict_main(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let census = self.census(candidates);
         let mut seen = 0;
         (0..DRAWS_MAX).map_while(|_| census.draw(rng)).any(|shard| {
@@ -85,7 +90,13 @@ impl Keyspace<'_> {
     }
 
     /// Moves the hand of a domain by some steps. Returns whether it has evicted a key.
-    fn move_domain_hand(&mut self, domain: usize, census: &Census, candidates: Candidates, seen: &mut usize) -> bool {
+    fn move_domain_hand(
+        &mut self,
+        domain: usize,
+        census: &Census,
+        candidates: Candidates<'_>,
+        seen: &mut usize,
+    ) -> bool {
         let hand = &self.store().evictor.domains[domain].hand;
         let shard_at = |position: usize| (position * DOMAINS + domain) % SHARDS;
         let is_visited = |shard: usize| census.count(shard) > 0 && !is_large(census, shard);
@@ -106,18 +117,19 @@ impl Keyspace<'_> {
 impl Shard {
     /// Moves the shard's hand by one step, or up to a key to evict. After the last bucket it is at the start again.
     /// `seen` counts the candidates that were spared.
-    fn move_hand(&mut self, candidates: Candidates, seen: &mut usize) -> Option<(usize, Location)> {
+    fn move_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
         let filter = Filter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
             let Some(content) = self.db(db) else { continue };
             let from = if db == self.hand.db { self.hand } else { Hand::default() };
-            let buckets = filter.buckets(content, from.bucket);
+            let buckets = filter.buckets((db, content), from.bucket);
             if buckets.is_empty() {
                 continue;
             }
             let next = Hand { db, bucket: buckets.end, lane: 0 };
             let mut last = next;
-            let places = filter.places(content, buckets).filter(|at| (at.bucket, at.lane) >= (from.bucket, from.lane));
+            let places =
+                filter.places((db, content), buckets).filter(|at| (at.bucket, at.lane) >= (from.bucket, from.lane));
             let victim =
                 age(content, places.inspect(|at| last = Hand { db, bucket: at.bucket, lane: at.lane + 1 }), seen);
             self.hand = if victim.is_some() { last } else { next };

@@ -30,7 +30,7 @@ impl Keyspace<'_> {
     /// and after.
     pub fn evict_sampled(
         &mut self,
-        candidates: Candidates,
+        candidates: Candidates<'_>,
         criterion: Criterion,
         samples: usize,
         rng: &mut fastrand::Rng,
@@ -54,17 +54,17 @@ impl Keyspace<'_> {
 /// About `len` candidates of a shard. Each database contributes in proportion to its candidates.
 fn sample<'s>(
     shard: &'s Shard,
-    filter: Filter,
+    filter: Filter<'_>,
     len: usize,
     rng: &mut fastrand::Rng,
 ) -> impl Iterator<Item = (usize, Location, EntryRef<'s>)> {
     let databases = (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?)));
-    let total = databases.clone().map(|(_, content)| filter.count(content)).sum::<usize>().max(1);
+    let total = databases.clone().map(|database| filter.count(database)).sum::<usize>().max(1);
     databases.flat_map(move |(db, content)| {
-        let (candidates, count) = (filter.count(content), content.table.bucket_count());
+        let (candidates, count) = (filter.count((db, content)), content.table.bucket_count());
         let first = rng.usize(..count);
         let buckets = (first..count).chain(0..first).take((BUCKETS_PER_LOCK_MAX * candidates).div_ceil(total));
-        let places = filter.places(content, buckets).take((len * candidates + rng.usize(..total)) / total);
+        let places = filter.places((db, content), buckets).take((len * candidates + rng.usize(..total)) / total);
         places.map(move |place| (db, place, content.table.entry(place)))
     })
 }

@@ -7,7 +7,7 @@ use crate::{
     observer::NoObserver,
 };
 
-type Policy = fn(&mut Keyspace<'_>, Candidates, &mut fastrand::Rng) -> bool;
+type Policy = fn(&mut Keyspace<'_>, Candidates<'_>, &mut fastrand::Rng) -> bool;
 
 const POLICIES: [Policy; 3] = [
     |ks, candidates, rng| ks.evict_s3fifo(candidates, rng),
@@ -36,7 +36,7 @@ fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
             let prefix = if number % 5 == 0 { "spread" } else { "{large}" };
             put(&mut ks, &format!("{prefix}:{number}"), Ttl::Clear);
         }
-        assert!((0..25_000).all(|_| evict(&mut ks, Candidates { scope: Scope::All, replica: None }, &mut rng)));
+        assert!((0..25_000).all(|_| evict(&mut ks, Candidates::ALL, &mut rng)));
         let spread = 25_000 - store.lock(ks.key(b"large").shard()).len();
         assert!(spread.abs_diff(5000) < 300, "{spread} of 10,000 keys are left");
     }
@@ -44,7 +44,7 @@ fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
 
 #[test]
 fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
-    let candidates = Candidates { scope: Scope::Volatile, replica: None };
+    let candidates = Candidates { scope: Scope::Volatile, ..Candidates::ALL };
     let store = Store::new(1);
     let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
     (0..50_000).for_each(|number| put(&mut ks, &format!("{{large}}:{number}"), Ttl::Clear));
@@ -72,7 +72,7 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
         (0..50_000).step_by(10).map(|number| number.to_string()).filter(is_hit).count()
     };
     assert_eq!(read_used(&mut ks), 5000);
-    assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates { scope: Scope::All, replica: None }, &mut rng)));
+    assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     // A table that shrinks moves a few keys before the hand again.
     assert!(read_used(&mut ks) > 4950);
 }

@@ -347,6 +347,10 @@ impl<'s> Keyspace<'s> {
     }
 
     fn unlink_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
+        if self.store.snapshot.is_on() {
+            let db = self.circumstances.db;
+            self.shard_mut(key.shard()).save_pieces_ahead(db, Some(key.bytes));
+        }
         let db = self.db_mut(key);
         let entry = db.table.remove(key.hash, place);
         db.count_deadline(entry.as_ref().deadline_ms(), None);
@@ -368,6 +372,7 @@ impl<'s> Keyspace<'s> {
         let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.circumstances.db, db);
         let entry = self.take_at(&key, place);
+        self.store.evictor.note_evicted(entry.as_ref());
         // Not in the background, because a write waits for this memory.
         self.locks.garbage.push(entry);
         self.counts.evicted += 1;

@@ -5,12 +5,10 @@
 //!                      cursor        ▲
 //!                                    └ a write saves the key's old value first, and the cursor then skips the key
 //! ```
-//! The walk holds one shard for a few buckets at a time. Keys that expire, are evicted or are flushed before it reaches
-//! them are missing from the snapshot.
+//! The walk holds one shard for a few buckets at a time. A large collection takes several steps. A flush leaves
+//! its keys to the snapshot. Keys that expire or are evicted before the walk reaches them are missing.
 
 use std::sync::atomic::Ordering::Relaxed;
-
-use hashbrown::HashSet;
 
 use crate::{
     DATABASES, SHARDS, Store,
@@ -34,26 +32,32 @@ pub struct Snapshot<'s> {
     store: &'s Store,
     shard: usize,
     terms: (Format, u64),
+    /// Whether the last step has ended inside of a large collection.
+    is_inside_value: bool,
     /// The number of keys in each database, expired ones included.
     pub sizes: [usize; DATABASES],
     /// Whether a hash has fields with deadlines.
     pub has_field_deadlines: bool,
 }
 
-/// Databases were swapped while a snapshot was taken. It has to be taken again.
+/// The snapshot could not keep the keys as they were. It has to be taken again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("SWAPDB has interrupted the snapshot")]
+#[error("SWAPDB has interrupted the snapshot, or writes have needed the memory of keys that were flushed meanwhile")]
 pub struct Disturbed;
 
 impl<'s> Keyspace<'s> {
     /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment.
     pub fn begin_snapshot(&mut self, format: Format, wanted: impl Fn(u16) -> bool) -> Snapshot<'s> {
         let (store, terms) = (self.store(), (format, self.now_ms()));
-        let mut snapshot = Snapshot { store, shard: 0, terms, sizes: [0; DATABASES], has_field_deadlines: false };
-        let unsaved_of = |shard| {
-            let slots = ShardSlots::filtered(shard, &wanted);
-            Box::new(Unsaved { slots, cursor: (0, 0), written: HashSet::new(), terms })
+        let mut snapshot = Snapshot {
+            store,
+            shard: 0,
+            terms,
+            is_inside_value: false,
+            sizes: [0; DATABASES],
+            has_field_deadlines: false,
         };
+        let unsaved_of = |shard| Box::new(Unsaved::new(ShardSlots::filtered(shard, &wanted), terms));
         let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
         self.hold_all();
         for (index, unsaved) in unsaved.into_iter().enumerate() {
@@ -65,6 +69,7 @@ impl<'s> Keyspace<'s> {
             shard.unsaved = Some(unsaved);
         }
         store.snapshot.is_disturbed.store(false, Relaxed);
+        store.snapshot.holds_flushed.store(false, Relaxed);
         store.snapshot.is_on.store(true, Relaxed);
         self.release();
         snapshot
@@ -74,10 +79,9 @@ impl<'s> Keyspace<'s> {
     #[cold]
     pub(crate) fn save_ahead(&mut self, key: &Key<'_>) {
         let (db, running) = (self.circumstances.db, &self.store().snapshot);
-        let Some(unsaved) = &mut self.shard_mut(key.shard()).unsaved else { return };
-        let is_needed = unsaved.slots.has(key.slot) && (db, (key.hash >> 32) as u32) >= unsaved.cursor;
-        if is_needed
-            && unsaved.written.insert(name_of(db, key.hash))
+        let shard = self.shard_mut(key.shard());
+        shard.save_pieces_ahead(db, Some(key.bytes));
+        if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim(db, key.slot, key.hash))
             && let (Some(entry), Some(unsaved)) = (self.stored(key), &self.shard(key.shard()).unsaved)
         {
             if let Value::String(StringRef::Compressed(string)) = entry.value() {
@@ -95,7 +99,7 @@ impl Snapshot<'_> {
     /// # Errors
     /// [`Disturbed`]
     pub fn step(&mut self, records: &mut Records) -> Result<bool, Disturbed> {
-        let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop();
+        let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop_if(|_| !self.is_inside_value);
         if let Some((db, entry)) = saved_ahead {
             put(records, db, entry.as_ref(), self.terms);
             return Ok(true);
@@ -107,48 +111,101 @@ impl Snapshot<'_> {
         if self.store.snapshot.is_disturbed.load(Relaxed) {
             return Err(Disturbed);
         }
-        shard.unsaved = shard.unsaved.take().and_then(|unsaved| shard.save_some(unsaved, records));
-        self.shard += usize::from(shard.unsaved.is_none());
+        let mut unsaved = shard.unsaved.take().ok_or(Disturbed)?;
+        let pieces = std::mem::take(&mut unsaved.pieces_ahead);
+        let removed = unsaved.removed.pop_if(|_| unsaved.large.is_empty());
+        let has_more = pieces.bytes_len() > 0 || removed.is_some() || shard.save_some(&mut unsaved, records);
+        self.is_inside_value = unsaved.next_piece > 0;
+        if has_more {
+            shard.unsaved = Some(unsaved);
+        }
+        // Flushed tables are freed without the lock, too.
+        drop(shard);
+        records.append(&pieces);
+        removed.into_iter().for_each(|(db, entry)| put(records, db, entry.as_ref(), self.terms));
+        self.shard += usize::from(!has_more);
         Ok(true)
     }
 
     /// Exchanges empty records for those of the keys that writes have saved.
     pub fn take_ahead(&self, empty: &mut Records) {
-        std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);
+        if !self.is_inside_value {
+            std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);
+        }
     }
 }
 
 impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
-        (self.shard..SHARDS).for_each(|shard| self.store.lock(shard).unsaved = None);
+        (self.shard..SHARDS).map(|shard| self.store.lock(shard).unsaved.take()).for_each(drop);
         self.store.snapshot.is_on.store(false, Relaxed);
-        self.take_ahead(&mut Records::default());
+        drop(std::mem::take(&mut *self.store.snapshot.ahead.lock()));
         drop(std::mem::take(&mut *self.store.snapshot.compressed_ahead.lock()));
     }
 }
 
+impl Store {
+    /// Makes a snapshot fail that holds flushed keys, so that their memory becomes free. Returns whether there is one.
+    pub fn release_flushed_keys(&self) -> bool {
+        let holds_some = self.snapshot.is_on() && self.snapshot.holds_flushed.load(Relaxed);
+        if holds_some {
+            self.snapshot.disturb();
+        }
+        holds_some
+    }
+}
+
 impl Shard {
-    /// Advances the cursor. `None`: it has passed all keys.
-    fn save_some(&self, mut unsaved: Box<Unsaved>, records: &mut Records) -> Option<Box<Unsaved>> {
+    /// Saves a piece of a large collection, or advances the cursor. Returns `false` if all keys are saved.
+    fn save_some(&self, unsaved: &mut Unsaved, records: &mut Records) -> bool {
         let len_max = records.bytes_len() + STEP_BYTES;
         for _ in 0..STEP_BUCKETS {
-            let (db, position) = Some(unsaved.cursor).filter(|(db, _)| *db < self.db_count())?;
-            let next = self.db(db).filter(|content| content.len_of(unsaved.slots) > 0).and_then(|content| {
+            if records.bytes_len() >= len_max || self.save_piece(unsaved, records) {
+                break;
+            }
+            let ((db, position), mut large) = (unsaved.cursor, Vec::new());
+            if db >= self.db_count() {
+                return false;
+            }
+            let content = unsaved.flushed(db).or(self.db(db));
+            let next = content.filter(|content| content.len_of(unsaved.slots) > 0).and_then(|content| {
                 content.table.scan(position, |entry| {
                     let is_written = || unsaved.written.contains(&name_of(db, content.table.hash(entry.key())));
                     if unsaved.slots.has_key(content.database, entry.key())
                         && (unsaved.written.is_empty() || !is_written())
                     {
-                        put(records, db, entry, unsaved.terms);
+                        match entry.value().as_large() {
+                            Some(_) => large.push((db, entry.key().into())),
+                            None => put(records, db, entry, unsaved.terms),
+                        }
                     }
                 })
             });
-            unsaved.cursor = next.map_or((db + 1, 0), |position| (db, position));
-            if records.bytes_len() >= len_max {
-                break;
-            }
+            (unsaved.cursor, unsaved.large) = (next.map_or((db + 1, 0), |position| (db, position)), large);
         }
-        Some(unsaved)
+        true
+    }
+
+    /// Returns `false` if no large collection waits.
+    fn save_piece(&self, unsaved: &mut Unsaved, records: &mut Records) -> bool {
+        let Some((db, key)) = unsaved.large.last() else { return false };
+        let entry = unsaved.flushed(*db).or(self.db(*db)).and_then(|content| content.get(key));
+        let next = entry.and_then(|entry| records.piece(*db, entry, unsaved.terms.0, unsaved.next_piece));
+        unsaved.next_piece = next.unwrap_or(0);
+        unsaved.large.pop_if(|_| next.is_none());
+        true
+    }
+
+    /// Called before a key of a database is changed or removed. `None`: any of its keys.
+    #[cold]
+    pub(crate) fn save_pieces_ahead(&mut self, db: usize, key: Option<&[u8]>) {
+        let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);
+        if let Some(mut unsaved) = self.unsaved.take_if(|unsaved| unsaved.large.iter().any(is_meant)) {
+            let mut pieces = Records::default();
+            while self.save_piece(&mut unsaved, &mut pieces) {}
+            unsaved.pieces_ahead = pieces;
+            self.unsaved = Some(unsaved);
+        }
     }
 
     /// Makes room for keys that are about to be loaded. They may come in the order of their hashes, and would crowd
@@ -188,6 +245,11 @@ mod tests {
         // Database 9 is whole, so its walk has many steps.
         let (db, name) = ([0, 1, 9][rng.usize(..3)], format!("k{}", rng.u32(..9000)).into_bytes());
         ks.select(db);
+        if rng.u16(..4000) == 0 {
+            drop(ks.flush(Some(db), &mut crate::slots::SlotMask::all()));
+            ks.release();
+            return content.retain(|(of, _), _| *of != db);
+        }
         let key = ks.key(&name);
         ks.hold_one(key.shard());
         if rng.u8(..4) == 0 {

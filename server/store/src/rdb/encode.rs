@@ -3,7 +3,7 @@
 use super::{Format, VERSION, VERSION_PLAIN, kind};
 use crate::{
     entry::Value,
-    object::Object,
+    object::{Object, Typed, put_piece},
     types::{hash::Hash, item::Item},
     util::number,
 };
@@ -62,8 +62,35 @@ pub(super) fn copy(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
     let Value::Object(Object::ZSet(zset)) = value else { return self::value(out, None, value, Format::Valkey, 0) };
     begin(out, kind::ZSET, None);
     len(out, zset.len());
-    zset.for_each_as_stored(|member, score| scored(out, member, score));
+    zset.stored_from(0).for_each(|(member, score)| scored(out, member, score));
     Some(VERSION_PLAIN)
+}
+
+/// As [`value`] for a large collection, in pieces. Appends the piece that begins at `from`, and returns where the next one
+/// begins. Expired fields are included, because counting the others would take too long.
+pub(super) fn piece(out: &mut Vec<u8>, key: &[u8], object: &Object, format: Format, from: usize) -> Option<usize> {
+    let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest_ms| (format, earliest_ms));
+    if from == 0 {
+        match object {
+            Object::List(_) => begin(out, kind::LIST, Some(key)),
+            Object::Set(_) => begin(out, kind::SET, Some(key)),
+            Object::ZSet(_) => begin(out, kind::ZSET, Some(key)),
+            Object::Hash(_) => begin_hash(out, Some(key), earliest),
+            Object::Stream(_) => begin(out, kind::STREAM_3, Some(key)),
+        }
+        len(out, if let Object::Stream(stream) = object { stream.log.nodes().len() } else { object.len() });
+    }
+    let count = match object {
+        Object::List(list) => put_piece(out, list.iter_from(from), text),
+        Object::Set(set) => put_piece(out, (from..).map_while(|at| set.at(at)), item),
+        Object::ZSet(zset) => put_piece(out, zset.stored_from(from), |out, (member, score)| scored(out, member, score)),
+        Object::Hash(hash) => put_piece(out, hash.stored_from(from), |out, next| field(out, next, earliest)),
+        Object::Stream(stream) => put_piece(out, stream.log.nodes().skip(from), super::stream::put_node),
+    };
+    if let (0, Object::Stream(stream)) = (count, object) {
+        super::stream::put_end(out, stream);
+    }
+    (count > 0).then_some(from + count)
 }
 
 fn scored(out: &mut Vec<u8>, member: &[u8], score: f64) {
@@ -81,6 +108,14 @@ fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_
     let live = || hash.iter_with_deadlines().filter(|(.., deadline_ms)| is_live(*deadline_ms));
     let count = Some(live().count()).filter(|count| *count > 0)?;
     let earliest = live().filter_map(|(.., deadline_ms)| deadline_ms).min().map(|earliest_ms| (format, earliest_ms));
+    begin_hash(out, key, earliest);
+    len(out, count);
+    live().for_each(|next| field(out, next, earliest));
+    Some(earliest.map_or(VERSION_PLAIN, |_| format.version()))
+}
+
+/// `earliest`: the format and the earliest deadline, if a field has one.
+fn begin_hash(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, u64)>) {
     match earliest {
         None => begin(out, kind::HASH, key),
         Some((Format::Valkey, _)) => begin(out, kind::VALKEY_HASH_DEADLINES, key),
@@ -89,19 +124,18 @@ fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_
             out.extend_from_slice(&earliest_ms.to_le_bytes());
         }
     }
-    len(out, count);
-    for (field, value, deadline_ms) in live() {
-        if let Some((Format::Redis, earliest_ms)) = earliest {
-            number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
-        }
-        text(out, field);
-        text(out, value);
-        if let Some((Format::Valkey, _)) = earliest {
-            let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
-            out.extend_from_slice(&deadline_ms.to_le_bytes());
-        }
+}
+
+fn field(out: &mut Vec<u8>, (field, value, deadline_ms): (&[u8], &[u8], Option<u64>), earliest: Option<(Format, u64)>) {
+    if let Some((Format::Redis, earliest_ms)) = earliest {
+        number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
     }
-    Some(earliest.map_or(VERSION_PLAIN, |_| format.version()))
+    text(out, field);
+    text(out, value);
+    if let Some((Format::Valkey, _)) = earliest {
+        let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
+        out.extend_from_slice(&deadline_ms.to_le_bytes());
+    }
 }
 
 /// A length.

@@ -10,7 +10,11 @@
 use std::io::{self, Read, Write};
 
 use super::{Format, Restored, VERSION, decode, encode, input::Input, kind, reader::Malformed};
-use crate::{entry::Value, types::limits::EncodingLimits, util::crc64};
+use crate::{
+    entry::{EntryRef, Value},
+    types::limits::EncodingLimits,
+    util::crc64,
+};
 
 /// The first bytes of records that are not keys.
 pub(super) mod opcode {
@@ -292,13 +296,34 @@ impl Records {
     pub fn key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
         self.select(db);
         let (len, (format, now_ms)) = (self.bytes.len(), how);
-        if let Some(deadline_ms) = deadline_ms {
-            self.bytes.push(opcode::DEADLINE_MS);
-            self.bytes.extend_from_slice(&deadline_ms.min(i64::MAX as u64).to_le_bytes());
-        }
+        self.deadline(deadline_ms);
         match encode::value(&mut self.bytes, Some(key), value, format, now_ms) {
             Some(_) => self.keys += 1,
             None => self.bytes.truncate(len),
+        }
+    }
+
+    /// Appends the piece of a large collection that begins at `from`, and returns where the next one begins. No other
+    /// record may come between the pieces.
+    pub(crate) fn piece(&mut self, db: usize, entry: EntryRef<'_>, format: Format, from: usize) -> Option<usize> {
+        let Value::Object(object) = entry.value() else { return None };
+        if from == 0 {
+            self.select(db);
+            self.deadline(entry.deadline_ms());
+            self.keys += 1;
+        }
+        encode::piece(&mut self.bytes, entry.key(), object, format, from)
+    }
+
+    pub(crate) fn append(&mut self, other: &Self) {
+        self.bytes.extend_from_slice(&other.bytes);
+        (self.db, self.keys) = (other.db.or(self.db), self.keys + other.keys);
+    }
+
+    fn deadline(&mut self, deadline_ms: Option<u64>) {
+        if let Some(deadline_ms) = deadline_ms {
+            self.bytes.push(opcode::DEADLINE_MS);
+            self.bytes.extend_from_slice(&deadline_ms.min(i64::MAX as u64).to_le_bytes());
         }
     }
 
@@ -340,6 +365,8 @@ impl<W: Write> Writer<W> {
         self.put(&records.bytes)?;
         self.keys += std::mem::take(&mut records.keys);
         records.bytes.clear();
+        // One large value must not keep its memory until the file ends.
+        records.bytes.shrink_to(1024 * 1024);
         records.db = None;
         Ok(())
     }

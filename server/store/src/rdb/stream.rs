@@ -39,15 +39,22 @@ const NEVER: i64 = -1;
 
 /// Appends the value.
 pub(super) fn encode(out: &mut Vec<u8>, stream: &Stream) {
+    encode::len(out, stream.log.nodes().len());
+    stream.log.nodes().for_each(|node| put_node(out, node));
+    put_end(out, stream);
+}
+
+pub(super) fn put_node(out: &mut Vec<u8>, node: &Node) {
+    encode::len(out, size_of::<Id>());
+    out.extend_from_slice(&id_bytes(node.base()));
+    let listpack = encode_node(node);
+    encode::len(out, listpack.len());
+    out.extend_from_slice(&listpack);
+}
+
+/// Appends all that follows the nodes.
+pub(super) fn put_end(out: &mut Vec<u8>, stream: &Stream) {
     let log = &stream.log;
-    encode::len(out, log.nodes().len());
-    for node in log.nodes() {
-        encode::len(out, size_of::<Id>());
-        out.extend_from_slice(&id_bytes(node.base()));
-        let listpack = encode_node(node);
-        encode::len(out, listpack.len());
-        out.extend_from_slice(&listpack);
-    }
     encode::len(out, log.len());
     for id in [log.last_id, log.first_entry().unwrap_or(Id::MIN), log.max_removed_id] {
         encode_id(out, id);

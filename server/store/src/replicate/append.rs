@@ -130,8 +130,8 @@ impl Shard {
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let mut replicas = std::mem::take(&mut slots.state_mut(span.slot).replicas);
         replicas.retain_mut(|link| {
-            let needs = match link.stage {
-                Stage::Complete => Vec::new(),
+            let (needs, urgent) = match link.stage {
+                Stage::Complete => Default::default(),
                 Stage::Filling(_) => {
                     let effects = span.effects(pending);
                     let of = |(head, words): (EffectHead<'_>, _)| {
@@ -140,12 +140,16 @@ impl Shard {
                     self.needs(link, effects.filter_map(of))
                 }
             };
-            link.append_or_tell(span, now_ms, wakes, |buf| {
+            let is_sent = link.append(now_ms, wakes, |buf| {
                 let mut needs = needs.iter();
                 for (head, words) in span.effects(pending) {
                     self.put(buf, needs.next().unwrap_or(&Needs::Effect), &head, words);
                 }
-            })
+            }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now_ms, wakes));
+            if !is_sent {
+                link.outgoing.tell(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
+            }
+            is_sent
         });
         if let Some(slots) = self.slots.as_deref_mut() {
             slots.state_mut(span.slot).replicas = replicas;
@@ -164,13 +168,9 @@ impl Shard {
         }
     }
 
-    /// Writes the present state of a key: its value, or its deletion.
+    /// Writes the present state of a key: its value, or its deletion. A large collection is deleted, and sent later.
     fn put_state(&self, buf: &mut Vec<u8>, head: &EffectHead<'_>, db: usize, key: &[u8]) {
-        let found = self.db(db).and_then(|content| {
-            let place = content.table.find(content.table.hash(key), key)?;
-            Some(content.table.entry(place))
-        });
-        match found {
+        match self.db(db).and_then(|content| content.get(key)).filter(|entry| entry.value().as_large().is_none()) {
             Some(entry) => filling::put_table_entry(buf, (head.slot, head.at.epoch, db), entry),
             None => {
                 let head = EffectHead { db: db as u8, write: None, ..*head };

@@ -442,6 +442,7 @@ impl SlotControl<'_> {
             return;
         }
         self.shard.raise_watchers_of(ShardSlots::of(self.slot));
+        self.shard.save_pieces_ahead(db, None);
         let before = self.dropped.entries.len();
         self.shard.db_mut(db).drop_keys(keys, &mut self.dropped.entries);
         self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.entries.len() - before);

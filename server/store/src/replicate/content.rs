@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{ShardSlots, index_of};
 use crate::{
     entry::{EntryBox, EntryRef, Value},
+    key::Key,
     object::Object,
     prefetch::prefetch_read,
     rdb::Restored,
@@ -14,6 +15,7 @@ use crate::{
 
 /// About this many keys of a whole database are part of one digest.
 const DIGEST_KEYS: usize = 512;
+const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.
 #[derive(Default)]
@@ -25,7 +27,8 @@ pub(crate) struct Dropped {
 }
 
 impl Shard {
-    /// Removes all keys of some slots from one database, or from all. The caller must notify the evictor.
+    /// Removes all keys of some slots from one database, or from all. A running snapshot gets those that it
+    /// still needs. The caller must notify the evictor.
     pub(crate) fn drop_slots(&mut self, slots: ShardSlots, db: Option<usize>, dropped: &mut Dropped) {
         for index in db.map_or(0..self.db_count(), |db| db..db + 1) {
             let Some(content) = self.db(index) else { continue };
@@ -35,9 +38,23 @@ impl Shard {
             }
             dropped.len += count;
             if count == content.table.len() {
-                dropped.databases.extend(self.take(index));
-            } else {
-                self.db_mut(index).drop_slots(slots, &mut dropped.entries);
+                let taken = self.take(index);
+                match self.unsaved.as_mut().filter(|unsaved| unsaved.flushed(index).is_none()) {
+                    Some(unsaved) => unsaved.flushed.extend(taken.map(|content| (index, content))),
+                    None => dropped.databases.extend(taken),
+                }
+                continue;
+            }
+            self.save_pieces_ahead(index, None);
+            let (from, database, seed) = (dropped.entries.len(), self.database(index), self.seed());
+            self.db_mut(index).drop_slots(slots, &mut dropped.entries);
+            let Some(unsaved) = &mut self.unsaved else { continue };
+            for entry in dropped.entries.split_off(from) {
+                let key = Key::new(database, entry.as_ref().key(), seed);
+                match unsaved.claim(index, key.slot, key.hash) {
+                    true => unsaved.removed.push((index, entry)),
+                    false => dropped.entries.push(entry),
+                }
             }
         }
     }
@@ -46,14 +63,20 @@ impl Shard {
     ///
     /// A whole database is too large for one lock. Its digest has the number of keys, and the keys in one range of
     /// hashes. The range follows from the slot's position, which owner and replica share.
-    pub(crate) fn digest_slot(&self, slot: u16) -> u128 {
-        let mut digest = 0;
+    /// `None`: one of the values is too large for one lock.
+    pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
+        let (mut digest, mut has_large) = (0, false);
         for index in 0..self.db_count() {
             let Some(content) = self.db(index).filter(|content| content.slot_keys[index_of(slot)] > 0) else {
                 continue;
             };
             digest ^= digest_parts(&[&index.to_le_bytes(), &content.slot_count(slot).to_le_bytes()]);
             let add = |entry: EntryRef<'_>| {
+                has_large |= entry.value().as_large().is_some()
+                    || entry.value().as_string().is_some_and(|string| string.len() > DIGEST_STRING_LEN_MAX);
+                if has_large {
+                    return;
+                }
                 let deadline_ms = entry.deadline_ms().unwrap_or(0).to_le_bytes();
                 let value = digest_value(entry, 0).to_le_bytes();
                 digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline_ms]);
@@ -63,7 +86,7 @@ impl Shard {
                 None => content.entries().filter(|entry| content.database.slot_of(entry.key()) == slot).for_each(add),
             }
         }
-        digest
+        (!has_large).then_some(digest)
     }
 }
 

@@ -395,7 +395,7 @@ impl SlotControl<'_> {
             return;
         }
         let at = state.at;
-        let digest = self.shard.digest_slot(slot);
+        let Some(digest) = self.shard.digest_slot(slot) else { return };
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == Stage::Complete) {
             // If the stream has overflowed, the replica is lost anyway.

@@ -3,7 +3,7 @@
 //! The slot's keys are sent in small chunks, between the commands of clients: database by database, and within a
 //! database in hash order. For keys before the cursor the replica gets all effects. Keys after the cursor need no
 //! effects, because they will be sent with their latest value. A node that comes back with data is sent only the keys
-//! that it lacks, and gets the effects on all others.
+//! that it lacks, and gets the effects on all others. Large collections come last, in [pieces](super::pieces).
 //!
 //! A shard's table mixes the keys of 16 slots, and reading a key is the main cost. So the fills of one shard that go to
 //! the same replica and have the same cursor share their chunks.
@@ -13,12 +13,17 @@ use std::sync::Arc;
 use rondache_protocol::{
     bus::{
         changes::ChangeList,
-        replicate::{EffectWords, KeyRecord, SlotPosition, put_changes, put_entry, put_fill_end, put_wrote},
+        replicate::{EffectWords, KeyRecord, put_changes, put_entry, put_fill_end, put_wrote},
     },
     command::{self, keys_of},
 };
 
-use super::{ReplicaLink, ShardSlots, Stage, append::Wakes, outgoing::StreamEvent};
+use super::{
+    ReplicaLink, ShardSlots, Stage,
+    append::Wakes,
+    outgoing::StreamEvent,
+    pieces::{Deferred, KeyName},
+};
 use crate::{
     DATABASES, SHARDS,
     entry::{EntryRef, Value},
@@ -42,16 +47,28 @@ pub(crate) struct FillCursor {
     pub(crate) position: u32,
 }
 
+/// The cursor after the last key.
+const END: FillCursor = FillCursor { db: DATABASES as u32, position: 0 };
+
 impl ReplicaLink {
     fn lacking(&self) -> Option<&[FillCursor]> {
         self.rare.as_ref()?.lacking.as_deref()
     }
 
-    /// Whether the replica has the key with this hash.
-    fn has_key(&self, db: usize, hash: u64) -> bool {
+    fn deferred(&self) -> Option<&Deferred> {
+        self.rare.as_ref().map(|rare| &rare.deferred).filter(|deferred| !deferred.is_empty())
+    }
+
+    pub(super) fn deferred_mut(&mut self) -> &mut Deferred {
+        &mut self.rare.get_or_insert_default().deferred
+    }
+
+    /// Whether the replica has a key with this hash.
+    fn has_key(&self, key: &KeyName, hash: u64) -> bool {
         let Stage::Filling(cursor) = self.stage else { return true };
-        let at = FillCursor { db: db as u32, position: (hash >> 32) as u32 };
-        at < cursor || self.lacking().is_some_and(|lacking| lacking.binary_search(&at).is_err())
+        let at = FillCursor { db: key.0 as u32, position: (hash >> 32) as u32 };
+        (at < cursor || self.lacking().is_some_and(|lacking| lacking.binary_search(&at).is_err()))
+            && self.deferred().is_none_or(|deferred| !deferred.contains(key))
     }
 }
 
@@ -64,7 +81,7 @@ pub(crate) enum Needs {
     Nothing,
     /// The present values of these keys. The effect also uses keys that were not sent yet, so the replica cannot
     /// execute it.
-    Keys(Vec<(usize, Vec<u8>)>),
+    Keys(Vec<KeyName>),
 }
 
 /// The result of one chunk.
@@ -83,11 +100,13 @@ impl Shard {
     ///
     /// This runs after the command. If one key must be sent with its present value, that value already includes all
     /// effects, and applying them again would be wrong. So then all keys are sent with their present values.
+    ///
+    /// Large collections among them are deferred again. Also returns the keys whose pieces must follow at once.
     pub(super) fn needs<'w>(
         &self,
-        link: &ReplicaLink,
+        link: &mut ReplicaLink,
         effects: impl Iterator<Item = (usize, EffectWords<'w>)> + Clone,
-    ) -> Vec<Needs> {
+    ) -> (Vec<Needs>, Vec<KeyName>) {
         let touched = |(db, words): (usize, EffectWords<'_>)| {
             let mut ranges = Vec::new();
             match words.ranges(&mut ranges) {
@@ -95,22 +114,28 @@ impl Shard {
                 Err(_) => Vec::new(),
             }
         };
-        let has_passed = |(db, key): &(usize, Vec<u8>)| link.has_key(*db, hash_key(key, self.seed()));
-        let each: Vec<Vec<(usize, Vec<u8>)>> = effects.map(touched).collect();
-        if each.iter().all(|keys| keys.len() <= 1) {
-            let passes = |keys: &Vec<(usize, Vec<u8>)>| keys.first().is_none_or(has_passed);
-            return each.iter().map(|keys| if passes(keys) { Needs::Effect } else { Needs::Nothing }).collect();
+        let has_passed = |key: &KeyName| link.has_key(key, hash_key(&key.1, self.seed()));
+        let each: Vec<Vec<KeyName>> = effects.map(touched).collect();
+        if each.iter().all(|keys| keys.len() <= 1 || keys.iter().all(has_passed)) {
+            let passes = |keys: &Vec<KeyName>| keys.first().is_none_or(has_passed);
+            let needs = each.iter().map(|keys| if passes(keys) { Needs::Effect } else { Needs::Nothing }).collect();
+            let is_on_its_way = |key: &KeyName| link.deferred().is_some_and(|deferred| deferred.has_begun(key));
+            return (needs, each.into_iter().flatten().filter(is_on_its_way).collect());
         }
-        let mut keys: Vec<(usize, Vec<u8>)> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
+        let mut keys: Vec<KeyName> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
+        let is_large = |(db, key): &&KeyName| self.db(*db).and_then(|it| it.get(key)?.value().as_large()).is_some();
+        keys.iter().filter(is_large).for_each(|key| link.deferred_mut().add(key.clone()));
         // An effect without keys empties a database. The replica needs that in any case.
         let mut needs: Vec<Needs> =
             each.iter().map(|keys| if keys.is_empty() { Needs::Effect } else { Needs::Nothing }).collect();
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
             needs[last] = Needs::Keys(keys);
         }
-        needs
+        // Two large lists between which elements move would otherwise defer each other for ever.
+        let is_ending = link.stage == Stage::Filling(END);
+        (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }
 
     /// Sends the next keys of a slot to a replica. After the last key follow the writes that the owner remembers for
@@ -141,21 +166,30 @@ impl Shard {
             ShardSlots::filtered(shard, |other| other == slot || lacking.is_none() && links_of(other).any(is_abreast));
         let mut bytes = 0;
         let mut is_kept = true;
-        let mut buckets = 0;
-        while is_kept && (cursor.db as usize) < DATABASES && bytes < CHUNK_BYTES && buckets < CHUNK_BUCKETS {
+        let (mut buckets, mut large) = (0, Vec::new());
+        while is_kept && cursor < END && bytes < CHUNK_BYTES && buckets < CHUNK_BUCKETS {
             buckets += 1;
             is_kept = link.append(now_ms, wakes, |buf| {
                 let from = buf.len();
+                let put = |slot, db, entry: EntryRef<'_>| match entry.value().as_large() {
+                    Some(_) => large.push((slot, (db, entry.key().to_vec()))),
+                    None => put_table_entry(buf, (slot, self.position(slot).epoch, db), entry),
+                };
                 cursor = match &lacking {
-                    None => self.fill_bucket(buf, sharing, cursor),
+                    None => self.fill_bucket(sharing, cursor, put),
                     Some(lacking) => {
-                        self.fill_lacking(buf, slot, at, &lacking[lacking.partition_point(|key| *key < cursor)..])
+                        self.fill_lacking(slot, &lacking[lacking.partition_point(|key| *key < cursor)..], put)
                     }
                 };
                 bytes += buf.len() - from;
             });
         }
-        let is_done = cursor.db as usize >= DATABASES;
+        large.extract_if(.., |(of, _)| *of == slot).for_each(|(_, key)| link.deferred_mut().add(key));
+        if cursor == END && link.deferred().is_some() {
+            let sent = self.send_piece(slot, &mut link, now_ms, wakes);
+            (is_kept, bytes) = (sent.is_some(), bytes + sent.unwrap_or(0));
+        }
+        let is_done = cursor == END && link.deferred().is_none();
         if let Some(rare) = link.rare.as_mut().filter(|_| !is_done) {
             rare.lacking = lacking;
         }
@@ -177,6 +211,8 @@ impl Shard {
         for index in sharing.indexes() {
             for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
                 (other.stage, other.last) = (Stage::Filling(cursor), link.last);
+                let own = large.extract_if(.., |(of, _)| super::index_of(*of) == index);
+                own.for_each(|(_, key)| other.deferred_mut().add(key));
             }
         }
         slots.state_mut(slot).replicas.push(link);
@@ -184,17 +220,25 @@ impl Shard {
     }
 
     /// Writes the first of the keys that a replica lacks, and returns the position of the next.
-    fn fill_lacking(&self, buf: &mut Vec<u8>, slot: u16, at: SlotPosition, lacking: &[FillCursor]) -> FillCursor {
+    fn fill_lacking(
+        &self,
+        slot: u16,
+        lacking: &[FillCursor],
+        mut put: impl FnMut(u16, usize, EntryRef<'_>),
+    ) -> FillCursor {
         if let Some(&FillCursor { db, position }) = lacking.first() {
-            self.visit_at(slot, (db as u8, position), |entry| {
-                put_table_entry(buf, (slot, at.epoch, db as usize), entry)
-            });
+            self.visit_at(slot, (db as u8, position), |entry| put(slot, db as usize, entry));
         }
-        lacking.get(1).copied().unwrap_or(FillCursor { db: DATABASES as u32, position: 0 })
+        lacking.get(1).copied().unwrap_or(END)
     }
 
     /// Writes the entries of some slots in one bucket, and returns the next position.
-    fn fill_bucket(&self, buf: &mut Vec<u8>, slots: ShardSlots, cursor: FillCursor) -> FillCursor {
+    fn fill_bucket(
+        &self,
+        slots: ShardSlots,
+        cursor: FillCursor,
+        mut put: impl FnMut(u16, usize, EntryRef<'_>),
+    ) -> FillCursor {
         let next_db = FillCursor { db: cursor.db + 1, position: 0 };
         let db = cursor.db as usize;
         let Some(content) = self.db(db) else {
@@ -207,7 +251,7 @@ impl Shard {
         let next = content.table.scan(cursor.position, |entry| {
             let slot = content.database.slot_of(entry.key());
             if slots.has(slot) {
-                put_table_entry(buf, (slot, self.position(slot).epoch, db), entry);
+                put(slot, db, entry);
             }
         });
         next.map_or(next_db, |position| FillCursor { db: cursor.db, position })
@@ -215,9 +259,20 @@ impl Shard {
 }
 
 /// Writes an entry of the table. A hash is sent with its expired fields that were not deleted yet.
-pub(super) fn put_table_entry(buf: &mut Vec<u8>, (slot, epoch, db): (u16, u64, usize), entry: EntryRef<'_>) {
-    let Some(payload) = rdb::dump_copy(entry.value()) else { return };
-    let (key, deadline_ms, access) = (entry.key(), entry.deadline_ms(), entry.history() | encoding_bits(entry));
+pub(super) fn put_table_entry(buf: &mut Vec<u8>, place: (u16, u64, usize), entry: EntryRef<'_>) {
+    put_value(buf, place, entry, entry.value(), entry.deadline_ms());
+}
+
+/// Writes an entry with another value and deadline.
+pub(super) fn put_value(
+    buf: &mut Vec<u8>,
+    (slot, epoch, db): (u16, u64, usize),
+    entry: EntryRef<'_>,
+    value: Value<'_>,
+    deadline_ms: Option<u64>,
+) {
+    let Some(payload) = rdb::dump_copy(value) else { return };
+    let (key, access) = (entry.key(), entry.history() | encoding_bits(entry));
     put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
@@ -250,11 +305,11 @@ pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimit
 }
 
 /// The keys that an effect uses, with their databases. Empty: it concerns the whole slot.
-fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<(usize, Vec<u8>)> {
+fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<KeyName> {
     let arg = |index: usize| words.get(index).copied().unwrap_or_default();
     let Some(spec) = command::lookup(arg(0)).map(command::spec) else { return Vec::new() };
     let found = keys_of(spec, words.len(), arg).unwrap_or_default();
-    let mut touched: Vec<(usize, Vec<u8>)> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
+    let mut touched: Vec<KeyName> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
     // MOVE and COPY write their last key to another database.
     spec.databases.for_each(words.len(), arg, |index| {
         if let (Some(other), Some(key)) = (number::parse_u64(arg(index)), found.last()) {

@@ -164,7 +164,7 @@ impl SlotControl<'_> {
         if state.at.seq != at.seq {
             return Err(Refusal::Gap);
         }
-        if self.shard.digest_slot(self.slot) == digest { Ok(()) } else { Err(Refusal::Diverged) }
+        if self.shard.digest_slot(self.slot).is_none_or(|own| own == digest) { Ok(()) } else { Err(Refusal::Diverged) }
     }
 
     /// Remembers a remote write whose effect the replica does not need.

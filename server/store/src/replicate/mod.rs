@@ -23,6 +23,7 @@ pub mod filling;
 pub(crate) mod following;
 pub mod outgoing;
 pub(crate) mod pending;
+mod pieces;
 pub mod recent;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -99,6 +100,7 @@ pub(crate) struct Rare {
     waited: Waited,
     /// While the replica is filled: the only keys that it lacks, in ascending order. `None`: it lacks all.
     pub(crate) lacking: Option<Vec<FillCursor>>,
+    deferred: pieces::Deferred,
 }
 
 /// How far a replica has come, for WAIT. Acknowledgements contain stream positions and not counts of effects. And a

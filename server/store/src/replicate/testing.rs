@@ -51,7 +51,7 @@ fn digest_scan(value: Value<'_>) -> u128 {
 }
 
 /// The digest by which a replica compares a slot with its owner's.
-pub fn digest_of(store: &Store, slot: u16) -> u128 {
+pub fn digest_of(store: &Store, slot: u16) -> Option<u128> {
     store.lock(usize::from(slot) % SHARDS).digest_slot(slot)
 }
 

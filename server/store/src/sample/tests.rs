@@ -43,8 +43,7 @@ impl Cache {
         let circumstances = Circumstances { touch: true, client_id: 1, ..Circumstances::at(self.now_ms) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
         let mut ks = Keyspace::with_options(&self.store, &NoObserver, circumstances, options);
-        while self.len > self.len_max && ks.evict_s3fifo(Candidates { scope: Scope::All, replica: None }, &mut self.rng)
-        {
+        while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {
             self.len -= 1;
         }
         let key = self.store.key(0, name.as_bytes());

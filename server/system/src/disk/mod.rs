@@ -10,7 +10,8 @@ use std::{
     io::{self, Read, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
-    time::UNIX_EPOCH,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 /// Only the node's own user may read its files. They hold keys, and hashes of passwords.
@@ -106,6 +107,25 @@ pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
     replace(path, &path.with_added_extension(std::process::id().to_string()), |file| file.append(text.as_bytes()))
 }
 
+/// When each of the running writes to the machine's disks began. Bound: one for each thread.
+fn running() -> MutexGuard<'static, Vec<Instant>> {
+    static RUNNING: Mutex<Vec<Instant>> = Mutex::new(Vec::new());
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// For how long the oldest of this process's running writes has waited for a disk.
+pub fn longest_wait() -> Duration {
+    running().first().map(Instant::elapsed).unwrap_or_default()
+}
+
+fn watched<T>(call: impl FnOnce() -> T) -> T {
+    let began = Instant::now();
+    running().push(began);
+    let result = call();
+    running().retain(|other| *other != began);
+    result
+}
+
 struct Machine;
 
 impl Disk for Machine {
@@ -114,7 +134,7 @@ impl Disk for Machine {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
-        Ok(Box::new(fs::File::options().write(true).create(true).truncate(true).mode(MODE).open(path)?))
+        Ok(Box::new(watched(|| fs::File::options().write(true).create(true).truncate(true).mode(MODE).open(path))?))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
@@ -124,7 +144,7 @@ impl Disk for Machine {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        watched(|| fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -132,16 +152,16 @@ impl Disk for Machine {
     }
 
     fn sync_folder(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync_all()
+        fs::File::open(path.parent().filter(|folder| *folder != "").unwrap_or(Path::new(".")))?.sync()
     }
 }
 
 impl NewFile for fs::File {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        (&*self).write_all(bytes)
+        watched(|| (&*self).write_all(bytes))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_all()
+        watched(|| self.sync_all())
     }
 }

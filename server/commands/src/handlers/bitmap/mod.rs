@@ -76,7 +76,7 @@ fn grow_to(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, offset: usize) -> Result<bool, 
     let len = peek_string(ctx.ks, key)?.map_or(0, StringRef::len);
     let grows = offset / 8 >= len;
     if grows {
-        ctx.ks.resize_string(key, offset / 8 + 1)?;
+        ctx.lengthen_string(key, len, offset / 8 + 1)?;
     }
     Ok(grows)
 }

@@ -495,6 +495,13 @@ impl Run<'_, '_, '_> {
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
+        if flags.contains(Flags::DENYOOM)
+            && let Err(error) = self.ctx.node.memory.check_kept(self.ctx.settings, self.ctx.session.db, spec, args)
+            && !self.allows_oom
+            && !self.has_written
+        {
+            return Err((Some(counted), error));
+        }
         self.ctx.node.check_growth(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.hold(spec, named, args).map_err(|error| (Some(counted), error))?;
         self.has_called = true;

@@ -252,7 +252,8 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("rss_overhead_bytes", figures.rss as i64 - figures.resident as i64);
     report.field("mem_fragmentation_ratio", format_args!("{:.2}", ratio(figures.rss, figures.used)));
     report.field("mem_fragmentation_bytes", figures.rss as i64 - figures.used as i64);
-    report.field("mem_not_counted_for_evict", ctx.node.memory.client_bytes());
+    report.field("mem_not_counted_for_evict", ctx.node.memory.in_flight_bytes());
+    report.field("kept_bytes", ctx.node.memory.kept_bytes());
     let waiting: usize = ctx.node.clients.all().iter().map(|client| client.mailbox.waiting_bytes()).sum();
     report.field("mem_clients_normal", waiting);
     report.field("mem_clients_slaves", 0);
@@ -308,6 +309,7 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("keyspace_misses", sum(&|worker| worker.misses.get()) + batch.misses);
     report.field("pubsub_channels", node.hub.channels.len(Kind::Channel));
     report.field("pubsub_patterns", node.hub.channels.len(Kind::Pattern));
+    report.field("pubsub_lost_messages", node.hub.broadcasts.lost());
     report.field("pubsubshard_channels", node.hub.channels.len(Kind::Shard));
     report.zeros(
         "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys \

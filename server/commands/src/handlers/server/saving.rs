@@ -21,12 +21,18 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     ctx.node.check_may_save()?;
-    let state = &mut *ctx.node.snapshots.state.lock();
-    if state.is_saving() {
+    let (snapshots, client) = (&ctx.node.snapshots, ctx.session.client.id);
+    if snapshots.state.lock().is_saving_without(client) {
         return Err(CommandError::err("Background save already in progress"));
     }
-    ctx.node.snapshots.request(state);
-    ctx.reply.simple("Background saving started");
+    if ctx.waiting.is_atomic() {
+        snapshots.request(&mut snapshots.state.lock());
+        ctx.reply.simple("Background saving scheduled");
+    } else {
+        // No write after the reply may be in the snapshot.
+        snapshots.poll_begin(client).ok_or(CommandError::Pending)?;
+        ctx.reply.simple("Background saving started");
+    }
     Ok(())
 }
 

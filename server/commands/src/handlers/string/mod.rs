@@ -185,7 +185,7 @@ fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let end = checked_len(ctx.settings, offset, part.len())?;
     if end > old_len {
-        ctx.ks.resize_string(&key, end)?;
+        ctx.lengthen_string(&key, old_len, end)?;
     }
     if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset..end)) {
         target.copy_from_slice(part);
@@ -206,7 +206,7 @@ fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         Some(old_len) => {
             let total = checked_len(ctx.settings, old_len, tail.len())?;
-            ctx.ks.resize_string(&key, total)?;
+            ctx.lengthen_string(&key, old_len, total)?;
             if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(old_len..)) {
                 target.copy_from_slice(tail);
             }

@@ -442,7 +442,7 @@ fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
     ctx.ks.effect(key, &[b"DEL", key.bytes]);
     // In this order a cursor means the same on a replica.
     let (mut chunk, mut left) = (Vec::new(), set.len());
-    set.for_each_as_stored(|member, score| {
+    set.stored_from(0).for_each(|(member, score)| {
         chunk.push((double_text(score), member.to_vec()));
         left -= 1;
         if chunk.len() == MEMBERS_PER_EFFECT || left == 0 {

@@ -1,6 +1,12 @@
 //! The queue of messages for the subscribers of other nodes. `remote/broadcast.rs` sends them.
+//!
+//! Publishing never waits, because shards may be locked. Instead a connection that has published much waits afterwards,
+//! until the slowest peer has caught up.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    cell::Cell,
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+};
 
 use parking_lot::Mutex;
 use rondache_protocol::bus::{
@@ -10,19 +16,47 @@ use rondache_protocol::bus::{
 use rondache_request::encode::FRAME_LEN_MAX;
 use tokio::sync::Notify;
 
-/// Bytes of messages that wait to be sent. Further messages are lost for other nodes.
-pub(crate) const BROADCAST_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Publishers wait while more bytes than this are unsent.
+const UNSENT_BYTES_MAX: usize = 256 * 1024;
+
+/// If this many bytes wait for a peer, further messages are lost for it. Only messages whose cause cannot be slowed get
+/// that far, such as the events of expiring keys.
+pub const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+thread_local! {
+    static PUBLISHED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The bytes that the calling thread has queued since the last call.
+#[inline]
+pub fn take_published_bytes() -> usize {
+    PUBLISHED_BYTES.take()
+}
+
+/// Encoded messages.
+#[derive(Debug, Default)]
+pub struct Messages {
+    /// One frame for each.
+    pub frames: Vec<u8>,
+    /// Their number.
+    pub count: u64,
+    /// The number of further ones that did not fit.
+    pub dropped: u64,
+}
 
 /// Messages that wait to be sent to other nodes.
 ///
-/// Bound: [`BROADCAST_BYTES_MAX`].
+/// Bound: [`QUEUE_BYTES_MAX`] and one message.
 #[derive(Debug, Default)]
 pub struct Broadcasts {
     /// Whether there are other nodes.
     is_on: AtomicBool,
-    /// Encoded frames. No other lock is taken while this one is held.
-    frames: Mutex<Vec<u8>>,
+    /// No other lock is taken while this one is held.
+    queue: Mutex<Messages>,
     filled: Notify,
+    /// The bytes in the queue, and those that were taken and have not been sent to every peer.
+    unsent_bytes: AtomicUsize,
+    sent: Notify,
     lost: AtomicU64,
 }
 
@@ -39,40 +73,62 @@ impl Broadcasts {
         if !self.is_on() {
             return;
         }
-        let mut frames = self.frames.lock();
-        if frames.len() + channel.len() + message.len() > BROADCAST_BYTES_MAX {
-            self.count_lost();
+        let Messages { frames, count, dropped } = &mut *self.queue.lock();
+        let before = frames.len();
+        if before > QUEUE_BYTES_MAX {
+            *dropped += 1;
             return;
         }
-        let was_empty = frames.is_empty();
-        let begun = frame::begin(&mut frames, kind::PUBLISH, 0);
-        Publish { kind, channel, message }.encode(&mut frames);
-        // The queue's limit is below that of a frame.
-        let _ = frame::finish(&mut frames, begun, FRAME_LEN_MAX);
-        drop(frames);
-        if was_empty {
+        let begun = frame::begin(frames, kind::PUBLISH, 0);
+        Publish { kind, channel, message }.encode(frames);
+        // The limit of a request is below that of a frame.
+        let _ = frame::finish(frames, begun, FRAME_LEN_MAX);
+        *count += 1;
+        self.unsent_bytes.fetch_add(frames.len() - before, Ordering::Relaxed);
+        PUBLISHED_BYTES.set(PUBLISHED_BYTES.get() + frames.len() - before);
+        if before == 0 {
             self.filled.notify_one();
         }
     }
 
+    /// Sets whether there are other nodes.
     pub fn set_on(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
+    /// Waits for a message.
     pub async fn wait_filled(&self) {
         self.filled.notified().await;
     }
 
-    /// Empties the queue, and returns its frames.
-    pub fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut *self.frames.lock())
+    /// Empties the queue. [`Broadcasts::note_sent`] must follow.
+    pub fn take(&self) -> Messages {
+        std::mem::take(&mut *self.queue.lock())
     }
 
-    pub fn count_lost(&self) {
-        self.lost.fetch_add(1, Ordering::Relaxed);
+    /// Records that no peer waits for these messages any more.
+    pub fn note_sent(&self, messages: &Messages) {
+        self.unsent_bytes.fetch_sub(messages.frames.len(), Ordering::Relaxed);
+        self.sent.notify_waiters();
     }
 
-    /// How many messages were lost because the queue was full or a link did not take them.
+    /// Waits until all peers have caught up.
+    pub async fn wait_for_peers(&self) {
+        loop {
+            let sent = self.sent.notified();
+            if self.unsent_bytes.load(Ordering::Relaxed) <= UNSENT_BYTES_MAX {
+                return;
+            }
+            sent.await;
+        }
+    }
+
+    /// Counts messages that a peer will not get.
+    pub fn count_lost(&self, count: u64) {
+        self.lost.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// How many messages were lost because a queue was full or a peer could not be reached.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)

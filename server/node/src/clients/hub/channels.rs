@@ -201,7 +201,7 @@ impl Channels {
         let mut message = Shared::new(write);
         let mut sent = 0;
         for client in subscribers.values().filter(|client| is_meant(client)) {
-            client.mailbox.push(message.encoded_for(client), &limit);
+            client.mailbox.push(message.encoded_for(client, &self.live), &limit);
             sent += 1;
         }
         sent
@@ -220,7 +220,7 @@ impl Channels {
                 reply.bulk(message);
             });
             for client in subscribers.values().filter(|client| is_meant(client)) {
-                client.mailbox.push(shared.encoded_for(client), &limit);
+                client.mailbox.push(shared.encoded_for(client, &self.live), &limit);
                 sent += 1;
             }
         }

@@ -10,7 +10,7 @@
 //! store, a registry's lock, a mailbox. Nothing waits for a client: if a mailbox exceeds its limit, the client is
 //! closed.
 
-pub(crate) mod broadcasts;
+pub mod broadcasts;
 pub mod channels;
 pub mod late;
 pub(crate) mod monitor;
@@ -32,6 +32,7 @@ use rondache_store::observer::{EventClass, Interest, Observer};
 
 use self::{broadcasts::Broadcasts, channels::Channels, monitor::Monitors, tracking::Tracking};
 use super::client::Client;
+use crate::memory::{Memory, budget::Charge};
 
 /// The registries of subscribers.
 #[derive(Debug)]
@@ -57,9 +58,29 @@ pub(crate) struct Live {
     notify_events: RwLock<EventClass>,
     push_limit: RwLock<OutputLimit>,
     tracked_keys_max: AtomicUsize,
+    memory: Arc<Memory>,
+}
+
+/// A message that counts as memory in flight until its last receiver has taken it.
+struct Charged {
+    message: Vec<u8>,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
 }
 
 impl Live {
+    /// Makes a message for mailboxes. No key is evicted for it, however slowly its receivers read.
+    fn message(&self, message: Vec<u8>) -> Bytes {
+        /// Its shared header, and its place in a mailbox.
+        const OVERHEAD_BYTES: usize = 128;
+        Bytes::from_owner(Charged { _charge: self.memory.charge(message.capacity() + OVERHEAD_BYTES), message })
+    }
+
     fn adopt(&self, settings: &Settings) {
         *self.notify_events.write() = settings.notify_events;
         self.interest.set_events(settings.notify_events);
@@ -76,8 +97,8 @@ impl Live {
 impl Hub {
     /// A hub that follows changes of the settings.
     #[must_use]
-    pub fn new(settings: &SettingsCell) -> Self {
-        let live = Arc::new(Live::default());
+    pub fn new(settings: &SettingsCell, memory: Arc<Memory>) -> Self {
+        let live = Arc::new(Live { memory, ..Live::default() });
         let adopted = live.clone();
         settings.on_change(move |settings| adopted.adopt(settings));
         Self {
@@ -153,17 +174,17 @@ impl<W: Fn(&mut ReplyWriter<'_>)> Shared<W> {
     }
 
     /// The message in the protocol version of `client`.
-    fn encoded_for(&mut self, client: &Client) -> Bytes {
+    fn encoded_for(&mut self, client: &Client, live: &Live) -> Bytes {
         let (version, at) = if client.is_resp3() { (RespVersion::V3, 1) } else { (RespVersion::V2, 0) };
-        self.encoded[at].get_or_insert_with(|| encode(version, &self.write)).clone()
+        self.encoded[at].get_or_insert_with(|| live.message(encode(version, &self.write))).clone()
     }
 }
 
 /// Encodes a message in one protocol version.
-fn encode(version: RespVersion, write: impl Fn(&mut ReplyWriter<'_>)) -> Bytes {
+fn encode(version: RespVersion, write: impl Fn(&mut ReplyWriter<'_>)) -> Vec<u8> {
     let mut buf = Vec::new();
     write(&mut ReplyWriter::new(&mut buf, version));
-    Bytes::from(buf)
+    buf
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Live;
@@ -58,7 +57,7 @@ impl Monitors {
 
     /// Shows a command to all monitors, with the address that it came from.
     pub(crate) fn show<'a>(&self, now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
-        let line = Bytes::from(line(now_us, db, source, args));
+        let line = self.live.message(line(now_us, db, source, args));
         let limit = self.live.push_limit();
         for client in self.list.lock().iter() {
             client.mailbox.push(line.clone(), &limit);

@@ -81,7 +81,7 @@ impl Control {
             | Self::Restart(_)
             | Self::Survey(_) => version::FIRST,
             #[cfg(feature = "testing")]
-            Self::Next => 2,
+            Self::Next => VERSIONS.1 + 1,
         };
         since <= version || since <= VERSIONS.0
     }

@@ -117,13 +117,17 @@ impl Credentials {
     }
 
     /// Checks that the cluster admits a program with these versions. A node that has just joined waits for the catalog
-    /// first, unless it speaks only one version itself.
+    /// first, unless it speaks only one version itself, or none that the other program lacks.
     ///
     /// # Errors
     /// The reason why not, with the remedy.
     pub(crate) async fn check_version(&self, of_program: (u16, u16)) -> Result<(), String> {
         let mut versions = self.versions.subscribe();
-        let known = versions.wait_for(|(version, (min, max))| *version > 0 || min == max).await;
+        let known = versions
+            .wait_for(|(version, (min, max))| {
+                *version > 0 || min == max || of_program.0 <= *min && *max <= of_program.1
+            })
+            .await;
         let (version, (min, _)) = *known.map_err(|closed| closed.to_string())?;
         crate::peers::version::check(version.max(min), of_program)
     }

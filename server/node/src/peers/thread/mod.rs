@@ -244,7 +244,8 @@ pub fn start(options: Options) -> io::Result<Started> {
         search,
         tuning,
     );
-    let thread = memory.spawn("cluster", move || {
+    let thread = memory.clone().spawn("cluster", move || {
+        memory.meter_as_coordination();
         runtime.block_on(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}

@@ -251,6 +251,12 @@ impl Outgoing {
         Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_due() })
     }
 
+    /// Lets the pieces of one value exceed the limits, as a single record may.
+    pub(crate) fn excuse(&self, bytes: usize) {
+        let mut buffer = self.buffer.lock();
+        buffer.record_len_max = buffer.record_len_max.max(bytes);
+    }
+
     /// Lets the next record begin a frame.
     pub(crate) fn close_frame(&self) {
         self.buffer.lock().close();
@@ -465,6 +471,13 @@ impl Outgoing {
         self.acked() >= position && !is_lost()
     }
 
+    /// The position of the frame with the latest record.
+    #[must_use]
+    pub fn last_position(&self) -> u64 {
+        let buffer = self.buffer.lock();
+        buffer.next - u64::from(buffer.open.len() <= FRAME_HEAD_LEN)
+    }
+
     /// The last position that the replica has applied or refused.
     #[must_use]
     pub fn acked(&self) -> u64 {
@@ -509,7 +522,7 @@ impl Drop for Buffer {
 impl Buffer {
     fn is_too_long(&self) -> bool {
         // The capacity of a frame may be twice its length.
-        self.unacked_bytes + self.open.len() > self.unacked_bytes_max
+        self.unacked_bytes + self.open.len() > self.unacked_bytes_max + self.record_len_max
             || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
     }
 
@@ -534,10 +547,10 @@ impl Buffer {
         write(&mut self.open);
         self.records += u64::from(self.open.len() > from);
         if self.open.len() - from > PART_LEN_MAX {
-            let large = self.open.split_off(from);
-            self.open.shrink_to(2 * FRAME_LEN_MAX);
-            self.record_len_max = self.record_len_max.max(large.len());
-            self.append_parts(now_ms, &large);
+            let large = std::mem::take(&mut self.open);
+            self.open.extend_from_slice(&large[..from]);
+            self.record_len_max = self.record_len_max.max(large.len() - from);
+            self.append_parts(now_ms, &large[from..]);
         }
         self.next
     }
@@ -568,7 +581,11 @@ impl Buffer {
         if self.open.len() <= FRAME_HEAD_LEN {
             return false;
         }
-        let fresh = self.spare.pop_front().unwrap_or_default();
+        // Large buffers are not kept, because keys would be evicted for them.
+        let fresh = match self.open.len() {
+            FRAME_LEN_MAX.. => Vec::with_capacity(FRAME_LEN_MAX / 4 * 5),
+            _ => self.spare.pop_front().unwrap_or_default(),
+        };
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
         self.set_held(self.held_bytes + bytes.capacity());
@@ -603,7 +620,7 @@ impl Buffer {
         // The sender may still use the buffer.
         if let Some(frame) = Arc::into_inner(frame)
             && self.spare.len() < SPARE_MAX
-            && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(SPARE_LEN_MIN, 2 * FRAME_LEN_MAX)
+            && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(SPARE_LEN_MIN, FRAME_LEN_MAX / 2)
         {
             let mut bytes = frame.bytes;
             bytes.clear();

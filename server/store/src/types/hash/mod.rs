@@ -171,12 +171,17 @@ impl Hash {
     /// All fields in memory, including expired ones, with their deadlines. Inserting them into a new hash in this order
     /// keeps the cursors of scans valid.
     pub fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+        self.stored_from(0)
+    }
+
+    /// As [`Hash::iter_with_deadlines`], without the first `from` fields.
+    pub(crate) fn stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
         let (packed, table) = match &self.0 {
             Repr::Packed(_) => (Some(self.iter(0)), None),
             Repr::Table(table) => (None, Some(table)),
         };
-        let packed = packed.into_iter().flatten().map(|(field, value)| (field, value, None));
-        let indexes = 0..table.map_or(0, |table| table.total_len());
+        let packed = packed.into_iter().flatten().skip(from).map(|(field, value)| (field, value, None));
+        let indexes = from..table.map_or(0, |table| table.total_len());
         packed.chain(indexes.filter_map(move |index| table?.at_with_deadline(index)))
     }
 

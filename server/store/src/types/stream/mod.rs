@@ -33,6 +33,11 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// A stream with the same consumer groups, to which no entry was ever added.
+    pub(crate) fn without_entries(&self) -> Self {
+        Self { log: Log::default(), groups: self.groups.clone() }
+    }
+
     /// The consumer groups, by name.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
         self.groups.iter().map(|(name, group)| (name.as_bytes(), group))

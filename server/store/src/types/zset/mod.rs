@@ -309,13 +309,13 @@ impl ZSet {
         to as u64
     }
 
-    /// Visits the entries in the order that gives an empty set of the same encoding the same cursors.
-    pub fn for_each_as_stored(&self, mut visit: impl FnMut(&[u8], f64)) {
-        let visit = |(member, score)| visit(member, score);
-        match &self.0 {
-            Repr::Indexed(indexed) => (0..indexed.len()).filter_map(|id| indexed.slot(id)).for_each(visit),
-            Repr::Compact(_) => self.iter().for_each(visit),
-        }
+    /// The entries from an index on, in the order that gives an empty set of the same encoding the same cursors.
+    pub fn stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], f64)> {
+        let (compact, indexed) = match &self.0 {
+            Repr::Compact(_) => (Some(self.iter().skip(from)), None),
+            Repr::Indexed(indexed) => (None, Some(indexed)),
+        };
+        compact.into_iter().flatten().chain((from..self.len()).map_while(move |id| indexed?.slot(id)))
     }
 
     /// A random entry.

@@ -88,7 +88,7 @@ impl Tracker {
             // RESP2 has no type of message that a client can distinguish from a reply.
             return;
         };
-        target.mailbox.push(message, limit);
+        target.mailbox.push(message.into(), limit);
     }
 
     fn report_broken_redirect(&self, redirect: u64, limit: &OutputLimit) {
@@ -99,7 +99,7 @@ impl Tracker {
                 reply.bulk(b"tracking-redir-broken");
                 reply.integer(i64::try_from(redirect).unwrap_or(i64::MAX));
             });
-            self.client.mailbox.push(message, limit);
+            self.client.mailbox.push(message.into(), limit);
         }
     }
 }

@@ -1,0 +1,277 @@
+"""Whatever a client can make large or slow runs beside a bystander, who must see no error, no lost key and no long wait.
+
+    cargo build --release && python3 -W ignore -m unittest discover -v cluster-tests/bystanders
+
+Waits and peaks mean little in the tests' own build, so these tests need a `release` build, and the machine to themselves.
+"""
+
+import contextlib
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from nodes import MIB, Bystander, Client, Cluster, Refusal, record, request, wait_for
+
+# All nodes and clients may share two processors. The longest wait of each test is printed.
+WAIT_MS_MAX = 250
+
+
+def kilobyte(rng):
+    return rng.randbytes(1000)
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        began = time.monotonic()
+        self.addCleanup(lambda: print(f"in {time.monotonic() - began:.0f} s ", end="", file=sys.stderr))
+
+    def start(self, count, flags="", *more, **options):
+        self.cluster = self.enterContext(Cluster(*flags.split(), *more))
+        return self.cluster.add(count, **options)
+
+    def evicted(self):
+        return sum(node.info("evicted_keys") for node in self.cluster.nodes)
+
+    @contextlib.contextmanager
+    def harmless(self, node, may_evict=False, **options):
+        before = self.evicted()
+        with Bystander(node, **options) as bystander:
+            yield
+        print(f"[{bystander.longest_ms:.0f} ms] ", end="", file=sys.stderr)
+        self.assertEqual(bystander.errors, set())
+        self.assertLess(bystander.longest_ms, WAIT_MS_MAX)
+        if not may_evict:
+            self.assertEqual(self.evicted(), before)
+
+    def owner_of(self, db):
+        self.cluster.nodes[0].client(db)("SET", "probe", 1)
+        return max(self.cluster.nodes, key=lambda node: b"db%d:" % db in Client(node.port + 1000)("INFO", "keyspace"))
+
+
+class Memory(Case):
+    def container(self):
+        """The launcher of a node in a cgroup of 256 MiB."""
+        own = Path("/proc/self/cgroup").read_text()
+        old = re.search(r":memory:(.*)", own)
+        parent, file = (f"memory{old[1]}", "memory.limit_in_bytes") if old else (own.strip()[3:], "memory.max")
+        cgroup = Path(f"/sys/fs/cgroup/{parent}/rondache-test-{random.getrandbits(32)}")
+        try:
+            cgroup.mkdir()
+            self.cluster.callback(cgroup.rmdir)
+            (cgroup / file).write_text(str(256 * MIB))
+        except OSError as error:
+            self.skipTest(f"SKIPPED: needs a cgroup with a memory limit: {error}")
+        return ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$0" "$@"']
+
+    def test_write_that_can_never_fit_is_refused_before_anything_is_evicted(self):
+        for count in (1, 2):
+            node = self.start(count, "--maxmemory 64mb")[0]
+            client = node.client()
+            client.fill("key", range(20), kilobyte)
+            with self.harmless(node):
+                for write in [
+                    ("SET", "large", bytes(70 * MIB)),
+                    ("SET", bytes(70 * MIB), 1),
+                    ("RPUSH", "large", *[bytes(1000)] * 70_000),
+                    ("EVAL", "return 1", 0, *[bytes(10 * MIB)] * 7),
+                    ("SETRANGE", "large", 70 * MIB, "x"),
+                    ("SETBIT", "large", 2**32 - 1, 1),
+                    ("BITFIELD", "large", "SET", "u8", 2**31, 1),
+                ]:
+                    self.assertRegex(" ".join(map(str, client.all([write, ["PING"]]))), "^OOM .* PONG$")
+                for writes in [[("RPUSH", "large", bytes(MIB))] * 70, [("SET", "large", bytes(70 * MIB))]]:
+                    self.assertRegex(str(client.all([["MULTI"], *writes, ["EXEC"]])[-1]), "^EXECABORT")
+            self.assertEqual(client("EXISTS", "large"), 0)
+
+    def test_large_value_evicts_only_its_size_and_in_steps(self):
+        (node,) = self.start(1, "--maxmemory 100mb --threads 1")
+        client = node.client()
+        client.fill("key", range(1700), lambda _: "v" * 30)
+        before = client("DBSIZE")
+        with self.harmless(node, may_evict=True):
+            self.assertEqual(client("SET", "large", bytes(50 * MIB)), "OK")
+            wait_for("there is room", lambda: node.info("used_memory") < 101 * MIB)
+        self.assertEqual(client("STRLEN", "large"), 50 * MIB)
+        self.assertGreater(client("DBSIZE"), before / 5)
+
+    def test_large_writes_at_once_stay_inside_the_container(self):
+        for count, fitting_mib in [(1, 24), (3, 7)]:
+            nodes = self.start(count, launcher=self.container)
+            nodes[0].client().fill("key", range(120 + 50 * count), kilobyte)
+            for mib in (24, fitting_mib):
+                write = lambda at: nodes[at % count].client()("SET", f"large:{at}", bytes(mib * MIB))
+                with Bystander(nodes[0]) as bystander, ThreadPoolExecutor(16) as pool:
+                    replies = {reply[:3] for reply in pool.map(write, range(16))}
+                self.assertEqual((replies, bystander.errors), ({"OK" if mib == fitting_mib else "OOM"}, set()))
+            print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
+            self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
+            self.cluster.close()
+
+    def test_reply_of_compressed_values_stays_inside_the_container(self):
+        nodes = self.start(3, launcher=self.container)
+        client, page = nodes[0].client(), record(random) * 120
+        client.fill("key", range(170), kilobyte)
+        client.fill("page", range(2), lambda _: page)
+        with Bystander(nodes[0]) as bystander:
+            keys = [f"page:{thousand:06}:{at}" for thousand in range(2) for at in range(1000)]
+            self.assertIsInstance(client("MGET", *keys * 3), Refusal)
+        self.assertEqual(bystander.errors, set())
+        print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
+        self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
+
+    def test_buffers_of_slow_clients_evict_nothing(self):
+        nodes = self.start(2, "--maxmemory 64mb")
+        client = nodes[0].client()
+        client.fill("key", range(30), kilobyte)
+        client("RPUSH", "list", *[bytes(1000)] * 5000)
+        with self.harmless(nodes[0]):
+            silent = [(node.client(), line) for node in nodes for line in ["SUBSCRIBE news", *["LRANGE list 0 -1"] * 8]]
+            for other, line in silent:
+                other.socket.sendall(request(*line.split()))
+                other.socket.recv(1)
+            client.all([("PUBLISH", "news", bytes(10_000))] * 3000)
+            client.all([["MULTI"], *[("SET", "queued", bytes(10_000))] * 2000])
+            nodes[1].client().fill("key", range(1), kilobyte)
+
+    def test_client_that_stalls_in_a_large_request_is_closed_when_another_waits(self):
+        (node,) = self.start(1, "--maxmemory 128mb")
+        stalling, client = node.client(), node.client()
+        client.fill("key", range(70), kilobyte)
+        with self.harmless(node):
+            stalling.socket.sendall(request("SET", "stalled", bytes(80 * MIB))[:-10])
+            self.assertEqual(client("SET", "large", bytes(5 * MIB)), "OK")
+        self.assertRaises(ConnectionError, stalling.reply)
+
+    def test_freeze_of_a_full_owner_evicts_few_keys(self):
+        nodes = self.start(3, "--maxmemory 40mb")
+        owner = self.owner_of(8)
+        other = next(node for node in nodes if node is not owner)
+        client = other.client(8)
+        client.fill("key", range(60), kilobyte)
+        client("WAIT", 1, 5000)
+        before = client("DBSIZE")
+        owner.process.send_signal(signal.SIGSTOP)
+        time.sleep(4)
+        owner.process.send_signal(signal.SIGCONT)
+        self.cluster.settle()
+        print(f"[{client('DBSIZE') / before:.1%}] ", end="", file=sys.stderr)
+        self.assertGreater(client("DBSIZE") / before, 0.98)
+
+    def test_full_cluster_of_compressed_values_keeps_them_through_a_restart(self):
+        nodes = self.start(3, "--maxmemory 48mb")
+        client = nodes[0].client()
+        client.fill("user", range(500), record)
+        client("WAIT", 1, 5000)
+        before = client("DBSIZE")
+        self.cluster.restart()
+        print(f"[{nodes[0].client()('DBSIZE') / before:.1%} of {before}] ", end="", file=sys.stderr)
+        self.assertGreater(nodes[0].client()("DBSIZE") / before, 0.99)
+
+
+class KeptKeys(Case):
+    def test_jobs_and_sessions_survive_a_cache_that_is_written_ten_times_and_a_failover(self):
+        nodes = self.start(3, "--maxmemory 40mb --keep", "8 session:")
+        owner = self.owner_of(8)
+        entry = next(node for node in nodes if node is not owner)
+        client, jobs = entry.client(), entry.client(8)
+        jobs.all(("RPUSH", f"queue:{at % 3}", bytes(200)) for at in range(15_000))
+        client.fill("session", range(5), kilobyte)
+        client.fill("page", range(300), kilobyte)
+        self.cluster.kill(owner)
+        client.fill("page", range(300, 600), kilobyte)
+        self.assertEqual([jobs("LLEN", f"queue:{at}") for at in range(3)], [5000] * 3)
+        self.assertEqual(len(client("KEYS", "session:*")), 5000)
+
+    def test_kept_keys_fill_half_and_the_cache_and_pops_go_on(self):
+        (node,) = self.start(1, "--maxmemory 64mb")
+        client = node.client()
+        client.fill("page", range(80), kilobyte)
+        self.assertIn("'keep'", node.doctor())
+        client("CONFIG", "SET", "keep", "job:")
+        push = ("RPUSH", "job:new", bytes(1000))
+        with self.harmless(node, may_evict=True):
+            self.assertRegex([client.all([push] * 1000) for _ in range(80)][-1][-1], "^OOM")
+        self.assertAlmostEqual(client("MEMORY", "USAGE", "job:new") / MIB, 33, delta=3)
+        self.assertIn("OOM", client.all([["MULTI"], push, ["EXEC"]])[-1])
+        self.assertIn("OOM", client("EVAL", "redis.call('RPUSH', KEYS[1], 1)", 1, "job:new"))
+        self.assertEqual(client("RPOPLPUSH", "job:new", "job:taken"), bytes(1000))
+        wait_for("it is reported", lambda: "kept keys fill half" in node.doctor())
+        client("LTRIM", "job:new", 0, 100)
+        wait_for("there is room", lambda: not isinstance(client(*push), Refusal))
+
+
+class Time(Case):
+    def test_fast_publisher_waits_and_loses_nothing(self):
+        nodes = self.start(2, "--threads 1")
+        subscriber = nodes[1].client()
+        subscriber.all([("SUBSCRIBE", "news"), *(("PSUBSCRIBE", f"*other{at}*") for at in range(1000))])
+        for node in nodes:
+            publisher = node.client()
+            with self.harmless(nodes[0]), ThreadPoolExecutor(1) as pool:
+                received = pool.submit(lambda: [int(subscriber.reply()[2]) for _ in range(40_000)])
+                for first in range(0, 40_000, 5000):
+                    publisher.all(("PUBLISH", "news", f"{at:0600}") for at in range(first, first + 5000))
+                self.assertTrue(received.result() == list(range(40_000)))
+        nodes[0].client()("PUBLISH", "news", bytes(10 * MIB))
+        self.assertEqual(len(subscriber.reply()[2]), 10 * MIB)
+
+    def test_large_collections_move_and_are_saved_and_freed_in_pieces(self):
+        (node,) = self.start(1, "--threads 1")
+        client = node.client(8)
+        for add, count in [("'HSET', 'h', i, i", 20), ("'SADD', 's', 'm' .. i", 5), ("'ZADD', 'z', i, i", 5),
+                           ("'RPUSH', 'l', i", 5), ("'XADD', 'x', '*', 'f', i", 3)]:
+            for first in range(0, count * 100_000, 100_000):
+                self.assertIsNone(client("EVAL", f"for i = {first + 1}, {first + 100_000} do redis.call({add}) end", 0))
+        with self.harmless(node, db=8):
+            self.assertEqual(client("SAVE"), "OK")
+        with self.harmless(node):
+            second = self.cluster.add()[1]
+        self.cluster.kill(node)
+        client, sizes = second.client(8), [("HLEN", "h"), ("SCARD", "s"), ("ZCARD", "z"), ("LLEN", "l"), ("XLEN", "x")]
+        self.assertEqual(client.all(sizes), [2_000_000, 500_000, 500_000, 500_000, 300_000])
+        with self.harmless(second, db=8):
+            client("DEL", *"hszlx")
+            wait_for("they are freed", lambda: second.info("used_memory") < 30 * MIB)
+
+    def test_node_whose_disk_and_log_hang_lets_others_join_and_says_so(self):
+        first, second, _ = self.start(3)
+        # To open a pipe without a reader takes for ever.
+        (first.folder / "log").unlink()
+        for path in [first.folder / "log", *(f"{file}.{first.process.pid}" for file in first.folder.glob("rondache-*"))]:
+            os.mkfifo(path)
+        second.kill()
+        second.start()
+        self.cluster.patience_s = 15
+        self.cluster.settle()
+        with self.harmless(first):
+            wait_for("both are reported", lambda: str(first.status()["problems"]).count("hangs") == 2)
+
+
+class Snapshots(Case):
+    def test_snapshot_has_the_keys_of_the_moment_of_its_reply(self):
+        for count in (1, 2):
+            nodes = self.start(count, "--restore-prefixes key")
+            client = nodes[0].client()
+            client.fill("key", range(200), lambda _: "value")
+            client.all([["BGSAVE"]])
+            client.all([("SET", "key:late", 1), ("DEL", "key:000000:1", "key:000000:2"), ["FLUSHALL"]])
+            wait_for("they are saved", lambda: not any(node.info("rdb_bgsave_in_progress") for node in nodes))
+            self.assertEqual(sum((node.folder / "dump.rdb").read_bytes().count(b"key:") for node in nodes), 200_000)
+
+    def test_save_gets_its_share_of_a_busy_processor(self):
+        one_processor = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
+        client = self.start(1, launcher=lambda: one_processor)[0].client()
+        client.fill("key", range(500), lambda _: "value")
+        busy = self.enterContext(subprocess.Popen([*one_processor, "timeout", "60", "sh", "-c", "while :; do :; done"]))
+        self.addCleanup(busy.terminate)
+        began = time.monotonic()
+        self.assertEqual(client("SAVE"), "OK")
+        print(f"[{time.monotonic() - began:.1f} s] ", end="", file=sys.stderr)
+        self.assertLess(time.monotonic() - began, 2.5)

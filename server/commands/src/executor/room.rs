@@ -1,0 +1,37 @@
+//! Makes room for a large value without a long pause for other clients.
+
+use std::sync::Arc;
+
+use rondache_config::settings::EvictionPolicy;
+use rondache_node::{Node, memory::budget::SMALL_BYTES_MAX};
+use rondache_system::clock;
+
+use super::blocking::with_keyspace;
+
+/// The memory for which one step evicts keys.
+const STEP_BYTES: usize = 128 * 1024;
+
+/// Called before a buffer of this size stops counting as memory in flight. Its content may be in the store now, and the
+/// next write of any client would have to evict for all of it. So it counts on, and a task lowers that in steps.
+pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
+    if bytes <= SMALL_BYTES_MAX
+        || !node.memory.is_limited()
+        || node.settings.load().maxmemory_policy == EvictionPolicy::NoEviction
+    {
+        return;
+    }
+    let (node, mut charge) = (node.clone(), node.memory.charge(bytes));
+    tokio::spawn(async move {
+        // The task that takes over the content counts it first.
+        tokio::task::yield_now().await;
+        while charge.bytes() > 0 && !node.pause.holds_writes(clock::unix_ms()) {
+            charge.set(charge.bytes().saturating_sub(STEP_BYTES));
+            if !node.memory.has_room() {
+                if with_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng)) != Some(true) {
+                    return;
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+    });
+}

@@ -1,0 +1,187 @@
+//! The budget for memory that is in flight: requests, replies, messages, and the queues to other nodes.
+//!
+//! No key is evicted for that memory. Instead large requests are admitted:
+//!
+//! | a request | |
+//! |---|---|
+//! | is small | it is read at once, and so are effects and remote requests: two full nodes never wait for each other |
+//! | fits into the rest of the budget | it is read |
+//! | does not fit now | it waits, unread, for the *overdraft*, which one connection holds at a time |
+//! | could never fit | it is discarded as it arrives, and gets an error |
+//!
+//! The budget counts allocated bytes, so a length that is only announced takes nothing from it. With the overdraft one
+//! request can always be completed, even if half-read ones have used up the budget.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use rondache_config::settings::Settings;
+use rondache_protocol::resp::writer::ReplyLimit;
+use rondache_request::error::{CommandError, CommandResult};
+use rondache_system::os;
+
+use super::Memory;
+
+/// A request or reply of up to this many bytes needs no admission.
+pub const SMALL_BYTES_MAX: usize = 512 * 1024;
+
+/// The budget is this part of `maxmemory` …
+const BUDGET_SHARE: u64 = 8;
+/// … and at least this many bytes. Writes that wait for replicas may use all of it.
+pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
+/// In a container, requests are admitted up to this part of its limit.
+const CONTAINER_SHARE: u64 = 32;
+
+/// The memory that a process needs beside its keys and its budget.
+pub const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
+
+/// How many copies of large values can be in a node's buffers at once. A member is an entry node, an owner and a
+/// replica at the same time.
+const COPIES_ALONE: u64 = 3;
+const COPIES_OF_MEMBER: u64 = 10;
+
+/// A reply may exceed the size of the node's data by this many bytes.
+const REPLY_SURPLUS_BYTES: u64 = 64 * 1024 * 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    /// 0: no limit.
+    bytes: AtomicU64,
+    overdraft: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The right to read one request beyond the budget.
+pub struct Overdraft(tokio::sync::OwnedMutexGuard<()>);
+
+impl Overdraft {
+    /// Whether another connection waits for it.
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
+        // The budget and this holder have the other two references.
+        Arc::strong_count(tokio::sync::OwnedMutexGuard::mutex(&self.0)) > 2
+    }
+}
+
+/// Counts a buffer as memory in flight. It must be lowered or dropped only after the buffer was freed.
+#[derive(Debug)]
+pub struct Charge {
+    memory: Arc<Memory>,
+    bytes: usize,
+}
+
+impl Charge {
+    /// Sets the buffer's size.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if before != bytes {
+            self.memory.count_passing(before, bytes);
+        }
+    }
+
+    /// As [`Charge::set`], for a buffer whose size changes with every request. It does not count while it is small.
+    #[inline]
+    pub fn set_if_large(&mut self, bytes: usize) {
+        self.set(if bytes > SMALL_BYTES_MAX { bytes } else { 0 });
+    }
+
+    /// The counted bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl Memory {
+    pub(super) fn set_budget(&self, settings: &Settings) {
+        let bytes = match settings.maxmemory_bytes {
+            0 => 0,
+            bytes => (bytes / BUDGET_SHARE).max(BUDGET_BYTES_MIN),
+        };
+        self.backlog().set_limit(bytes as usize);
+        // Clients shall wait before `maxmemory-clients` closes them.
+        let lower = [settings.client_bytes_max() / 2, os::container_bytes().unwrap_or(0) / CONTAINER_SHARE];
+        self.budget.bytes.store(lower.into_iter().filter(|bytes| *bytes > 0).fold(bytes, u64::min), Relaxed);
+    }
+
+    /// Counts a buffer of this size.
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        let mut charge = Charge { memory: self.clone(), bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
+    /// All memory that is in flight, in bytes.
+    pub fn in_flight_bytes(&self) -> u64 {
+        let held = self.held();
+        held.clients + held.queued
+    }
+
+    /// Whether the budget has room for so many more bytes.
+    pub fn admits(&self, bytes: usize) -> bool {
+        !(1..self.in_flight_bytes() + bytes as u64).contains(&self.budget.bytes.load(Relaxed))
+    }
+
+    /// Whether earlier requests, which are on their way to other nodes or into the store, use up the budget.
+    pub fn is_congested(&self) -> bool {
+        (1..self.held().queued).contains(&self.budget.bytes.load(Relaxed))
+    }
+
+    /// Waits for the overdraft. Connections get it in the order of their calls.
+    pub async fn overdraft(&self) -> Overdraft {
+        Overdraft(self.budget.overdraft.clone().lock_owned().await)
+    }
+
+    /// The length of the longest request that this node can take now.
+    pub fn request_len_max(&self) -> usize {
+        self.value_len_max().min(self.buffer_len_max())
+    }
+
+    /// Checks the length of a transaction, or by how much a command is about to lengthen a value.
+    ///
+    /// # Errors
+    /// A request of this length would be refused.
+    #[inline]
+    pub fn check_len(&self, len: usize) -> CommandResult {
+        let len_max = if len <= SMALL_BYTES_MAX { len } else { self.request_len_max() };
+        if len > len_max { Err(CommandError::NoRoom(len_max)) } else { Ok(()) }
+    }
+
+    /// The length of the longest value for which eviction can make room. Tables and buffers need the last eighth.
+    pub fn value_len_max(&self) -> usize {
+        let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
+        // A node cannot evict its replicas.
+        let share = if self.pressure.has_owners() { 2 } else { 1 };
+        (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(4 * SMALL_BYTES_MAX)
+    }
+
+    /// The length of the longest request or reply whose copies fit into the container beside the keys.
+    fn buffer_len_max(&self) -> usize {
+        let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return usize::MAX };
+        let copies = if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE };
+        let room = container.saturating_sub(PROCESS_BYTES + self.meters.sum().by_keys());
+        (room / copies).max(container / CONTAINER_SHARE) as usize
+    }
+}
+
+/// A short request can name a large value many times. A reply that repeats nothing is hardly larger than the node's
+/// data, so that is its limit, unless `maxmemory-clients` or the container allow less.
+impl ReplyLimit for Memory {
+    fn len_max(&self) -> usize {
+        // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
+        let data_bytes = self.meters.sum().by_keys();
+        let bytes = match self.client_bytes_max.load(Relaxed) {
+            0 => data_bytes,
+            client_bytes_max => data_bytes.min(client_bytes_max),
+        };
+        ((REPLY_SURPLUS_BYTES + bytes) as usize).min(self.buffer_len_max())
+    }
+}

@@ -1,0 +1,90 @@
+//! Passes log lines to a thread of their own, so that a disk or a pipe that hangs stops no other thread.
+//!
+//! A thread that logs waits a moment for its line, so the line is usually out before a crash, or before the reply that
+//! follows it. While the output is behind, no thread waits. The two buffers are allocated once, because the writing
+//! thread belongs to no node, and has no meter.
+
+use std::{
+    io,
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+/// Further lines are dropped and counted.
+const QUEUE_BYTES_MAX: usize = 1024 * 1024;
+/// The longest wait for a line.
+const LINE_WAIT: Duration = Duration::from_millis(20);
+/// The longest wait for the last lines.
+const LAST_WAIT: Duration = Duration::from_secs(1);
+
+struct Queue {
+    lines: Vec<u8>,
+    dropped: u64,
+    /// Since when there have been unwritten lines.
+    busy_since: Option<Instant>,
+    /// When the running write began.
+    writing_since: Option<Instant>,
+}
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: Vec::new(), dropped: 0, busy_since: None, writing_since: None });
+static CHANGED: Condvar = Condvar::new();
+
+/// Takes one whole line with each write.
+pub(super) struct Lines;
+
+impl io::Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut queue = QUEUE.lock();
+        if queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
+            queue.dropped += 1;
+        } else {
+            queue.lines.extend_from_slice(line);
+        }
+        let until = *queue.busy_since.get_or_insert_with(Instant::now) + LINE_WAIT;
+        CHANGED.notify_all();
+        CHANGED.wait_while_until(&mut queue, |queue| queue.busy_since.is_some(), until);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the work of the thread that writes the lines.
+pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
+    QUEUE.lock().lines.reserve_exact(QUEUE_BYTES_MAX);
+    move || {
+        let (mut lines, mut queue) = (Vec::with_capacity(QUEUE_BYTES_MAX), QUEUE.lock());
+        loop {
+            CHANGED.wait_while(&mut queue, |queue| queue.busy_since.is_none());
+            std::mem::swap(&mut lines, &mut queue.lines);
+            queue.writing_since = Some(Instant::now());
+            let dropped = std::mem::take(&mut queue.dropped);
+            MutexGuard::unlocked(&mut queue, || {
+                // On a full disk the lines are lost, and so would be a report of that.
+                let _ = write(&lines);
+                if dropped > 0 {
+                    tracing::warn!("{dropped} lines of the log were dropped, because it could not be written in time");
+                }
+            });
+            lines.clear();
+            queue.writing_since = None;
+            if queue.lines.is_empty() {
+                queue.busy_since = None;
+                CHANGED.notify_all();
+            }
+        }
+    }
+}
+
+/// For how long the running write has waited for the output.
+pub fn wait() -> Duration {
+    QUEUE.lock().writing_since.map(|since| since.elapsed()).unwrap_or_default()
+}
+
+/// Waits for the last lines, before the process ends.
+pub fn flush() {
+    CHANGED.wait_while_for(&mut QUEUE.lock(), |queue| queue.busy_since.is_some(), LAST_WAIT);
+}

@@ -1,0 +1,98 @@
+//! Decides whether more of a large request is read: see [`budget`](rondache_node::memory::budget).
+
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use rondache_node::{
+    memory::budget::{Overdraft, SMALL_BYTES_MAX},
+    session::take_silence,
+};
+use rondache_protocol::resp::{request::Step, writer::ReplyWriter};
+use rondache_request::error::CommandError;
+use tokio::time::{sleep, timeout};
+
+use super::{BatchEnd, Connection, READ_BUF_LEN};
+
+/// How often a waiting request checks the budget, and the holder of the overdraft its own pace.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// While others wait for the overdraft, its holder may fall behind this pace by [`STALL_MAX`].
+const BYTES_PER_MS_MIN: usize = 256;
+const STALL_MAX: Duration = Duration::from_secs(2);
+
+/// The pace to which congestion slows large requests.
+const CONGESTED_BYTES_PER_MS: usize = 8 * 1024;
+
+/// The overdraft, and the progress of its holder.
+pub(super) struct Loan {
+    overdraft: Overdraft,
+    received: usize,
+    due: Instant,
+}
+
+impl Connection {
+    /// The bytes of the incomplete request that have arrived, and those that are known to be missing.
+    #[inline]
+    pub(super) fn request_len(&self) -> (usize, usize) {
+        let received = self.pending.len() + self.long_arg.as_ref().map_or(0, |arg| arg.memory_usage());
+        match &self.incoming {
+            Some(arg) => (received + arg.string.received(), arg.string.missing()),
+            None => (received, self.parser.bytes_wanted()),
+        }
+    }
+
+    /// Waits until the incomplete request may be read further. Returns `false` if the connection must be closed.
+    pub(super) async fn admit(&mut self) -> bool {
+        let ((received, missing), memory) = (self.request_len(), &self.node.memory);
+        if received + missing <= SMALL_BYTES_MAX || self.has_more || self.refusal.is_some() {
+            return true;
+        }
+        // A long argument was checked before its first byte.
+        if let Some(len_max) = self.incoming.is_none().then(|| memory.request_len_max())
+            && received + missing > len_max
+        {
+            (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
+            return true;
+        }
+        if let Some(Loan { overdraft, received: before, due }) = self.loan.as_deref_mut() {
+            let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / BYTES_PER_MS_MIN;
+            let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
+            *due = if overdraft.is_wanted() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
+            if now > *due {
+                tracing::warn!(client = self.session.client.id, "closing a client that stalls in a large request");
+            }
+            return now <= *due;
+        }
+        let mut granted = pin!(memory.overdraft());
+        while !memory.admits(missing) && !self.session.client.mailbox.is_closing() {
+            let Ok(overdraft) = timeout(CHECK_INTERVAL, &mut granted).await else { continue };
+            for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.is_congested()) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            self.loan = Some(Box::new(Loan { overdraft, received, due: Instant::now() + STALL_MAX }));
+            break;
+        }
+        true
+    }
+
+    /// Discards what has arrived of a refused request, and writes the error at its end.
+    #[cold]
+    pub(super) fn discard_refused(&mut self, out: &mut Vec<u8>) -> BatchEnd {
+        match self.parser.next(&self.pending, 0, &mut Vec::new()) {
+            Ok(Step::Incomplete) => self.parser.discard(&mut self.pending),
+            Ok(Step::Request { end, .. } | Step::Inline { end, .. }) => {
+                self.pending.drain(..end);
+                self.has_more = true;
+                self.session.transaction.iter_mut().for_each(|open| open.is_broken = true);
+                if let Some(error) = self.refusal.take().filter(|_| !take_silence(&mut self.session)) {
+                    ReplyWriter::new(out, self.session.resp).error(error.to_string());
+                }
+            }
+            Err(_) => return BatchEnd::Close,
+        }
+        self.pending.shrink_to(4 * READ_BUF_LEN);
+        BatchEnd::Drained
+    }
+}

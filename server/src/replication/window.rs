@@ -1,0 +1,74 @@
+//! Limits the copies that are on their way in a stream, so that effects and handoffs do not wait long behind them.
+//!
+//! A fixed limit cannot do that: a distant replica needs megabytes on the way, and a near one takes half a second to
+//! apply them. So the window grows while acknowledgements take little more than the shortest round trip, and shrinks
+//! otherwise, as in LEDBAT (RFC 6817).
+
+use std::collections::VecDeque;
+
+/// The delay that copies may add, beside a quarter of the round trip.
+const DELAY_MS: u64 = 10;
+const BYTES_MIN: usize = 256 * 1024;
+/// A stream that acknowledges nothing for this long does not hold up the copies to other nodes.
+const STALL_MS: u64 = 500;
+
+/// The chunks of one stream that are not acknowledged yet.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// For each: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.
+    chunks: VecDeque<(u64, usize, u64)>,
+    bytes: usize,
+    bytes_max: usize,
+    round_trip_ms: u64,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { chunks: VecDeque::new(), bytes: 0, bytes_max: BYTES_MIN, round_trip_ms: STALL_MS }
+    }
+}
+
+impl Window {
+    pub(super) fn note_sent(&mut self, position: u64, bytes: usize, now_ms: u64) {
+        self.chunks.push_back((position, bytes, now_ms));
+        self.bytes += bytes;
+    }
+
+    /// Whether the next chunk has to wait. `acked` is the stream's acknowledged position.
+    pub(super) fn is_full(&mut self, acked: u64, now_ms: u64) -> bool {
+        let is_used = self.bytes >= self.bytes_max / 2;
+        while let Some((_, bytes, sent_ms)) = self.chunks.pop_front_if(|(position, ..)| *position <= acked) {
+            let took_ms = now_ms.saturating_sub(sent_ms);
+            self.round_trip_ms = self.round_trip_ms.min(took_ms);
+            self.bytes -= bytes;
+            if took_ms > self.round_trip_ms * 5 / 4 + DELAY_MS {
+                self.bytes_max = self.bytes_max.saturating_sub(bytes / 2).max(BYTES_MIN);
+            } else if is_used {
+                self.bytes_max += bytes;
+            }
+        }
+        self.bytes >= self.bytes_max && self.chunks.front().is_some_and(|(.., at_ms)| at_ms.abs_diff(now_ms) < STALL_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_is_kept_busy_with_a_short_queue_at_any_distance() {
+        // The replica applies one chunk in a millisecond.
+        for round_trip_ms in [1, 30, 150] {
+            let (mut window, mut sent, mut applied, mut queue_max) = (Window::default(), 0, vec![0], 0);
+            for now_ms in 0..10_000_usize {
+                while !window.is_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
+                    sent += 1;
+                    window.note_sent(sent, 32 * 1024, now_ms as u64);
+                }
+                applied.push(sent.min(applied[now_ms] + 1));
+                queue_max = queue_max.max(sent - applied[now_ms]);
+            }
+            assert!(sent > 8000 && queue_max < 30 + 2 * round_trip_ms as u64, "{round_trip_ms}: {sent}, {queue_max}");
+        }
+    }
+}

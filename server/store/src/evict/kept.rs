@@ -1,0 +1,92 @@
+//! Kept keys: those that are never evicted.
+
+use crate::{DATABASES, SHARDS, Store};
+
+/// The buckets that one step of a [`Tally`] reads under a shard's lock.
+const STEP_BUCKETS: usize = 16;
+
+/// Names the kept keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// One bit for each database whose keys are all kept.
+    pub databases: u16,
+    /// Keys with these prefixes are kept in every database.
+    pub prefixes: Vec<String>,
+}
+
+impl Keep {
+    /// Whether no key is kept.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.databases == 0 && self.prefixes.is_empty()
+    }
+
+    /// Whether all keys of a database are kept.
+    #[must_use]
+    pub fn has_database(&self, db: usize) -> bool {
+        db < DATABASES && self.databases >> db & 1 == 1
+    }
+
+    /// Whether a key is kept.
+    #[must_use]
+    pub fn has(&self, db: usize, key: &[u8]) -> bool {
+        self.has_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    }
+}
+
+/// Measures the memory of the kept keys, those of replicas included, by an endless walk over all shards. A sample would
+/// miss one long queue among millions of keys.
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// For each shard that was visited: its bytes, and the steps that it took.
+    shards: Vec<(u64, u64)>,
+    /// Their sums.
+    total: (u64, u64),
+    /// The same for the present shard so far.
+    partial: (u64, u64),
+    /// The shard, the database, and the position in its table.
+    cursor: (usize, usize, u32),
+}
+
+impl Tally {
+    /// The memory in bytes, as of each shard's last visit.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.total.0
+    }
+
+    /// The number of steps that visit every key.
+    #[must_use]
+    pub fn steps_per_round(&self) -> u64 {
+        self.total.1.max(self.partial.1).max(SHARDS as u64)
+    }
+
+    /// Measures some more keys. Returns `false` if their shard is locked.
+    pub fn step(&mut self, store: &Store, keep: &Keep) -> bool {
+        let (index, db, position) = &mut self.cursor;
+        let Some(shard) = store.try_lock(*index) else { return false };
+        self.partial.1 += 1;
+        for _ in 0..STEP_BUCKETS {
+            if *db >= shard.db_count() {
+                self.shards.resize(SHARDS, (0, 0));
+                let now = std::mem::take(&mut self.partial);
+                let before = std::mem::replace(&mut self.shards[*index], now);
+                self.total = (self.total.0 + now.0 - before.0, self.total.1 + now.1 - before.1);
+                self.cursor = ((*index + 1) % SHARDS, 0, 0);
+                break;
+            }
+            let content = shard.db(*db).filter(|_| keep.has_database(*db) || !keep.prefixes.is_empty());
+            let next = content.and_then(|content| {
+                let table_bytes = content.table.memory_usage() / content.table.len().max(1);
+                content.table.scan(*position, |entry| {
+                    if keep.has(*db, entry.key()) {
+                        self.partial.0 += (entry.memory_usage() + table_bytes) as u64;
+                    }
+                })
+            });
+            (*db, *position) = next.map_or((*db + 1, 0), |position| (*db, position));
+        }
+        true
+    }
+}

@@ -1,0 +1,249 @@
+//! Sends large collections to a new replica in pieces, after the slot's other keys.
+//!
+//! ```text
+//! Entry (one element, expired) ─► HSET … ─► HSET … ─► PERSIST or PEXPIREAT
+//! ```
+//! The pieces are ordinary effects, so the replica serves clients between them. A replica that is half filled can become
+//! the owner, and must not serve half a collection. So the key has a deadline in the past until its last piece, and the
+//! effects have a time before that deadline.
+//!
+//! A write can move the elements of a collection. After a write to the one that is on its way, all of its pieces are
+//! sent anew and at once. A key that is written all the time would otherwise never arrive.
+
+use std::collections::BTreeSet;
+
+use rondache_protocol::{
+    bus::replicate::{EffectHead, put_effect, put_effect_words, put_word, put_words_count},
+    resp::double::double_text,
+};
+
+use super::{
+    ReplicaLink,
+    append::Wakes,
+    filling::{put_table_entry, put_value},
+};
+use crate::{
+    entry::{ACCESS_MAX, EntryRef, Value},
+    object::{Object, Typed, put_piece},
+    shard::Shard,
+    types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
+};
+
+/// The effects are dated back by one turn of the access clock, so that the key still counts as recently used.
+const BACKDATED_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
+
+/// A database, and a key in it.
+pub(super) type KeyName = (usize, Vec<u8>);
+
+/// The large collections that a replica lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Deferred {
+    /// Bound: the slot's large collections.
+    waiting: BTreeSet<KeyName>,
+    begun: Option<Transfer>,
+}
+
+#[derive(Clone, Debug)]
+struct Transfer {
+    key: KeyName,
+    /// The index of the next element, or of a stream's next node. `None` before the entry was sent.
+    next: Option<usize>,
+    /// The time of its effects (Unix time in ms).
+    dated_ms: u64,
+}
+
+impl Transfer {
+    fn new(key: KeyName, now_ms: u64) -> Self {
+        Self { key, next: None, dated_ms: now_ms.saturating_sub(BACKDATED_MS) }
+    }
+}
+
+impl Deferred {
+    pub(super) fn add(&mut self, key: KeyName) {
+        self.waiting.insert(key);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.begun.is_none()
+    }
+
+    pub(super) fn contains(&self, key: &KeyName) -> bool {
+        self.waiting.contains(key) || self.has_begun(key)
+    }
+
+    pub(super) fn has_begun(&self, key: &KeyName) -> bool {
+        self.begun.as_ref().is_some_and(|begun| begun.key == *key)
+    }
+}
+
+impl Shard {
+    /// Sends the next piece of a deferred collection. Returns its bytes, or `None` if the replica is lost.
+    pub(super) fn send_piece(
+        &self,
+        slot: u16,
+        link: &mut ReplicaLink,
+        now_ms: u64,
+        wakes: &mut Wakes,
+    ) -> Option<usize> {
+        let Deferred { waiting, begun } = link.deferred_mut();
+        let mut transfer = begun.take().or_else(|| Some(Transfer::new(waiting.pop_first()?, now_ms)));
+        let bytes = self.advance(slot, link, &mut transfer, now_ms, wakes);
+        link.deferred_mut().begun = transfer;
+        bytes
+    }
+
+    /// Sends all of a key, if it is deferred. Returns `false` if the replica is lost.
+    pub(super) fn send_all_pieces(
+        &self,
+        slot: u16,
+        link: &mut ReplicaLink,
+        key: KeyName,
+        now_ms: u64,
+        wakes: &mut Wakes,
+    ) -> bool {
+        let Deferred { waiting, begun } = link.deferred_mut();
+        let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
+        let (mut transfer, mut sent) = (is_deferred.then(|| Transfer::new(key, now_ms)), 0);
+        while transfer.is_some() {
+            let Some(bytes) = self.advance(slot, link, &mut transfer, now_ms, wakes) else { return false };
+            sent += bytes;
+            link.outgoing.excuse(sent);
+        }
+        true
+    }
+
+    /// Sends one piece, and ends the transfer after the last.
+    fn advance(
+        &self,
+        slot: u16,
+        link: &mut ReplicaLink,
+        transfer: &mut Option<Transfer>,
+        now_ms: u64,
+        wakes: &mut Wakes,
+    ) -> Option<usize> {
+        let mut bytes = 0;
+        let is_sent = link.append(now_ms, wakes, |buf| {
+            let from = buf.len();
+            *transfer =
+                transfer.take().and_then(|it| Some(Transfer { next: Some(self.put_next(buf, slot, &it)?), ..it }));
+            bytes = buf.len() - from;
+        });
+        is_sent.then_some(bytes)
+    }
+
+    /// Returns where the piece after this one begins.
+    fn put_next(&self, buf: &mut Vec<u8>, slot: u16, transfer: &Transfer) -> Option<usize> {
+        let ((db, key), at) = (&transfer.key, self.position(slot));
+        let head = EffectHead { slot, at, db: *db as u8, now_ms: transfer.dated_ms, write: None };
+        let Some(entry) = self.db(*db).and_then(|content| content.get(key)) else {
+            put_effect_words(buf, &head, &[b"DEL", key]);
+            return None;
+        };
+        if let (Some(from), Value::Object(object)) = (transfer.next, entry.value()) {
+            let count = put_elements(buf, &head, key, object, from);
+            if count == 0 {
+                put_end(buf, &head, entry);
+            }
+            return (count > 0).then_some(from + count);
+        }
+        let Some(first) = entry.value().as_large().and_then(first_of) else {
+            put_table_entry(buf, (slot, at.epoch, *db), entry);
+            return None;
+        };
+        put_value(buf, (slot, at.epoch, *db), entry, Value::Object(&first), Some(head.now_ms + 1));
+        // Only in a list would it matter if the first element came twice.
+        Some(usize::from(matches!(first, Object::List(_))))
+    }
+}
+
+/// The least that creates the key: the first element, or a stream's consumer groups.
+fn first_of(object: &Object) -> Option<Object> {
+    fn with<T: Typed, R>(add: impl FnOnce(&mut T, &EncodingLimits) -> R) -> Object {
+        let mut collection = T::default();
+        add(&mut collection, &EncodingLimits::default());
+        collection.into_object()
+    }
+    let digits = &mut itoa::Buffer::new();
+    match object {
+        Object::List(list) => list.front().map(|first| with(|new: &mut List, limits| new.push_back(first, limits))),
+        Object::Set(set) => {
+            set.at(0).map(|first| with(|new: &mut Set, limits| new.add(first.as_bytes(digits), limits)))
+        }
+        Object::ZSet(zset) => {
+            let (member, score) = zset.stored_from(0).next()?;
+            Some(with(|new: &mut ZSet, limits| new.insert(member, score, limits)))
+        }
+        Object::Hash(hash) => {
+            let (field, ..) = hash.stored_from(0).next()?;
+            Some(with(|new: &mut Hash, limits| new.insert(field, b"", 0, limits)))
+        }
+        Object::Stream(stream) => Some(stream.without_entries().into_object()),
+    }
+}
+
+/// Writes the effects that add some elements from an index on. Returns their number.
+fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &Object, from: usize) -> usize {
+    let (words, digits, mut deadlines) = (&mut Vec::new(), &mut itoa::Buffer::new(), Vec::new());
+    let (name, words_each, count) = match object {
+        Object::List(list) => ("RPUSH", 1, put_piece(words, list.iter_from(from), put_word)),
+        Object::Set(set) => {
+            let members = (from..).map_while(|at| set.at(at));
+            ("SADD", 1, put_piece(words, members, |words, member| put_word(words, member.as_bytes(digits))))
+        }
+        Object::ZSet(zset) => {
+            let count = put_piece(words, zset.stored_from(from), |words, (member, score)| {
+                put_word(words, double_text(score).as_bytes());
+                put_word(words, member);
+            });
+            ("ZADD", 2, count)
+        }
+        Object::Hash(hash) => {
+            let count = put_piece(words, hash.stored_from(from), |words, (field, value, deadline_ms)| {
+                put_word(words, field);
+                put_word(words, value);
+                if let Some(at) = deadline_ms.map(|ms| digits.format(ms).as_bytes()) {
+                    put_effect_words(&mut deadlines, head, &[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
+                }
+            });
+            ("HSET", 2, count)
+        }
+        Object::Stream(stream) => {
+            return put_piece(buf, stream.log.nodes().skip(from), |buf, node| put_entries(buf, head, key, node));
+        }
+    };
+    if count > 0 {
+        let mut command = Vec::with_capacity(words.len() + key.len() + 32);
+        put_words_count(&mut command, 2 + count * words_each);
+        [name.as_bytes(), key].into_iter().for_each(|word| put_word(&mut command, word));
+        command.append(words);
+        put_effect(buf, head, &command);
+        buf.append(&mut deadlines);
+    }
+    count
+}
+
+fn put_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node: &Node) {
+    let (words, digits) = (&mut Vec::new(), &mut itoa::Buffer::new());
+    for entry in node.iter() {
+        words.clear();
+        put_words_count(words, 3 + 2 * entry.len());
+        [b"XADD", key, entry.id.text().as_bytes()].into_iter().for_each(|word| put_word(words, word));
+        entry.pairs().flat_map(<[_; 2]>::from).for_each(|item| put_word(words, item.as_bytes(digits)));
+        put_effect(buf, head, words);
+    }
+}
+
+/// Writes the effects that complete the key, and make it visible.
+fn put_end(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'_>) {
+    let key = entry.key();
+    if let Value::Object(Object::Stream(stream)) = entry.value() {
+        let log = &stream.log;
+        let (last, added, removed) = (log.last_id.text(), log.added.to_string(), log.max_removed_id.text());
+        let (last, added, removed) = (last.as_bytes(), added.as_bytes(), removed.as_bytes());
+        put_effect_words(buf, head, &[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", removed]);
+    }
+    match entry.deadline_ms() {
+        Some(deadline_ms) => put_effect_words(buf, head, &[b"PEXPIREAT", key, deadline_ms.to_string().as_bytes()]),
+        None => put_effect_words(buf, head, &[b"PERSIST", key]),
+    }
+}
