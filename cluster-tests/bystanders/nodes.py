@@ -42,6 +42,7 @@ def record(rng):
 class Client:
     def __init__(self, port, db=0):
         self.socket = socket.create_connection(("127.0.0.1", port), 120)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.socket.makefile("rb")
         if db:
             self("SELECT", db)

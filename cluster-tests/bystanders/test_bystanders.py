@@ -96,6 +96,11 @@ class Memory(Case):
         client.fill("key", range(1700), lambda _: "v" * 30)
         before = client("DBSIZE")
         with self.harmless(node, may_evict=True):
+            for other in (others := [node.client() for _ in range(8)]):
+                other.socket.sendall(request("SET", "stalled", bytes(MIB))[:-10])
+            began = time.monotonic()
+            self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
+            self.assertLess(time.monotonic() - began, 1.5)
             self.assertEqual(client("SET", "large", bytes(50 * MIB)), "OK")
             wait_for("there is room", lambda: node.info("used_memory") < 101 * MIB)
         self.assertEqual(client("STRLEN", "large"), 50 * MIB)
@@ -126,6 +131,17 @@ class Memory(Case):
         print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
         self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
 
+    def test_many_readers_of_a_large_value_stay_inside_the_container(self):
+        (node,) = self.start(1, launcher=self.container)
+        client, readers = node.client(), [node.client() for _ in range(200)]
+        client.fill("key", range(140), kilobyte)
+        client("HSET", "hash", "field", bytes(6 * MIB))
+        for reader, line in zip(readers, ["XREAD BLOCK 0 STREAMS log $"] * 100 + ["HGET hash field"] * 100):
+            reader.socket.sendall(request(*line.split()))
+        wait_for("they are served or blocked", lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80)
+        client("XADD", "log", "*", "field", bytes(4 * MIB))
+        wait_for("all are served", lambda: node.info("blocked_clients") == 0)
+
     def test_buffers_of_slow_clients_evict_nothing(self):
         nodes = self.start(2, "--maxmemory 64mb")
         client = nodes[0].client()
@@ -146,6 +162,11 @@ class Memory(Case):
         client.fill("key", range(70), kilobyte)
         with self.harmless(node):
             stalling.socket.sendall(request("SET", "stalled", bytes(80 * MIB))[:-10])
+            for other in (others := [node.client() for _ in range(8)]):
+                other.socket.sendall(request("SET", "stalled", bytes(MIB))[:-10])
+            began = time.monotonic()
+            self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
+            self.assertLess(time.monotonic() - began, 1.5)
             self.assertEqual(client("SET", "large", bytes(5 * MIB)), "OK")
         self.assertRaises(ConnectionError, stalling.reply)
 
@@ -167,7 +188,7 @@ class Memory(Case):
     def test_full_cluster_of_compressed_values_keeps_them_through_a_restart(self):
         nodes = self.start(3, "--maxmemory 48mb")
         client = nodes[0].client()
-        client.fill("user", range(500), record)
+        client.fill("user", range(330), record)
         client("WAIT", 1, 5000)
         before = client("DBSIZE")
         self.cluster.restart()
@@ -177,15 +198,15 @@ class Memory(Case):
 
 class KeptKeys(Case):
     def test_jobs_and_sessions_survive_a_cache_that_is_written_ten_times_and_a_failover(self):
-        nodes = self.start(3, "--maxmemory 40mb --keep", "8 session:")
+        nodes = self.start(3, "--maxmemory 32mb --keep", "8 session:")
         owner = self.owner_of(8)
         entry = next(node for node in nodes if node is not owner)
         client, jobs = entry.client(), entry.client(8)
         jobs.all(("RPUSH", f"queue:{at % 3}", bytes(200)) for at in range(15_000))
         client.fill("session", range(5), kilobyte)
-        client.fill("page", range(300), kilobyte)
+        client.fill("page", range(200), kilobyte)
         self.cluster.kill(owner)
-        client.fill("page", range(300, 600), kilobyte)
+        client.fill("page", range(200, 400), kilobyte)
         self.assertEqual([jobs("LLEN", f"queue:{at}") for at in range(3)], [5000] * 3)
         self.assertEqual(len(client("KEYS", "session:*")), 5000)
 
@@ -195,12 +216,15 @@ class KeptKeys(Case):
         client.fill("page", range(80), kilobyte)
         self.assertIn("'keep'", node.doctor())
         client("CONFIG", "SET", "keep", "job:")
+        self.assertRegex(client("SET", "job:large", bytes(40 * MIB)), "^OOM")
+        self.assertRegex(client("SETRANGE", "job:large", 40 * MIB, 1), "^OOM")
         push = ("RPUSH", "job:new", bytes(1000))
         with self.harmless(node, may_evict=True):
             self.assertRegex([client.all([push] * 1000) for _ in range(80)][-1][-1], "^OOM")
         self.assertAlmostEqual(client("MEMORY", "USAGE", "job:new") / MIB, 33, delta=3)
         self.assertIn("OOM", client.all([["MULTI"], push, ["EXEC"]])[-1])
-        self.assertIn("OOM", client("EVAL", "redis.call('RPUSH', KEYS[1], 1)", 1, "job:new"))
+        self.assertIn("OOM", client("EVAL", "redis.call('INCR', 'id') redis.call('RPUSH', KEYS[1], 1)", 1, "job:new"))
+        self.assertEqual(client("HSET", "job:running", "id", bytes(1000)), 1)
         self.assertEqual(client("RPOPLPUSH", "job:new", "job:taken"), bytes(1000))
         wait_for("it is reported", lambda: "kept keys fill half" in node.doctor())
         client("LTRIM", "job:new", 0, 100)

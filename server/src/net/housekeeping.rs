@@ -14,6 +14,7 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     clients::{client, client::Client, mailbox::CloseReason},
+    memory::budget::SMALL_BYTES_MAX,
 };
 use rondache_system::clock;
 
@@ -34,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        enforce(&node);
+        enforce(&node, None);
         node.hub.tracking.tidy();
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) {
@@ -67,10 +68,19 @@ fn is_idle(client: &Client, settings: &Settings, now_ms: u64) -> bool {
 }
 
 /// Closes the clients with the largest buffers, until the others use less than `maxmemory-clients`.
-pub(crate) fn enforce(node: &Node) {
+///
+/// A closed client keeps its memory until its turn, and hundreds of others can come first. So if the container is in danger, the
+/// client that has just `grown` is closed, too, if its buffers are large. It frees them at once.
+pub(crate) fn enforce(node: &Node, grown: Option<&Client>) {
     let bytes_max = node.settings.load().client_bytes_max();
     if bytes_max == 0 {
         return;
+    }
+    if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BYTES_MAX)
+        && node.memory.in_flight_bytes() as usize / 3 > node.memory.buffer_len_max() / 2
+        && !client.facts.lock().no_evict
+    {
+        close_for_memory(node, client, client.mailbox.waiting_bytes() as u64);
     }
     // Two threads at once would choose the same client, and count it twice.
     let _alone = node.clients.evicting.lock();
@@ -98,9 +108,13 @@ pub(crate) fn enforce(node: &Node) {
         if sum <= bytes_max {
             break;
         }
-        tracing::warn!(client = client.id, bytes, "closing the client with the largest buffers: see maxmemory-clients");
-        client.mailbox.close(CloseReason::OutputLimit);
-        node.stats.clients_evicted.fetch_add(1, Relaxed);
+        close_for_memory(node, &client, bytes);
         sum -= bytes;
     }
+}
+
+fn close_for_memory(node: &Node, client: &Client, bytes: u64) {
+    tracing::warn!(client = client.id, bytes, "closing a client with large buffers: see maxmemory-clients");
+    client.mailbox.close(CloseReason::OutputLimit);
+    node.stats.clients_evicted.fetch_add(1, Relaxed);
 }

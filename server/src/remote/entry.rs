@@ -158,7 +158,8 @@ impl<'e> EntryNode<'e> {
                     return Progress::Partial;
                 }
                 // The data of other nodes may be larger than that of this one.
-                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(|| 2 * node.memory.len_max()) {
+                let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
+                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max) {
                     remote.give_up_waiting(ForwardFailure::ReplyTooLarge);
                 }
                 if remote.unresolved == 0 {

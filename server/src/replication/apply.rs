@@ -232,8 +232,9 @@ impl Applier {
         }
         ks.release();
         while node.store.age_newcomers() {}
-        if std::mem::take(&mut self.scratch.has_copies) && node.store.savings().values > 0 {
-            node.memory.note_unpacked();
+        if std::mem::take(&mut self.scratch.has_copies) {
+            node.memory.note_moving_slots();
+            node.memory.note_unpacked(&node.store);
         }
         node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
         Ok(())

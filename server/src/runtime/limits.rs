@@ -67,7 +67,7 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
     }
     if node.memory.are_kept_keys_full(&settings) {
         raise(
-            "kept keys fill half of maxmemory, so writes that would add to them get OOM".to_owned(),
+            "kept keys fill half of maxmemory, so writes that would add to them may get OOM".to_owned(),
             "let the queues drain, name fewer keys in 'keep', or raise maxmemory",
         );
     }

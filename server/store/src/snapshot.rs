@@ -60,12 +60,27 @@ pub(crate) struct Unsaved {
     pub(crate) next_piece: usize,
     /// All further pieces, if one of these collections was about to change.
     pub(crate) pieces_ahead: Records,
+    /// A change of a larger value makes the snapshot fail, because there is no memory for a copy.
+    pub(crate) copied_bytes_max: usize,
+    pub(crate) has_failed: bool,
 }
 
 impl Unsaved {
-    pub(crate) fn new(slots: ShardSlots, terms: (Format, u64)) -> Self {
+    pub(crate) fn new(slots: ShardSlots, terms: (Format, u64), copied_bytes_max: usize) -> Self {
         let (cursor, written, flushed, removed, large, next_piece, pieces_ahead) = Default::default();
-        Self { slots, cursor, written, terms, flushed, removed, large, next_piece, pieces_ahead }
+        Self {
+            slots,
+            cursor,
+            written,
+            terms,
+            flushed,
+            removed,
+            large,
+            next_piece,
+            pieces_ahead,
+            copied_bytes_max,
+            has_failed: false,
+        }
     }
 
     pub(crate) fn flushed(&self, db: usize) -> Option<&Db> {

@@ -238,7 +238,15 @@ impl<'a> Copier<'a> {
             }
         }
         for text in texts {
-            let name = self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &text])?;
+            let loaded = match self.job.transfer.replaces || self.job.transfer.follows {
+                true => self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &text]),
+                false => self.destination.ask(&[b"FUNCTION", b"LOAD", &text]),
+            };
+            let name = match loaded {
+                // The comparison reports it if that library differs.
+                Err(error) if error.to_string().contains("already exists") => continue,
+                loaded => loaded?,
+            };
             self.job.report.count_library(&text);
             self.libraries.insert(text, name.as_bytes().unwrap_or_default().to_vec());
         }

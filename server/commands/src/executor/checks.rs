@@ -145,7 +145,8 @@ impl Executor<'_, '_> {
             self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
-        self.node.memory.check_len(transaction.bytes() + args.encoded_len())?;
+        let len = transaction.bytes() + args.encoded_len();
+        self.node.memory.check_len(len, len)?;
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
             let mut facts = session.client.facts.lock();

@@ -452,8 +452,13 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> (CommandResult, Option<BlockSpec>) {
         self.ks.select(session.db);
         let bytes_before = self.reply_bytes(out);
+        let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_atomic();
+        // One write can serve thousands of blocked readers before any of their replies is sent.
+        if waiting == Waiting::Served && is_repeatable && self.node.memory.is_batch_too_large() {
+            return (Err(CommandError::ReplyTooLarge), None);
+        }
         let mut ctx = Ctx {
-            reply: self.node.memory.reply_writer(out, session.resp),
+            reply: self.node.memory.reply_writer(out, session.resp, is_repeatable),
             strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
             ks: self.ks,
             session,

@@ -117,18 +117,27 @@ impl Ctx<'_, '_> {
         (from..args.len()).map(|index| Ok(self.ks.read_string(&self.key(args, index))?)).collect()
     }
 
+    /// Checks a value that grows from `old_len` to `len` bytes, which may be far more than its request has.
+    ///
+    /// # Errors
+    /// No eviction could make room. A replica follows its owner in any case.
+    pub(crate) fn check_growth(&self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
+        if self.session.caller == Caller::Replication {
+            return Ok(());
+        }
+        let added = len.saturating_sub(old_len);
+        if added > SMALL_BYTES_MAX && self.settings.keep.has(self.session.db, key.bytes) {
+            self.node.memory.check_kept_growth(self.settings, added)?;
+        }
+        self.node.memory.check_len(len, added)
+    }
+
     /// Lengthens a string from `old_len` to `len` bytes, or creates it.
     ///
     /// # Errors
-    /// The key holds a collection, or no eviction could make room. A replica follows its owner in any case.
+    /// The key holds a collection, or see [`Ctx::check_growth`].
     pub(crate) fn lengthen_string(&mut self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
-        if len > SMALL_BYTES_MAX && self.session.caller != Caller::Replication {
-            self.node.memory.check_len(len.saturating_sub(old_len))?;
-            let len_max = self.node.memory.value_len_max();
-            if len > len_max {
-                return Err(CommandError::NoRoom(len_max));
-            }
-        }
+        self.check_growth(key, old_len, len)?;
         Ok(self.ks.resize_string(key, len)?)
     }
 

@@ -27,6 +27,9 @@ use super::Memory;
 /// A request or reply of up to this many bytes needs no admission.
 pub const SMALL_BYTES_MAX: usize = 512 * 1024;
 
+/// A request of up to this many bytes is never refused for `maxmemory`, and never waits for a longer one.
+pub const MEDIUM_BYTES_MAX: usize = 2 * 1024 * 1024;
+
 /// The budget is this part of `maxmemory` …
 const BUDGET_SHARE: u64 = 8;
 /// … and at least this many bytes. Writes that wait for replicas may use all of it.
@@ -43,13 +46,14 @@ const COPIES_ALONE: u64 = 3;
 const COPIES_OF_MEMBER: u64 = 10;
 
 /// A reply may exceed the size of the node's data by this many bytes.
-const REPLY_SURPLUS_BYTES: u64 = 64 * 1024 * 1024;
+pub(super) const REPLY_SURPLUS_BYTES: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     /// 0: no limit.
     bytes: AtomicU64,
-    overdraft: Arc<tokio::sync::Mutex<()>>,
+    /// For requests of up to [`MEDIUM_BYTES_MAX`], and for longer ones.
+    overdrafts: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
 /// The right to read one request beyond the budget.
@@ -135,38 +139,54 @@ impl Memory {
         (1..self.held().queued).contains(&self.budget.bytes.load(Relaxed))
     }
 
-    /// Waits for the overdraft. Connections get it in the order of their calls.
-    pub async fn overdraft(&self) -> Overdraft {
-        Overdraft(self.budget.overdraft.clone().lock_owned().await)
+    /// Waits for the overdraft for a request of this length. Connections get it in the order of their calls.
+    pub async fn overdraft(&self, len: usize) -> Overdraft {
+        Overdraft(self.budget.overdrafts[usize::from(len > MEDIUM_BYTES_MAX)].clone().lock_owned().await)
     }
 
     /// The length of the longest request that this node can take now.
     pub fn request_len_max(&self) -> usize {
-        self.value_len_max().min(self.buffer_len_max())
+        self.value_len_max().min(self.forwarded_len_max())
     }
 
-    /// Checks the length of a transaction, or by how much a command is about to lengthen a value.
+    /// Checks the length of a value or a transaction, of which `added` bytes are new.
     ///
     /// # Errors
-    /// A request of this length would be refused.
-    #[inline]
-    pub fn check_len(&self, len: usize) -> CommandResult {
-        let len_max = if len <= SMALL_BYTES_MAX { len } else { self.request_len_max() };
-        if len > len_max { Err(CommandError::NoRoom(len_max)) } else { Ok(()) }
+    /// No eviction could make room for it, or the container has none for the new bytes.
+    pub fn check_len(&self, len: usize, added: usize) -> CommandResult {
+        let check = |len, len_max| if len > len_max { Err(CommandError::NoRoom(len_max)) } else { Ok(()) };
+        if len <= SMALL_BYTES_MAX {
+            Ok(())
+        } else {
+            check(len, self.value_len_max()).and(check(added, self.buffer_len_max()))
+        }
+    }
+
+    /// Whether the running batch has allocated more than one buffer may have.
+    pub fn is_batch_too_large(&self) -> bool {
+        self.meters.unpublished() as usize > self.buffer_len_max()
     }
 
     /// The length of the longest value for which eviction can make room. Tables and buffers need the last eighth.
-    pub fn value_len_max(&self) -> usize {
+    fn value_len_max(&self) -> usize {
         let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
         // A node cannot evict its replicas.
         let share = if self.pressure.has_owners() { 2 } else { 1 };
-        (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(4 * SMALL_BYTES_MAX)
+        (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_BYTES_MAX)
     }
 
-    /// The length of the longest request or reply whose copies fit into the container beside the keys.
-    fn buffer_len_max(&self) -> usize {
+    /// The length of the longest buffer whose copies fit into the container beside the keys.
+    pub fn buffer_len_max(&self) -> usize {
+        self.len_with_copies(COPIES_ALONE)
+    }
+
+    /// The same for one that passes through several nodes.
+    pub fn forwarded_len_max(&self) -> usize {
+        self.len_with_copies(if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE })
+    }
+
+    fn len_with_copies(&self, copies: u64) -> usize {
         let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return usize::MAX };
-        let copies = if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE };
         let room = container.saturating_sub(PROCESS_BYTES + self.meters.sum().by_keys());
         (room / copies).max(container / CONTAINER_SHARE) as usize
     }
@@ -182,6 +202,6 @@ impl ReplyLimit for Memory {
             0 => data_bytes,
             client_bytes_max => data_bytes.min(client_bytes_max),
         };
-        ((REPLY_SURPLUS_BYTES + bytes) as usize).min(self.buffer_len_max())
+        (REPLY_SURPLUS_BYTES + bytes as usize).min(self.buffer_len_max())
     }
 }

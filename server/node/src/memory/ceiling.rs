@@ -58,7 +58,7 @@ impl Memory {
                 && self.held().by_keys() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES
         };
         if self.is_limited() && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= STEP_BYTES || has_grown()) {
-            ceiling.written_bytes.store(0, Relaxed);
+            self.limit.lock().repay_bonus(ceiling.written_bytes.swap(0, Relaxed) / 2);
             self.compaction.thread.get().inspect(|thread| thread.unpark());
             self.measure_ceiling();
         }

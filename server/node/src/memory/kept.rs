@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::settings::{EvictionPolicy, Settings};
-use rondache_protocol::command::{CommandSpec, KeyAccess, for_each_key};
+use rondache_protocol::command::{CommandSpec, Group, KeyAccess, for_each_key};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -17,10 +17,13 @@ use rondache_store::{Store, evict::kept::Tally};
 
 use super::Memory;
 
+/// Writes other than pushes may use this part of `maxmemory` in addition. A consumer records each job that it has popped,
+/// in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
+const RESERVE_SHARE: u64 = 16;
 /// The walk makes a round while this part of `maxmemory` is written.
 const ROUND_SHARE: u64 = 32;
 /// The largest number of steps at a time, which take a few milliseconds.
-const STEPS_MAX: u64 = 512;
+const STEPS_MAX: u64 = 2048;
 /// About the memory of a new key, beyond the bytes of its request.
 const KEY_BYTES: usize = 64;
 
@@ -32,16 +35,19 @@ pub(super) struct Kept {
     unpaid_bytes: AtomicU64,
 }
 
+fn is_beyond_share(settings: &Settings, bytes: u64) -> bool {
+    settings.maxmemory_policy != EvictionPolicy::NoEviction && (1..bytes * 2).contains(&settings.maxmemory_bytes)
+}
+
 impl Memory {
     /// The memory of the kept keys in bytes, those of replicas included. 0 without `maxmemory`.
     pub fn kept_bytes(&self) -> u64 {
         self.kept.bytes.load(Relaxed)
     }
 
-    /// Whether the kept keys may not grow any more.
+    /// Whether the kept keys have used up their half.
     pub fn are_kept_keys_full(&self, settings: &Settings) -> bool {
-        settings.maxmemory_policy != EvictionPolicy::NoEviction
-            && (1..self.kept_bytes() * 2).contains(&settings.maxmemory_bytes)
+        is_beyond_share(settings, self.kept_bytes())
     }
 
     /// Checks a client's write that may need memory.
@@ -68,8 +74,26 @@ impl Memory {
         if !adds || pops {
             return Ok(());
         }
-        self.kept.unpaid_bytes.fetch_add((args.encoded_len() + KEY_BYTES) as u64, Relaxed);
-        if self.are_kept_keys_full(settings) { Err(CommandError::KeptKeysFull) } else { Ok(()) }
+        self.check_kept_growth(settings, args.encoded_len() + KEY_BYTES)?;
+        if spec.group == Group::List && self.are_kept_keys_full(settings) {
+            Err(CommandError::KeptKeysFull)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks a write that adds so many bytes to the kept keys.
+    ///
+    /// # Errors
+    /// They would exceed their share and the reserve.
+    pub fn check_kept_growth(&self, settings: &Settings, bytes: usize) -> CommandResult {
+        self.kept.unpaid_bytes.fetch_add(bytes as u64, Relaxed);
+        let reserve_bytes = settings.maxmemory_bytes / RESERVE_SHARE;
+        if is_beyond_share(settings, (self.kept_bytes() + bytes as u64).saturating_sub(reserve_bytes)) {
+            Err(CommandError::KeptKeysFull)
+        } else {
+            Ok(())
+        }
     }
 
     /// Advances the walk for the writes so far, and by at least `steps_min` steps.

@@ -14,6 +14,10 @@
 //! Evicting scattered keys frees few pages. If the limit fell because of that, it would never stop falling. So the
 //! excess depends on resident memory only, which evictions hardly change. And when `maxmemory` is lowered, the memory
 //! that is resident at that moment is tolerated.
+//!
+//! While slots change hands, a node needs some megabytes to compare and copy them, spread over many threads and small
+//! blocks. A *bonus* covers that. Afterwards it shrinks to what is still in use, and writes pay that back. So only writes
+//! cause evictions.
 
 /// Resident memory is tolerated up to this percentage of `maxmemory`.
 const TOLERATED_PERCENT: u64 = 103;
@@ -38,6 +42,10 @@ const LOOKS: u64 = 16;
 const RESERVE_SHARE: u64 = 32;
 const RESERVE_LOOKS: u32 = 100;
 
+/// The bonus, and for how many measurements it outlasts the last change of a slot.
+const BONUS_BYTES: u64 = 8 * 1024 * 1024;
+const BONUS_LOOKS: u32 = 30;
+
 /// Computes the limit in force.
 #[derive(Debug, Default)]
 pub(super) struct Limit {
@@ -49,6 +57,8 @@ pub(super) struct Limit {
     tolerated_bytes: u64,
     excess_bytes: u64,
     reserve_looks: u32,
+    bonus_bytes: u64,
+    bonus_looks: u32,
     /// What the container's limit allows: see `ceiling`.
     cap_bytes: Option<u64>,
 }
@@ -64,7 +74,7 @@ impl Limit {
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.maxmemory_bytes = bytes;
-            self.excess_bytes = 0;
+            (self.excess_bytes, self.bonus_bytes) = (0, 0);
             self.tolerated_bytes = self.resident_bytes.max(self.goal());
         }
     }
@@ -83,6 +93,25 @@ impl Limit {
     /// Called while the process grows faster than it is defragmented.
     pub(super) fn hold_reserve(&mut self) {
         self.reserve_looks = RESERVE_LOOKS;
+    }
+
+    /// Grants the bonus, unless the node is so far from its limit that only new keys could use it.
+    pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
+        if used_bytes > self.maxmemory_bytes / 4 * 3 {
+            (self.bonus_bytes, self.bonus_looks) = (BONUS_BYTES, BONUS_LOOKS);
+        }
+    }
+
+    /// Takes back the unused part of the bonus. Called with each measurement.
+    pub(super) fn trim_bonus(&mut self, needed_bytes: u64) {
+        self.bonus_looks = self.bonus_looks.saturating_sub(1);
+        self.repay_bonus(self.uncapped_bytes().saturating_sub(needed_bytes));
+    }
+
+    pub(super) fn repay_bonus(&mut self, bytes: u64) {
+        if self.bonus_looks == 0 {
+            self.bonus_bytes = self.bonus_bytes.saturating_sub(bytes).min(BONUS_BYTES / 2);
+        }
     }
 
     pub(super) fn set_cap(&mut self, bytes: u64) {
@@ -112,6 +141,7 @@ impl Limit {
         let reserve_bytes = if self.reserve_looks > 0 { self.maxmemory_bytes / RESERVE_SHARE } else { 0 };
         self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
             + self.allowance_bytes(self.maxmemory_bytes)
+            + self.bonus_bytes
     }
 
     /// The limit if `maxmemory` were multiplied by a factor. `None`: no limit.
@@ -128,7 +158,7 @@ impl Limit {
 
     /// The resident memory that is always tolerated.
     fn goal(&self) -> u64 {
-        self.maxmemory_bytes / 100 * TOLERATED_PERCENT + self.empty_bytes + TOLERATED_BYTES
+        self.maxmemory_bytes / 100 * TOLERATED_PERCENT + self.empty_bytes + self.bonus_bytes + TOLERATED_BYTES
     }
 }
 

@@ -19,7 +19,6 @@ use std::{
 };
 
 use crossbeam_utils::CachePadded;
-use parking_lot::Mutex;
 use rondache_store::replicate::outgoing::Backlog;
 use tikv_jemalloc_ctl::thread as allocator;
 
@@ -31,10 +30,6 @@ const STACK_LEN: usize = 8 * 1024 * 1024;
 
 /// The number of threads with their own counters. Further threads share one.
 const PLACES: usize = 256;
-
-/// The size and the duration of a burst of coordination: see [`Memory::meter_as_coordination`].
-const BURST_BYTES_MAX: i64 = 16 * 1024 * 1024;
-const BURST_TICKS: u32 = 150;
 
 /// The counters of a thread.
 #[derive(Debug, Default)]
@@ -52,10 +47,6 @@ pub(super) struct Meters {
     taken: AtomicUsize,
     /// The counters of all threads without their own place.
     shared: CachePadded<MeterCell>,
-    /// The memory of the threads that coordinate the cluster, and the part of it that counts as lasting.
-    coordination: CachePadded<(MeterCell, AtomicI64)>,
-    /// Its least value in the present period, and that period's ticks so far.
-    coordination_low: Mutex<(i64, u32)>,
     /// The queues of the replication streams …
     pub(super) backlog: Arc<Backlog>,
     /// … and other buffers that pass: see [`Charge`](super::budget::Charge).
@@ -73,8 +64,8 @@ struct Counters {
 enum Meter {
     /// The thread lives as long as the node, and has its own place.
     Own { place: usize, counters: Counters },
-    /// The thread adds its allocations since the last time to a shared place.
-    Shared { counters: Counters, coordinates: bool },
+    /// The thread adds its allocations since the last time to the shared place.
+    Shared { counters: Counters },
 }
 
 thread_local! {
@@ -112,8 +103,6 @@ impl Default for Meters {
             places: (0..PLACES).map(|_| CachePadded::default()).collect(),
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
-            coordination: CachePadded::default(),
-            coordination_low: Mutex::default(),
             backlog: Arc::default(),
             passing_bytes: AtomicUsize::new(0),
         }
@@ -141,13 +130,12 @@ impl Held {
 impl Meters {
     pub(super) fn sum(&self) -> Held {
         let taken = self.taken.load(Relaxed).min(PLACES);
-        let (mut total, mut clients) = (self.coordination.0.held.load(Relaxed), 0);
-        let burst = (total - self.coordination.1.load(Relaxed)).clamp(0, BURST_BYTES_MAX) as usize;
+        let (mut total, mut clients) = (0, 0);
         for place in self.places[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
         }
-        let queued = (self.backlog.bytes() + self.passing_bytes.load(Relaxed) + burst) as u64;
+        let queued = (self.backlog.bytes() + self.passing_bytes.load(Relaxed)) as u64;
         Held { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
     }
 
@@ -155,21 +143,10 @@ impl Meters {
     pub(super) fn unpublished(&self) -> u64 {
         let grown = match METER.get() {
             Some(Meter::Own { place, counters }) => counters.net() - self.places[place].held.load(Relaxed),
-            Some(Meter::Shared { counters, .. }) => counters.net() - SHARED_SEEN.get(),
+            Some(Meter::Shared { counters }) => counters.net() - SHARED_SEEN.get(),
             None => 0,
         };
         grown.max(0) as u64
-    }
-
-    /// Lets memory of the coordination count as lasting once it has been held for a whole period.
-    pub(super) fn tick(&self) {
-        let ((cell, lasting), (low, ticks)) = (&*self.coordination, &mut *self.coordination_low.lock());
-        let held = cell.held.load(Relaxed);
-        (*low, *ticks) = (held.min(*low), (*ticks + 1) % BURST_TICKS);
-        lasting.fetch_min(held, Relaxed);
-        if *ticks == 0 {
-            lasting.store(std::mem::replace(low, held), Relaxed);
-        }
     }
 
     fn own_place(&self) -> Option<&MeterCell> {
@@ -183,11 +160,7 @@ impl Meters {
     fn meter_for_life(&self) {
         let Some(counters) = Counters::of_this_thread() else { return };
         let place = self.taken.fetch_add(1, Relaxed);
-        METER.set(Some(if place < PLACES {
-            Meter::Own { place, counters }
-        } else {
-            Meter::Shared { counters, coordinates: false }
-        }));
+        METER.set(Some(if place < PLACES { Meter::Own { place, counters } } else { Meter::Shared { counters } }));
         self.publish();
     }
 
@@ -195,10 +168,9 @@ impl Meters {
     fn publish(&self) {
         match METER.get() {
             Some(Meter::Own { place, counters }) => self.places[place].held.store(counters.net(), Relaxed),
-            Some(Meter::Shared { counters, coordinates }) => {
+            Some(Meter::Shared { counters }) => {
                 let net = counters.net();
-                let cell = if coordinates { &self.coordination.0 } else { &*self.shared };
-                cell.held.fetch_add(net - SHARED_SEEN.replace(net), Relaxed);
+                self.shared.held.fetch_add(net - SHARED_SEEN.replace(net), Relaxed);
             }
             None => {}
         }
@@ -235,15 +207,6 @@ impl Memory {
         })
     }
 
-    /// Called by the threads that coordinate the cluster. A failover or a thaw makes them compare thousands of slots, and
-    /// no key is evicted for the memory of such a burst.
-    pub fn meter_as_coordination(&self) {
-        self.publish();
-        if let Some(Meter::Shared { counters, .. }) = self.visiting_meter() {
-            METER.set(Some(Meter::Shared { counters, coordinates: true }));
-        }
-    }
-
     /// Creates a runtime for one of the node's threads. Its helper threads, for example for name resolution, are
     /// metered, too. A thread publishes its counters before it waits for work, because no other thread can read them.
     ///
@@ -272,7 +235,7 @@ impl Memory {
     fn visiting_meter(&self) -> Option<Meter> {
         let counters = Counters::of_this_thread()?;
         SHARED_SEEN.set(counters.net());
-        Some(Meter::Shared { counters, coordinates: false })
+        Some(Meter::Shared { counters })
     }
 
     /// Makes the calling thread's allocations visible to other threads.

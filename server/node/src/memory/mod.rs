@@ -93,6 +93,8 @@ pub struct Memory {
     grace_ticks: AtomicU64,
     /// The limit for the buffers of all clients together. 0: no limit.
     client_bytes_max: AtomicU64,
+    /// Whether there is a limit, and a policy that evicts.
+    evicts: AtomicBool,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
     /// See [`Memory::evict_unless_futile`].
@@ -125,6 +127,7 @@ impl Memory {
             limit.set_maxmemory(settings.maxmemory_bytes);
             let (wanted, used) = (limit.bytes(), self.held().by_keys());
             let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
+            self.evicts.store(evicts && wanted > 0, Relaxed);
             let now = match self.limit_bytes.load(Relaxed) {
                 _ if wanted == 0 || !evicts => wanted,
                 0 => wanted.max(used),
@@ -189,10 +192,17 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
-    /// A writer for a command's reply, within the node's limit.
+    /// A writer for a command's reply, within the node's limit. Only one that `is_repeatable` is dropped for the sake of
+    /// the container: any other may be the last copy of what its command has removed.
     #[inline]
-    pub fn reply_writer<'a>(&'a self, out: &'a mut Vec<u8>, version: RespVersion) -> ReplyWriter<'a> {
-        ReplyWriter::new(out, version).limited(budget::SMALL_BYTES_MAX, Some(self))
+    pub fn reply_writer<'a>(
+        &'a self,
+        out: &'a mut Vec<u8>,
+        version: RespVersion,
+        is_repeatable: bool,
+    ) -> ReplyWriter<'a> {
+        let allowed = if is_repeatable { budget::SMALL_BYTES_MAX } else { budget::REPLY_SURPLUS_BYTES };
+        ReplyWriter::new(out, version).limited(allowed, Some(self))
     }
 
     /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`.
@@ -271,7 +281,6 @@ impl Memory {
 
     /// Measures the used and the resident memory. Called every 100 ms.
     pub fn tick(&self) {
-        self.meters.tick();
         let held = self.held();
         self.peak_bytes.fetch_max(held.total, Relaxed);
         if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
@@ -285,18 +294,28 @@ impl Memory {
         self.tick_pressure();
         let Some(gap_bytes) = self.is_limited().then(gap_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
+        limit.trim_bonus(held.by_keys() + 2 * pressure::margin_bytes(held.by_keys()));
         limit.look(held.by_keys() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
+    /// Called while slots change hands, so that no key is evicted for the memory that this takes.
+    pub fn note_moving_slots(&self) {
+        if self.evicts.load(Relaxed) {
+            let mut limit = self.limit.lock();
+            limit.grant_bonus(self.held().by_keys());
+            self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+        }
+    }
+
     /// Called after copies of keys have arrived at a node whose values compress. They are plain for a moment, and no key
     /// shall be evicted for that. So the limit in force rises with them, and then follows the compression down.
-    pub fn note_unpacked(&self) {
+    pub fn note_unpacked(&self, store: &Store) {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
         let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
         let next = needed.min(limit.bytes() + UNPACKED_BYTES_MAX);
-        if now > 0 && next > now && !limit.is_capped() {
+        if self.evicts.load(Relaxed) && next > now && store.savings().values > 0 && !limit.is_capped() {
             self.limit_bytes.store(next, Relaxed);
             self.grace_ticks.store(GRACE_TICKS, Relaxed);
         }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rondache_node::{
-    memory::budget::{Overdraft, SMALL_BYTES_MAX},
+    memory::budget::{MEDIUM_BYTES_MAX, Overdraft, SMALL_BYTES_MAX},
     session::take_silence,
 };
 use rondache_protocol::resp::{request::Step, writer::ReplyWriter};
@@ -28,6 +28,7 @@ const CONGESTED_BYTES_PER_MS: usize = 8 * 1024;
 /// The overdraft, and the progress of its holder.
 pub(super) struct Loan {
     overdraft: Overdraft,
+    is_medium: bool,
     received: usize,
     due: Instant,
 }
@@ -56,7 +57,11 @@ impl Connection {
             (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
-        if let Some(Loan { overdraft, received: before, due }) = self.loan.as_deref_mut() {
+        // A client that pauses lets the next one go ahead, unless it holds much memory.
+        let is_medium = received + missing <= MEDIUM_BYTES_MAX;
+        let holds_little = is_medium || received <= SMALL_BYTES_MAX;
+        self.loan.take_if(|loan| loan.is_medium != is_medium || holds_little && loan.received == received);
+        if let Some(Loan { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
             let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / BYTES_PER_MS_MIN;
             let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
             *due = if overdraft.is_wanted() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
@@ -65,13 +70,14 @@ impl Connection {
             }
             return now <= *due;
         }
-        let mut granted = pin!(memory.overdraft());
+        Self::input_or_mail(&self.transport, &self.session, true).await;
+        let mut granted = pin!(memory.overdraft(received + missing));
         while !memory.admits(missing) && !self.session.client.mailbox.is_closing() {
             let Ok(overdraft) = timeout(CHECK_INTERVAL, &mut granted).await else { continue };
             for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.is_congested()) {
                 sleep(Duration::from_millis(1)).await;
             }
-            self.loan = Some(Box::new(Loan { overdraft, received, due: Instant::now() + STALL_MAX }));
+            self.loan = Some(Box::new(Loan { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
             break;
         }
         true

@@ -461,9 +461,9 @@ impl Connection {
         if bytes < self.counted_bytes {
             evict_in_steps(&self.node, self.counted_bytes - bytes);
         }
+        self.session.client.mailbox.set_unsent(self.unsent.len());
         self.count_buffers(bytes);
         let client = &self.session.client;
-        client.mailbox.set_unsent(self.unsent.len());
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received());
         let query = (self.pending.len() + long, self.pending.capacity() + long);
         for (known, now) in [(&client.query.0, query.0), (&client.query.1, query.1)] {
@@ -480,7 +480,7 @@ impl Connection {
             self.node.memory.count_client_buffers(before, bytes);
         }
         if bytes > before && self.node.memory.clients_have_too_much() {
-            housekeeping::enforce(&self.node);
+            housekeeping::enforce(&self.node, Some(&self.session.client));
         }
     }
 

@@ -145,7 +145,7 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
     let node = world.0[0].node.clone();
     let save = |between: &mut dyn FnMut()| {
         let mut ks = Keyspace::new(&node.store, &NoObserver, Circumstances::at(NOW_MS));
-        let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+        let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         let (mut writer, mut records) = (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), Records::default());
         while snapshot.step(&mut records).unwrap() {
             if records.bytes_len() > 0 {

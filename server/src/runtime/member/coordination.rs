@@ -236,6 +236,9 @@ impl Coordination {
         let question = Control::Catalog(self.node.cluster.catalog.question());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.outputs.push(Output::Send(new.collect(), question));
+        if before.live().count() != view.live().count() {
+            self.node.memory.note_moving_slots();
+        }
         self.audit(&before, &view);
         log_members(&before, &view, self.node.cluster.identity);
         self.drive(|coordinator, io| coordinator.view_changed(io, view));

@@ -33,7 +33,6 @@ impl Coordination {
         mut events: mpsc::UnboundedReceiver<(u16, Event)>,
     ) {
         let (node, mut statuses) = (self.node.clone(), Statuses::default());
-        node.memory.meter_as_coordination();
         if !self.has_entered {
             let joined = tokio::select! {
                 () = node.shutdown.cancelled() => return,

@@ -113,9 +113,7 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
     let mut source = Source { file, node, path: &found.path, mentioned: began };
     file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
     (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
-    if node.store.savings().values > 0 {
-        node.memory.note_unpacked();
-    }
+    node.memory.note_unpacked(&node.store);
     let Counts { loaded, expired, left_out, libraries } = loader.counts;
     for text in &libraries {
         let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;

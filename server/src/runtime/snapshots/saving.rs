@@ -211,7 +211,9 @@ fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Res
 /// Returns the number of keys.
 fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
     let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
-    let mut snapshot = node.keyspace().begin_snapshot(format, |slot| header.is_none_or(|it| it.held.contains(slot)));
+    let mut snapshot = node
+        .keyspace()
+        .begin_snapshot(format, node.memory.buffer_len_max(), |slot| header.is_none_or(|it| it.held.contains(slot)));
     {
         let state = &mut *node.snapshots.state.lock();
         state.fixed = state.begun;

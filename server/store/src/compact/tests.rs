@@ -191,7 +191,7 @@ fn strings_that_are_deleted_during_a_snapshot_wait_for_it_compressed() {
     fill(&store, 0..3000, user);
     walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..2);
     let (mut ks, mut records) = (keyspace(&store), Records::default());
-    let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+    let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
     (0..3000).for_each(|number| assert!(with_key(&mut ks, &user(number).0, |ks, key| ks.remove(key))));
     snapshot.take_ahead(&mut records);
     assert_eq!((records.bytes_len(), store.savings().values), (0, 3000));

@@ -42,12 +42,20 @@ pub struct Snapshot<'s> {
 
 /// The snapshot could not keep the keys as they were. It has to be taken again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("SWAPDB has interrupted the snapshot, or writes have needed the memory of keys that were flushed meanwhile")]
+#[error(
+    "SWAPDB has interrupted the snapshot, or there was no memory for the old values of keys that have changed meanwhile"
+)]
 pub struct Disturbed;
 
 impl<'s> Keyspace<'s> {
-    /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment.
-    pub fn begin_snapshot(&mut self, format: Format, wanted: impl Fn(u16) -> bool) -> Snapshot<'s> {
+    /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment. It fails if it would have to copy
+    /// a value of more than `copied_bytes_max` for a write.
+    pub fn begin_snapshot(
+        &mut self,
+        format: Format,
+        copied_bytes_max: usize,
+        wanted: impl Fn(u16) -> bool,
+    ) -> Snapshot<'s> {
         let (store, terms) = (self.store(), (format, self.now_ms()));
         let mut snapshot = Snapshot {
             store,
@@ -57,7 +65,7 @@ impl<'s> Keyspace<'s> {
             sizes: [0; DATABASES],
             has_field_deadlines: false,
         };
-        let unsaved_of = |shard| Box::new(Unsaved::new(ShardSlots::filtered(shard, &wanted), terms));
+        let unsaved_of = |shard| Box::new(Unsaved::new(ShardSlots::filtered(shard, &wanted), terms, copied_bytes_max));
         let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
         self.hold_all();
         for (index, unsaved) in unsaved.into_iter().enumerate() {
@@ -86,6 +94,8 @@ impl<'s> Keyspace<'s> {
         {
             if let Value::String(StringRef::Compressed(string)) = entry.value() {
                 running.compressed_ahead.lock().push((db, EntryBox::replacing(entry, Payload::Compressed(string))));
+            } else if entry.memory_usage() > unsaved.copied_bytes_max {
+                running.disturb();
             } else {
                 put(&mut running.ahead.lock(), db, entry, unsaved.terms);
             }
@@ -111,7 +121,7 @@ impl Snapshot<'_> {
         if self.store.snapshot.is_disturbed.load(Relaxed) {
             return Err(Disturbed);
         }
-        let mut unsaved = shard.unsaved.take().ok_or(Disturbed)?;
+        let mut unsaved = shard.unsaved.take_if(|unsaved| !unsaved.has_failed).ok_or(Disturbed)?;
         let pieces = std::mem::take(&mut unsaved.pieces_ahead);
         let removed = unsaved.removed.pop_if(|_| unsaved.large.is_empty());
         let has_more = pieces.bytes_len() > 0 || removed.is_some() || shard.save_some(&mut unsaved, records);
@@ -202,7 +212,9 @@ impl Shard {
         let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);
         if let Some(mut unsaved) = self.unsaved.take_if(|unsaved| unsaved.large.iter().any(is_meant)) {
             let mut pieces = Records::default();
-            while self.save_piece(&mut unsaved, &mut pieces) {}
+            while !unsaved.has_failed && self.save_piece(&mut unsaved, &mut pieces) {
+                unsaved.has_failed = pieces.bytes_len() > unsaved.copied_bytes_max;
+            }
             unsaved.pieces_ahead = pieces;
             self.unsaved = Some(unsaved);
         }
@@ -269,7 +281,7 @@ mod tests {
         let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
-            let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, |_| true));
+            let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, usize::MAX, |_| true));
             let (mut writer, mut records) = (Writer::begin(Vec::new(), None).unwrap(), Records::default());
             while snapshot.step(&mut records).unwrap() {
                 (0..30).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
@@ -292,7 +304,7 @@ mod tests {
     fn swapped_databases_end_the_snapshot() {
         let store = Store::new(1);
         let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
-        let mut snapshot = ks.begin_snapshot(Format::Redis, |_| true);
+        let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         ks.swap_databases(0, 1);
         ks.release();
         assert_eq!(snapshot.step(&mut Records::default()), Err(Disturbed));

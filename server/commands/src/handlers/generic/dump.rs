@@ -13,7 +13,8 @@ use crate::handlers::ctx::Ctx;
 /// `DUMP key`
 pub(super) fn dump(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let payload = ctx.ks.read(&key).and_then(|entry| rdb::dump(entry.value(), ctx.ks.now_ms()));
+    let entry = ctx.ks.read(&key).filter(|entry| ctx.reply.has_room_for(entry.memory_usage()));
+    let payload = entry.and_then(|entry| rdb::dump(entry.value(), ctx.ks.now_ms()));
     ctx.reply.optional_bulk(payload.as_deref());
     Ok(())
 }
@@ -43,6 +44,11 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.ok();
         return Ok(());
     }
+    let len = match &value {
+        rdb::Restored::String(bytes) => bytes.len(),
+        rdb::Restored::Object(object) => object.memory_usage(),
+    };
+    ctx.check_growth(&key, 0, len)?;
     if exists {
         ctx.ks.remove(&key);
     }

@@ -100,6 +100,8 @@ struct Run<'r, 'c, 's> {
     /// Whether it has called a command.
     has_called: bool,
     has_written: bool,
+    /// Whether it has written to a kept key. It may have taken a job, which must not be lost halfway.
+    has_written_kept: bool,
     /// Whether it has used keys that were not declared.
     went_beyond: bool,
     /// The caller's database.
@@ -327,6 +329,7 @@ fn run(
         declared,
         has_called: false,
         has_written: false,
+        has_written_kept: false,
         went_beyond: false,
         db,
         obstacle: (numkeys > 1 && keys().min() != keys().max()).then_some(Cause::SeveralSlots),
@@ -418,7 +421,7 @@ impl Run<'_, '_, '_> {
         let (node, reads) = (self.ctx.node, self.resp);
         // Earlier replies of a transaction count against the limit.
         let has_room = self.ctx.reply.has_room_for(0);
-        let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version());
+        let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version(), false);
         let mut goes_on = || self.look() == Step::GoOn;
         let mut writer =
             ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
@@ -498,10 +501,12 @@ impl Run<'_, '_, '_> {
         if flags.contains(Flags::DENYOOM)
             && let Err(error) = self.ctx.node.memory.check_kept(self.ctx.settings, self.ctx.session.db, spec, args)
             && !self.allows_oom
-            && !self.has_written
+            && !self.has_written_kept
         {
             return Err((Some(counted), error));
         }
+        let (keep, db) = (&self.ctx.settings.keep, self.ctx.session.db);
+        self.has_written_kept |= writes && args.from(1).take(2).any(|key| keep.has(db, key));
         self.ctx.node.check_growth(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.hold(spec, named, args).map_err(|error| (Some(counted), error))?;
         self.has_called = true;

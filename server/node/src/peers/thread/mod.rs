@@ -244,8 +244,7 @@ pub fn start(options: Options) -> io::Result<Started> {
         search,
         tuning,
     );
-    let thread = memory.clone().spawn("cluster", move || {
-        memory.meter_as_coordination();
+    let thread = memory.spawn("cluster", move || {
         runtime.block_on(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
