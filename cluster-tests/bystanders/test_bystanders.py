@@ -27,6 +27,10 @@ def kilobyte(rng):
     return rng.randbytes(1000)
 
 
+def ten_kilobytes(rng):
+    return rng.randbytes(10_000)
+
+
 class Case(unittest.TestCase):
     def setUp(self):
         began = time.monotonic()
@@ -102,14 +106,14 @@ class Memory(Case):
             self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
             self.assertLess(time.monotonic() - began, 1.5)
             self.assertEqual(client("SET", "large", bytes(50 * MIB)), "OK")
-            wait_for("there is room", lambda: node.info("used_memory") < 101 * MIB)
+            wait_for("there is room", lambda: node.info("used_memory") < 103 * MIB)
         self.assertEqual(client("STRLEN", "large"), 50 * MIB)
         self.assertGreater(client("DBSIZE"), before / 5)
 
     def test_large_writes_at_once_stay_inside_the_container(self):
         for count, fitting_mib in [(1, 24), (3, 7)]:
             nodes = self.start(count, launcher=self.container)
-            nodes[0].client().fill("key", range(120 + 50 * count), kilobyte)
+            nodes[0].client().fill("key", range(12 + 5 * count), ten_kilobytes)
             for mib in (24, fitting_mib):
                 write = lambda at: nodes[at % count].client()("SET", f"large:{at}", bytes(mib * MIB))
                 with Bystander(nodes[0]) as bystander, ThreadPoolExecutor(16) as pool:
@@ -122,7 +126,7 @@ class Memory(Case):
     def test_reply_of_compressed_values_stays_inside_the_container(self):
         nodes = self.start(3, launcher=self.container)
         client, page = nodes[0].client(), record(random) * 120
-        client.fill("key", range(170), kilobyte)
+        client.fill("key", range(17), ten_kilobytes)
         client.fill("page", range(2), lambda _: page)
         with Bystander(nodes[0]) as bystander:
             keys = [f"page:{thousand:06}:{at}" for thousand in range(2) for at in range(1000)]
@@ -134,7 +138,7 @@ class Memory(Case):
     def test_many_readers_of_a_large_value_stay_inside_the_container(self):
         (node,) = self.start(1, launcher=self.container)
         client, readers = node.client(), [node.client() for _ in range(200)]
-        client.fill("key", range(140), kilobyte)
+        client.fill("key", range(14), ten_kilobytes)
         client("HSET", "hash", "field", bytes(6 * MIB))
         for reader, line in zip(readers, ["XREAD BLOCK 0 STREAMS log $"] * 100 + ["HGET hash field"] * 100):
             reader.socket.sendall(request(*line.split()))
@@ -186,9 +190,9 @@ class Memory(Case):
         self.assertGreater(client("DBSIZE") / before, 0.98)
 
     def test_full_cluster_of_compressed_values_keeps_them_through_a_restart(self):
-        nodes = self.start(3, "--maxmemory 48mb")
+        nodes = self.start(3, "--maxmemory 32mb")
         client = nodes[0].client()
-        client.fill("user", range(330), record)
+        client.fill("user", range(180), record)
         client("WAIT", 1, 5000)
         before = client("DBSIZE")
         self.cluster.restart()
@@ -204,9 +208,9 @@ class KeptKeys(Case):
         client, jobs = entry.client(), entry.client(8)
         jobs.all(("RPUSH", f"queue:{at % 3}", bytes(200)) for at in range(15_000))
         client.fill("session", range(5), kilobyte)
-        client.fill("page", range(200), kilobyte)
+        client.fill("page", range(20), ten_kilobytes)
         self.cluster.kill(owner)
-        client.fill("page", range(200, 400), kilobyte)
+        client.fill("page", range(20, 40), ten_kilobytes)
         self.assertEqual([jobs("LLEN", f"queue:{at}") for at in range(3)], [5000] * 3)
         self.assertEqual(len(client("KEYS", "session:*")), 5000)
 

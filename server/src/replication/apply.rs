@@ -233,7 +233,7 @@ impl Applier {
         ks.release();
         while node.store.age_newcomers() {}
         if std::mem::take(&mut self.scratch.has_copies) {
-            node.memory.note_moving_slots();
+            node.memory.grant_bonus();
             node.memory.note_unpacked(&node.store);
         }
         node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));

@@ -235,7 +235,7 @@ impl Storage for NodeStorage {
         let node = &self.replication.node;
         if node.cluster.routing.is_clustered() {
             node.store.record_effects(true);
-            node.memory.note_moving_slots();
+            node.memory.prolong_bonus();
         }
         if let Some(late) = self.late.get_mut(&slot) {
             late.push_back(order);

@@ -243,12 +243,12 @@ impl<'a> Copier<'a> {
                 false => self.destination.ask(&[b"FUNCTION", b"LOAD", &text]),
             };
             let name = match loaded {
-                // The comparison reports it if that library differs.
-                Err(error) if error.to_string().contains("already exists") => continue,
-                loaded => loaded?,
+                // Without its name this copier will never delete it.
+                Err(_) if self.destination.libraries()?.contains(&text) => Vec::new(),
+                loaded => loaded?.as_bytes().unwrap_or_default().to_vec(),
             };
             self.job.report.count_library(&text);
-            self.libraries.insert(text, name.as_bytes().unwrap_or_default().to_vec());
+            self.libraries.insert(text, name);
         }
         Ok(())
     }

@@ -15,7 +15,7 @@
 //! excess depends on resident memory only, which evictions hardly change. And when `maxmemory` is lowered, the memory
 //! that is resident at that moment is tolerated.
 //!
-//! While slots change hands, a node needs some megabytes to compare and copy them, spread over many threads and small
+//! When members come or go, a node needs some megabytes to compare and copy slots, spread over many threads and small
 //! blocks. A *bonus* covers that. Afterwards it shrinks to what is still in use, and writes pay that back. So only writes
 //! cause evictions.
 
@@ -99,6 +99,12 @@ impl Limit {
     pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 {
             (self.bonus_bytes, self.bonus_looks) = (BONUS_BYTES, BONUS_LOOKS);
+        }
+    }
+
+    pub(super) fn prolong_bonus(&mut self) {
+        if self.bonus_looks > 0 {
+            self.bonus_looks = BONUS_LOOKS;
         }
     }
 

@@ -300,8 +300,13 @@ impl Memory {
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
-    /// Called while slots change hands, so that no key is evicted for the memory that this takes.
-    pub fn note_moving_slots(&self) {
+    /// Called for each change of a slot, so that the bonus lasts until the cluster has settled.
+    pub fn prolong_bonus(&self) {
+        self.limit.lock().prolong_bonus();
+    }
+
+    /// Called when members come or go, or copies arrive, so that no key is evicted for the memory that this takes.
+    pub fn grant_bonus(&self) {
         if self.evicts.load(Relaxed) {
             let mut limit = self.limit.lock();
             limit.grant_bonus(self.held().by_keys());

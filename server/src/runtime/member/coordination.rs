@@ -237,7 +237,7 @@ impl Coordination {
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.outputs.push(Output::Send(new.collect(), question));
         if before.live().count() != view.live().count() {
-            self.node.memory.note_moving_slots();
+            self.node.memory.grant_bonus();
         }
         self.audit(&before, &view);
         log_members(&before, &view, self.node.cluster.identity);
