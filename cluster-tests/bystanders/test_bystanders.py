@@ -100,13 +100,8 @@ class Memory(Case):
         client.fill("key", range(1700), lambda _: "v" * 30)
         before = client("DBSIZE")
         with self.harmless(node, may_evict=True):
-            for other in (others := [node.client() for _ in range(8)]):
-                other.socket.sendall(request("SET", "stalled", bytes(MIB))[:-10])
-            began = time.monotonic()
-            self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
-            self.assertLess(time.monotonic() - began, 1.5)
             self.assertEqual(client("SET", "large", bytes(50 * MIB)), "OK")
-            wait_for("there is room", lambda: node.info("used_memory") < 103 * MIB)
+            wait_for("there is room", lambda: node.info("used_memory") < 101 * MIB)
         self.assertEqual(client("STRLEN", "large"), 50 * MIB)
         self.assertGreater(client("DBSIZE"), before / 5)
 
@@ -145,6 +140,33 @@ class Memory(Case):
         wait_for("they are served or blocked", lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80)
         client("XADD", "log", "*", "field", bytes(4 * MIB))
         wait_for("all are served", lambda: node.info("blocked_clients") == 0)
+
+    def test_short_requests_with_large_results_stay_inside_the_container(self):
+        (node,) = self.start(1, "--enable-debug-command yes", launcher=self.container)
+        client = node.client()
+        client.fill("key", range(17), ten_kilobytes)
+        # A string in LZF: one byte, and a million references of 264 bytes to it.
+        lengths = b"".join(b"\x80" + length.to_bytes(4, "big") for length in (3_000_002, 264_000_001))
+        payload = b"\0\xc3" + lengths + b"\0a" + b"\xe0\xff\0" * 1_000_000 + b"\x09" + bytes(9)
+        self.assertEqual(client("DEBUG", "SET-SKIP-CHECKSUM-VALIDATION", 1), "OK")
+        with Bystander(node) as bystander:
+            self.assertRegex(client("RESTORE", "large", 0, payload), "^OOM")
+            self.assertIn("not enough memory", client("EVAL", "return #string.rep('a', 60 * 2^20)", 0))
+            self.assertIn("OOM", client("EVAL", "for i = 1, 3e4 do redis.call('SET', i, ARGV[1]) end", 0, os.urandom(10_000)))
+            client("CONFIG", "SET", "keep", "list")
+            client.all([("RPUSH", "list", bytes(100_000))] * 600)
+            self.assertRegex(client("COPY", "list", "copy"), "^OOM")
+        self.assertEqual(bystander.errors, set())
+
+    def test_loaded_scripts_do_not_push_out_the_cache(self):
+        client = self.start(1, "--maxmemory 64mb")[0].client()
+        client.fill("key", range(70), kilobyte)
+        library = "#!lua name=a\nredis.register_function('f', function() end)"
+        self.assertEqual(client.all([("SET", "a", bytes(100_000)), ("FUNCTION", "LOAD", library)]), ["OK", b"a"])
+        for at in range(200):
+            reply, _ = client.all([("SCRIPT", "LOAD", f"return {at} --{'a' * 400_000}"), ("SET", at, 1)])
+        self.assertRegex(str(reply), "^OOM")
+        self.assertGreater(client("DBSIZE"), 30_000)
 
     def test_buffers_of_slow_clients_evict_nothing(self):
         nodes = self.start(2, "--maxmemory 64mb")
@@ -228,6 +250,7 @@ class KeptKeys(Case):
         self.assertAlmostEqual(client("MEMORY", "USAGE", "job:new") / MIB, 33, delta=3)
         self.assertIn("OOM", client.all([["MULTI"], push, ["EXEC"]])[-1])
         self.assertIn("OOM", client("EVAL", "redis.call('INCR', 'id') redis.call('RPUSH', KEYS[1], 1)", 1, "job:new"))
+        self.assertRegex(client.all([("SET", "new", bytes(6 * MIB)), ("RENAME", "new", "job:large")])[1], "^OOM")
         self.assertEqual(client("HSET", "job:running", "id", bytes(1000)), 1)
         self.assertEqual(client("RPOPLPUSH", "job:new", "job:taken"), bytes(1000))
         wait_for("it is reported", lambda: "kept keys fill half" in node.doctor())

@@ -96,6 +96,7 @@ impl From<RestoreError> for CommandError {
         match error {
             RestoreError::Footer => Self::coded("ERR DUMP payload version or checksum are wrong"),
             RestoreError::Format => Self::coded("ERR Bad data format"),
+            RestoreError::TooLarge(len_max) => Self::NoRoom(len_max),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     convert::Names,
     functions::{Library, Registered},
     host,
-    host::{MEMORY_MAX, RAISING, Step, without_limit},
+    host::{RAISING, Step, memory_max, without_limit},
     texts::{Digest, Script, Texts},
 };
 
@@ -128,7 +128,7 @@ impl Engine {
                 Step::Stop => Err(mlua::Error::runtime("the script was ended")),
             },
         )?;
-        lua.set_memory_limit(MEMORY_MAX)?;
+        lua.set_memory_limit(memory_max())?;
         Ok(Self {
             function_globals: sandbox.raw_get("function_globals")?,
             run: sandbox.raw_get("run")?,

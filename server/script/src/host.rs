@@ -177,11 +177,16 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 }
 
 /// The memory limit of an interpreter. A script that needs more fails.
-pub(crate) const MEMORY_MAX: usize = 256 * 1024 * 1024;
+pub(crate) fn memory_max() -> usize {
+    const BYTES: u64 = 256 * 1024 * 1024;
+    /// The keys of a full node leave a little more than this part of a container.
+    const CONTAINER_SHARE: u64 = 6;
+    rondache_system::os::container_bytes().map_or(BYTES, |bytes| BYTES.min(bytes / CONTAINER_SHARE)) as usize
+}
 
 /// The bytes that the script may still allocate.
 pub(crate) fn room(lua: &Lua) -> usize {
-    MEMORY_MAX.saturating_sub(lua.used_memory())
+    memory_max().saturating_sub(lua.used_memory())
 }
 
 /// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
@@ -189,7 +194,7 @@ pub(crate) fn room(lua: &Lua) -> usize {
 pub(crate) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
     lua.set_memory_limit(0)?;
     let result = work();
-    lua.set_memory_limit(MEMORY_MAX)?;
+    lua.set_memory_limit(memory_max())?;
     result
 }
 

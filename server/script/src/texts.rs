@@ -110,7 +110,7 @@ impl Script {
 
 /// The scripts that a node knows.
 ///
-/// Bound: `EVALUATED_MAX` scripts from EVAL. Scripts from SCRIPT LOAD have no limit.
+/// Bound: `EVALUATED_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
 #[derive(Debug)]
 pub struct Texts {
     /// Unique in the process.
@@ -119,6 +119,8 @@ pub struct Texts {
     /// Counts the new scripts, as a clock for [`Script::used_at`]. Uses write nothing as long as no script is added.
     newest: AtomicU64,
     evicted: AtomicU64,
+    /// The length of all texts.
+    len: AtomicU64,
     /// See [`Texts::must_share`].
     shared: AtomicU64,
 }
@@ -131,6 +133,7 @@ impl Default for Texts {
             by_digest: Mutex::default(),
             newest: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
+            len: AtomicU64::new(0),
             shared: AtomicU64::new(0),
         }
     }
@@ -188,6 +191,7 @@ impl Texts {
             is_named: AtomicBool::new(false),
             used_at: AtomicU64::new(self.newest.fetch_add(1, Relaxed) + 1),
         });
+        self.len.fetch_add(text.len() as u64, Relaxed);
         scripts.insert(digest, script.clone());
         script
     }
@@ -199,29 +203,33 @@ impl Texts {
         }
         let oldest = evaluated().min_by_key(|script| script.used_at.load(Relaxed)).map(|script| script.digest);
         if let Some(script) = oldest.and_then(|digest| scripts.remove(&digest)) {
-            script.is_known.store(false, Relaxed);
+            self.note_dropped(&script);
             self.evicted.fetch_add(1, Relaxed);
         }
+    }
+
+    fn note_dropped(&self, script: &Script) {
+        script.is_known.store(false, Relaxed);
+        self.len.fetch_sub(script.text.len() as u64, Relaxed);
     }
 
     /// Drops all scripts.
     pub fn flush(&self) {
         let scripts = std::mem::take(&mut *self.by_digest.lock());
-        scripts.values().for_each(|script| script.is_known.store(false, Relaxed));
+        scripts.values().for_each(|script| self.note_dropped(script));
     }
 
     /// Drops one script.
     pub fn remove(&self, digest: &Digest) {
         if let Some(script) = self.by_digest.lock().remove(digest) {
-            script.is_known.store(false, Relaxed);
+            self.note_dropped(&script);
         }
     }
 
     /// The number of scripts, and their memory in bytes.
     pub fn size(&self) -> (usize, usize) {
-        let scripts = self.by_digest.lock();
-        let bytes = scripts.values().map(|script| script.text.len() + size_of::<Script>()).sum();
-        (scripts.len(), bytes)
+        let count = self.by_digest.lock().len();
+        (count, self.len.load(Relaxed) as usize + count * size_of::<Script>())
     }
 
     /// How many scripts from EVAL were dropped to make room.

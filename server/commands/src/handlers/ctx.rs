@@ -132,6 +132,19 @@ impl Ctx<'_, '_> {
         self.node.memory.check_len(len, added)
     }
 
+    /// Checks the move of a key, or of one `member` of it, to another name or database.
+    ///
+    /// # Errors
+    /// It would become a kept key, and those have no room for it.
+    pub(crate) fn check_move(&self, from: &Key<'_>, to_db: usize, to: &[u8], member: Option<&[u8]>) -> CommandResult {
+        let keep = &self.settings.keep;
+        if !keep.has(to_db, to) || keep.has(self.session.db, from.bytes) || self.session.caller == Caller::Replication {
+            return Ok(());
+        }
+        let Some(entry) = self.ks.peek(from) else { return Ok(()) };
+        self.node.memory.check_kept_growth(self.settings, member.map_or_else(|| entry.memory_usage(), <[u8]>::len))
+    }
+
     /// Lengthens a string from `old_len` to `len` bytes, or creates it.
     ///
     /// # Errors

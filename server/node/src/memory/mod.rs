@@ -93,7 +93,6 @@ pub struct Memory {
     grace_ticks: AtomicU64,
     /// The limit for the buffers of all clients together. 0: no limit.
     client_bytes_max: AtomicU64,
-    /// Whether there is a limit, and a policy that evicts.
     evicts: AtomicBool,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
@@ -163,6 +162,11 @@ impl Memory {
         self.limit_bytes.load(Relaxed) != 0
     }
 
+    /// Whether there is a limit, and a policy that evicts.
+    pub fn evicts(&self) -> bool {
+        self.evicts.load(Relaxed)
+    }
+
     /// Whether a write may use more memory.
     #[inline]
     #[must_use]
@@ -205,10 +209,14 @@ impl Memory {
         ReplyWriter::new(out, version).limited(allowed, Some(self))
     }
 
-    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`.
+    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`, or than the
+    /// container can bear.
     pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished());
-        limit_bytes != 0 && grown > bytes && self.meters.sum().by_keys() + grown > limit_bytes
+        limit_bytes != 0
+            && grown > budget::MEDIUM_BYTES_MAX as u64
+            && (grown > bytes || grown / 2 > self.buffer_len_max() as u64)
+            && self.meters.sum().by_keys() + grown > limit_bytes
     }
 
     /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
@@ -307,7 +315,7 @@ impl Memory {
 
     /// Called when members come or go, or copies arrive, so that no key is evicted for the memory that this takes.
     pub fn grant_bonus(&self) {
-        if self.evicts.load(Relaxed) {
+        if self.evicts() {
             let mut limit = self.limit.lock();
             limit.grant_bonus(self.held().by_keys());
             self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
@@ -320,7 +328,7 @@ impl Memory {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
         let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
         let next = needed.min(limit.bytes() + UNPACKED_BYTES_MAX);
-        if self.evicts.load(Relaxed) && next > now && store.savings().values > 0 && !limit.is_capped() {
+        if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped() {
             self.limit_bytes.store(next, Relaxed);
             self.grace_ticks.store(GRACE_TICKS, Relaxed);
         }

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Further lines are dropped and counted.
-const QUEUE_BYTES_MAX: usize = 1024 * 1024;
+const QUEUE_BYTES_MAX: usize = 64 * 1024;
 /// The longest wait for a line.
 const LINE_WAIT: Duration = Duration::from_millis(20);
 /// The longest wait for the last lines.

@@ -51,7 +51,7 @@ use crate::{
 const UNIT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const UNIT_TOO_LARGE: CommandError =
-    CommandError::coded("OOM command not allowed: this transaction or script has already written 256 MiB");
+    CommandError::coded("OOM command not allowed: this transaction or script has already written too much");
 
 /// The state that all connections of a node share.
 pub struct Node {

@@ -236,7 +236,7 @@ impl Coordination {
         let question = Control::Catalog(self.node.cluster.catalog.question());
         let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.outputs.push(Output::Send(new.collect(), question));
-        if before.live().count() != view.live().count() {
+        if before.live().count().max(1) != view.live().count().max(1) {
             self.node.memory.grant_bonus();
         }
         self.audit(&before, &view);

@@ -8,8 +8,6 @@ use std::{
 use super::{lzf, reader::Malformed};
 use crate::util::crc64;
 
-/// The limit for all decompressed strings of a payload together: as much as a client may send at once.
-const EXPANDED_LEN_MAX: usize = 512 * 1024 * 1024;
 /// The longest string of a file. No server writes a longer one, so the length is damaged.
 const STRING_LEN_MAX: usize = u32::MAX as usize;
 /// The bytes that are read from a stream at once.
@@ -22,8 +20,8 @@ pub(super) struct Input<'a> {
     at: usize,
     end: usize,
     stream: Option<Stream<'a>>,
-    /// How many more bytes may be decompressed.
-    expansion_left: usize,
+    /// How many more bytes may be decompressed. `None`: a string was refused for this limit.
+    pub(super) expansion_left: Option<usize>,
 }
 
 struct Stream<'a> {
@@ -41,14 +39,20 @@ enum Length {
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn of_payload(bytes: &'a [u8]) -> Self {
-        Self { buffer: Cow::Borrowed(bytes), at: 0, end: bytes.len(), stream: None, expansion_left: EXPANDED_LEN_MAX }
+    pub(super) fn of_payload(bytes: &'a [u8], expanded_len_max: usize) -> Self {
+        Self {
+            buffer: Cow::Borrowed(bytes),
+            at: 0,
+            end: bytes.len(),
+            stream: None,
+            expansion_left: Some(expanded_len_max),
+        }
     }
 
     /// Waits for no byte that it does not need, so the source may be a socket.
     pub(super) fn of_stream(source: &'a mut dyn Read) -> Self {
         let stream = Some(Stream { source, checksum: crc64::digest(), passed: 0, failure: None });
-        Self { buffer: Cow::Owned(Vec::new()), at: 0, end: 0, stream, expansion_left: usize::MAX }
+        Self { buffer: Cow::Owned(Vec::new()), at: 0, end: 0, stream, expansion_left: Some(usize::MAX) }
     }
 
     /// The bytes that were read and not decoded.
@@ -181,8 +185,8 @@ impl<'a> Input<'a> {
 
     fn compressed(&mut self) -> Result<Vec<u8>, Malformed> {
         let (compressed_len, len) = (self.len()?, self.len()?);
-        self.expansion_left =
-            self.expansion_left.checked_sub(len).filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
+        self.expansion_left = self.expansion_left.and_then(|left| left.checked_sub(len));
+        self.expansion_left.filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
         lzf::decompress(self.bytes(compressed_len)?, len).ok_or(Malformed)
     }
 }

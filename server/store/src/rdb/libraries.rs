@@ -2,6 +2,9 @@
 
 use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, file::opcode::LIBRARY, input::Input};
 
+/// The limit for all decompressed texts together.
+const EXPANDED_LEN_MAX: usize = 16 * 1024 * 1024;
+
 /// The texts of libraries as a payload.
 pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
@@ -18,7 +21,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    let mut input = Input::of_payload(checked_body(payload, Checks::ALL)?.0);
+    let mut input = Input::of_payload(checked_body(payload, Checks::ALL)?.0, EXPANDED_LEN_MAX);
     let mut texts = Vec::new();
     while !input.rest().is_empty() {
         if input.byte() != Ok(LIBRARY) {

@@ -134,6 +134,9 @@ pub enum RestoreError {
     /// The checksum is right, but the value is malformed or has an unknown type.
     #[error("ERR Bad data format")]
     Format,
+    /// The value exceeds a lowered [`Checks::expanded_len_max`], which is given.
+    #[error("the payload has more than {0} bytes when it is decompressed")]
+    TooLarge(usize),
 }
 
 /// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now_ms`. `None` if nothing remains.
@@ -196,18 +199,20 @@ pub fn has_field_deadlines(payload: &[u8]) -> bool {
     matches!(payload, [kind::EARLY_HASH_DEADLINES..=kind::HASH_DEADLINES_LISTPACK, ..])
 }
 
-/// The checks of a payload's footer. The value itself is always checked.
+/// The checks of a payload. The value's format is always checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checks {
     /// Whether a payload of an unknown version is refused. Otherwise it may have the types of Redis 7.2.
     pub version: bool,
     /// Whether the checksum must be right.
     pub checksum: bool,
+    /// The limit for all decompressed strings together, in bytes.
+    pub expanded_len_max: usize,
 }
 
 impl Checks {
-    /// All checks.
-    pub const ALL: Self = Self { version: true, checksum: true };
+    /// All checks. The limit is what a client may send at once, and a payload beyond it counts as malformed.
+    pub const ALL: Self = Self { version: true, checksum: true, expanded_len_max: 512 * 1024 * 1024 };
 }
 
 /// Decodes a DUMP payload.
@@ -217,12 +222,15 @@ impl Checks {
 pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Result<Restored<'static>, RestoreError> {
     let (body, format) = checked_body(payload, checks)?;
     let (kind, body) = body.split_first().filter(|(kind, _)| format.has(**kind)).ok_or(RestoreError::Format)?;
-    let mut input = Input::of_payload(body);
-    let value = match decode::value(&mut input, *kind, format, limits).ok().flatten().ok_or(RestoreError::Format)? {
+    let mut input = Input::of_payload(body, checks.expanded_len_max);
+    let value = decode::value(&mut input, *kind, format, limits).ok().flatten().map(|value| match value {
         Restored::String(bytes) => Restored::String(bytes.into_owned().into()),
         Restored::Object(object) => Restored::Object(object),
-    };
-    if input.rest().is_empty() { Ok(value) } else { Err(RestoreError::Format) }
+    });
+    if input.expansion_left.is_none() && checks.expanded_len_max < Checks::ALL.expanded_len_max {
+        return Err(RestoreError::TooLarge(checks.expanded_len_max));
+    }
+    value.filter(|_| input.rest().is_empty()).ok_or(RestoreError::Format)
 }
 
 /// The bytes before a valid footer, and their format.

@@ -345,7 +345,7 @@ fn relaxed_check_accepts_the_old_types_of_a_later_version() {
     let of_later = |body: &[u8], version| {
         let mut payload = body.to_vec();
         append_footer(&mut payload, VERSION_REDIS_MAX + 1);
-        restore(&payload, &EncodingLimits::default(), Checks { version, checksum: true })
+        restore(&payload, &EncodingLimits::default(), Checks { version, ..Checks::ALL })
     };
     assert_eq!(of_later(b"\0\x01v", true), Err(RestoreError::Footer));
     assert_eq!(of_later(b"\0\x01v", false), Ok(Restored::String(b"v".to_vec().into())));
@@ -362,7 +362,7 @@ fn only_a_sound_payload_of_a_later_version_gets_a_known_one() {
     for known in [VERSION_REDIS_MAX, 80] {
         assert_eq!(with_known_version(&of_version(known)), None);
         assert_eq!(with_known_version(&of_version(known + 1)), Some(of_version(known)));
-        assert_eq!(with_known_version(&of_version(known + 1)[1..]), None);
+        assert_eq!(with_known_version(&of_version(known + 1)[2..]), None);
     }
 }
 

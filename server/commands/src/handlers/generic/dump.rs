@@ -66,9 +66,11 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// A replica accepts every payload that its owner has accepted, whatever its own settings are.
 fn checks(ctx: &Ctx<'_, '_>) -> rdb::Checks {
-    let is_owner = ctx.session.caller != Caller::Replication;
-    let rdb::Checks { version, checksum } = ctx.settings.payload_checks;
-    rdb::Checks { version: is_owner && version, checksum: is_owner && checksum }
+    if ctx.session.caller == Caller::Replication {
+        return rdb::Checks { version: false, checksum: false, ..rdb::Checks::ALL };
+    }
+    let checks = ctx.settings.payload_checks;
+    rdb::Checks { expanded_len_max: checks.expanded_len_max.min(ctx.node.memory.buffer_len_max()), ..checks }
 }
 
 /// Sets the key's access time or frequency, if the eviction policy in force uses it.

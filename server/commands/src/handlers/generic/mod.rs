@@ -114,6 +114,7 @@ fn move_to(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<boo
     if from.bytes == to.bytes || (!replaces && ctx.ks.exists(&to)) {
         return Ok(false);
     }
+    ctx.check_move(&from, ctx.session.db, to.bytes, None)?;
     let Some((value, deadline_ms)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
     ctx.ks.remove(&to);
     ctx.ks.put_taken(&to, value, deadline_ms);
@@ -147,6 +148,10 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if from_db == to_db && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
     }
+    ctx.check_move(&from, to_db, to.bytes, None)?;
+    // A long string is shared, and needs no room.
+    let object = ctx.ks.peek(&from).filter(|entry| matches!(entry.value(), Value::Object(_)));
+    ctx.check_growth(&to, 0, object.map_or(0, |entry| entry.memory_usage()))?;
     let source = ctx.ks.read(&from).map(|entry| {
         let value = match entry.value() {
             Value::String(StringRef::Long(string)) => Taken::String(string.clone()),
@@ -176,6 +181,7 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(SAME_OBJECT);
     }
     let (key, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(1)));
+    ctx.check_move(&key, to_db, to.bytes, None)?;
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
     if let Some((value, deadline_ms)) = moved {

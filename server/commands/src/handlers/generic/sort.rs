@@ -39,6 +39,7 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("the result exceeds the maximum allowed size"));
     }
     drop(sorted);
+    ctx.check_growth(&ctx.key(args, store_at), 0, bytes)?;
     store(ctx, args, store_at, list);
     Ok(())
 }

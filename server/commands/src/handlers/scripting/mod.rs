@@ -15,7 +15,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 use rondache_script::{
-    Kind, RestorePolicy, engine,
+    Kind, RestorePolicy, Texts, engine,
     flags::{ScriptFlags, read_first_line},
     hex, parse_digest,
 };
@@ -67,6 +67,9 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let scripts = &ctx.node.scripts;
     match subcommand(ctx.spec, args)?.name {
         "load" => {
+            if scripts.texts.find(&Texts::digest_of(args.get(2))).is_none() {
+                check_code_share(ctx)?;
+            }
             let digest = load_script(ctx.node, args.get(2))?;
             ctx.node.cluster.catalog.note_code((Script, hex(&digest)), Some(args.get(2)));
             ctx.reply.bulk(hex(&digest).as_bytes());
@@ -165,11 +168,23 @@ fn wrong_arguments(subcommand: &str) -> CommandError {
     ))
 }
 
-/// Returns an error if memory is over its limit. The executor checks the `denyoom` flag of commands, but not that of
+/// Code is never evicted, so it may not push out the cache: a node that evicts gives it an eighth of its memory.
+fn check_code_share(ctx: &Ctx<'_, '_>) -> CommandResult {
+    const SHARE_BYTES_MIN: u64 = 1024 * 1024;
+    let (memory, scripts) = (&ctx.node.memory, &ctx.node.scripts);
+    let bytes = || scripts.texts.size().1 + scripts.libraries.all().libraries().map(|it| it.text.len()).sum::<usize>();
+    if memory.evicts() && bytes() as u64 > (ctx.settings.maxmemory_bytes / 8).max(SHARE_BYTES_MIN) {
+        return Err(CommandError::coded("OOM scripts and functions fill an eighth of 'maxmemory'. See SCRIPT FLUSH."));
+    }
+    Ok(())
+}
+
+/// Returns an error if no room can be made. The executor checks the `denyoom` flag of commands, but not that of
 /// subcommands.
 fn check_memory(ctx: &Ctx<'_, '_>) -> CommandResult {
     let memory = &ctx.node.memory;
-    if memory.is_limited() && !memory.has_room() { Err(CommandError::OutOfMemory) } else { Ok(()) }
+    let is_full = if memory.evicts() { memory.is_exhausted() } else { !memory.has_room() };
+    if is_full { Err(CommandError::OutOfMemory) } else { check_code_share(ctx) }
 }
 
 /// `FUNCTION LOAD [REPLACE] code`

@@ -142,6 +142,7 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.ks.kind(&destination).is_some_and(|kind| kind != Kind::Set) {
         return Err(WrongType.into());
     }
+    ctx.check_move(&source, ctx.session.db, destination.bytes, Some(member))?;
     if !ctx.ks.object_mut::<Set>(&source)?.is_some_and(|set| set.remove(member)) {
         ctx.reply.integer(0);
         return Ok(());

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use hashbrown::HashTable;
+use smallvec::{SmallVec, smallvec};
 
 use super::Upserted;
 use super::compact::Compact;
@@ -19,6 +20,10 @@ use crate::types::{bytestr::ByteStr, hashing::MemberHash};
 const GENTLE_GROWTH_FROM: usize = 4096;
 /// A table is shrunk when it holds fewer members than this fraction (1/4) of its capacity.
 const SHRINK_BELOW: usize = 4;
+
+/// With this many members the index is split into [`PARTS`] tables. Each grows by itself, so no request waits for long.
+const SPLIT_LEN: usize = 32 * 1024;
+const PARTS: usize = 256;
 
 /// If a search has to compare more members than this, they were chosen to collide. By chance it compares one or two.
 const COMPARED_MAX: usize = 16;
@@ -36,7 +41,8 @@ struct Slot {
 #[derive(Clone, Debug)]
 pub(super) struct Indexed {
     slots: Vec<Slot>,
-    index: HashTable<u32>,
+    /// One table, or [`PARTS`].
+    index: SmallVec<[HashTable<u32>; 1]>,
     hash: MemberHash,
     tree: Tree,
     /// Heap bytes of the members that are too long to be stored in their slots.
@@ -49,7 +55,7 @@ impl Indexed {
         let capacity = compact.len() + 1;
         let mut indexed = Self {
             slots: Vec::with_capacity(capacity),
-            index: HashTable::with_capacity(capacity),
+            index: smallvec![HashTable::with_capacity(capacity)],
             hash: MemberHash::default(),
             tree: Tree::new(),
             member_heap_bytes: 0,
@@ -71,7 +77,7 @@ impl Indexed {
     pub(super) fn allocated_bytes(&self) -> usize {
         size_of::<Self>()
             + self.slots.capacity() * size_of::<Slot>()
-            + self.index.allocation_size()
+            + self.index.iter().map(HashTable::allocation_size).sum::<usize>()
             + self.tree.allocated_bytes()
             + self.member_heap_bytes
     }
@@ -85,8 +91,14 @@ impl Indexed {
         self.slots.get(id as usize).map_or(&[], |slot| slot.member.as_bytes())
     }
 
+    /// The table for a hash. A table itself uses the lowest and the highest bits.
+    fn part(&self, hash: u64) -> usize {
+        (hash >> 32) as usize & (self.index.len() - 1)
+    }
+
     fn find(&self, member: &[u8]) -> Option<u32> {
-        self.index.find(self.hash.of(member), |&id| self.member(id) == member).copied()
+        let hash = self.hash.of(member);
+        self.index[self.part(hash)].find(hash, |&id| self.member(id) == member).copied()
     }
 
     /// The hash of the member in a slot, for rebuilding the index.
@@ -94,15 +106,18 @@ impl Indexed {
         move |&id| hash.of(slots[id as usize].member.as_bytes())
     }
 
-    /// Rebuilds the index with a hash function whose collisions cannot be chosen.
     #[cold]
-    fn strengthen(&mut self) {
-        self.hash = MemberHash::Strong;
-        let hash_of = Self::hash_in(&self.slots, self.hash);
-        self.index = HashTable::with_capacity(self.slots.len() + 1);
-        for id in 0..self.slots.len() as u32 {
-            self.index.insert_unique(hash_of(&id), id, &hash_of);
+    fn rebuild_index(&mut self) {
+        let parts = if self.len() < SPLIT_LEN { 1 } else { PARTS };
+        self.index = (0..parts).map(|_| HashTable::with_capacity(self.len() / parts + 1)).collect();
+        for id in 0..self.len() as u32 {
+            self.add_to_index(self.hash.of(self.member(id)), id);
         }
+    }
+
+    fn add_to_index(&mut self, hash: u64, id: u32) {
+        let part = self.part(hash);
+        self.index[part].insert_unique(hash, id, Self::hash_in(&self.slots, self.hash));
     }
 
     pub(super) fn score(&self, member: &[u8]) -> Option<f64> {
@@ -117,7 +132,7 @@ impl Indexed {
             compared += 1;
             self.member(*id) == member
         };
-        let found = self.index.find(hash, is_it).copied();
+        let found = self.index[self.part(hash)].find(hash, is_it).copied();
         let old_score = found.map(|id| self.slots[id as usize].score);
         let Some(score) = decide(old_score).filter(|score| !score.is_nan()) else {
             return Upserted::Refused;
@@ -130,7 +145,8 @@ impl Indexed {
             (Some(_), _) => Upserted::Unchanged,
             (None, _) => {
                 if compared > COMPARED_MAX && self.hash == MemberHash::Fast {
-                    self.strengthen();
+                    self.hash = MemberHash::Strong;
+                    self.rebuild_index();
                     hash = self.hash.of(member);
                 }
                 self.add(hash, member, score)
@@ -150,7 +166,10 @@ impl Indexed {
         let member = ByteStr::new(member);
         self.member_heap_bytes += member.heap_bytes();
         self.slots.push(Slot { member, score });
-        self.index.insert_unique(hash, id, Self::hash_in(&self.slots, self.hash));
+        self.add_to_index(hash, id);
+        if self.len() == SPLIT_LEN && self.index.len() == 1 {
+            self.rebuild_index();
+        }
         self.link(id, score);
         Upserted::Added
     }
@@ -186,7 +205,8 @@ impl Indexed {
         let score = self.slots.get(id as usize)?.score;
         self.unlink(id, score);
         let hash = self.hash.of(self.member(id));
-        if let Ok(entry) = self.index.find_entry(hash, |&other| other == id) {
+        let part = self.part(hash);
+        if let Ok(entry) = self.index[part].find_entry(hash, |&other| other == id) {
             entry.remove();
         }
         let last = self.slots.len() as u32 - 1;
@@ -220,10 +240,12 @@ impl Indexed {
             *heap_bytes -= if stays { 0 } else { slot.member.heap_bytes() };
             stays
         });
-        self.index.retain(|id| {
-            *id = new_ids[*id as usize];
-            *id != GONE
-        });
+        for table in &mut self.index {
+            table.retain(|id| {
+                *id = new_ids[*id as usize];
+                *id != GONE
+            });
+        }
         entries.iter_mut().for_each(|entry| entry.id = new_ids[entry.id as usize]);
         self.tree = Tree::from_sorted(&entries);
         self.shrink_if_sparse();
@@ -233,7 +255,9 @@ impl Indexed {
     fn rename(&mut self, from: u32, to: u32) {
         let slots = &self.slots;
         let Slot { member, score } = &slots[from as usize];
-        if let Some(id) = self.index.find_mut(self.hash.of(member.as_bytes()), |&other| other == from) {
+        let hash = self.hash.of(member.as_bytes());
+        let part = self.part(hash);
+        if let Some(id) = self.index[part].find_mut(hash, |&other| other == from) {
             *id = to;
         }
         let upto =
@@ -245,7 +269,7 @@ impl Indexed {
         let len = self.slots.len();
         if len >= GENTLE_GROWTH_FROM / 4 && len < self.slots.capacity() / SHRINK_BELOW {
             self.slots.shrink_to(len * 2);
-            self.index.shrink_to(len * 2, Self::hash_in(&self.slots, self.hash));
+            self.rebuild_index();
         }
     }
 
@@ -277,6 +301,18 @@ mod tests {
     use crate::types::hashing::tests::colliding;
 
     #[test]
+    fn members_survive_the_split_of_the_index_and_its_end() {
+        let mut set = Indexed::from_compact(&Compact::default());
+        for at in 0..2 * SPLIT_LEN {
+            set.upsert(&at.to_le_bytes(), |_| Some(at as f64));
+        }
+        set.remove_many(0..100, |_, _| {});
+        assert_eq!(set.index.len(), PARTS);
+        assert!((0..2 * SPLIT_LEN).all(|at| set.remove(&at.to_le_bytes()) == (at >= 100).then_some(at as f64)));
+        assert_eq!(set.index.len(), 1);
+    }
+
+    #[test]
     fn colliding_members_do_not_slow_down_searches() {
         let members: Vec<_> = colliding(20_000, 24).collect();
         let mut set = Indexed::from_compact(&Compact::default());
@@ -285,7 +321,7 @@ mod tests {
         }
         let compared = members.iter().map(|member| {
             let mut compared = 0;
-            set.index.find(set.hash.of(member), |_| {
+            set.index[0].find(set.hash.of(member), |_| {
                 compared += 1;
                 false
             });
