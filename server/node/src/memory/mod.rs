@@ -57,6 +57,9 @@ const LONG_EVICTION_KEYS: u64 = 1024;
 /// The largest step by which the limit in force falls.
 const PORTION_BYTES: u64 = 256 * 1024;
 
+/// [`Memory::defer_excess`] raises the limit in force by this part at most.
+const DEFERRED_SHARE: u64 = 32;
+
 /// A lower limit waits this many ticks for compression to make progress.
 const GRACE_TICKS: u64 = 10;
 
@@ -236,6 +239,7 @@ impl Memory {
         for count in (1_u64..).take_while(|_| !self.has_room()) {
             if count.is_multiple_of(LONG_EVICTION_KEYS) {
                 self.long_evictions.fetch_add(1, Relaxed);
+                self.defer_excess();
             }
             if self.freeing.await_progress() {
                 continue;
@@ -257,6 +261,15 @@ impl Memory {
             self.pressure.note_evicted_by_write();
         }
         true
+    }
+
+    /// One write can allocate much: the first eviction, for example, creates the ghost, which has a hundredth of the memory.
+    /// The limit in force then rises with it, and falls again in steps.
+    fn defer_excess(&self) {
+        let (limit, used) = (self.limit.lock(), self.held().by_keys());
+        if used > self.limit_bytes.load(Relaxed) + 4 * PORTION_BYTES && !limit.is_capped() {
+            self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_SHARE), Relaxed);
+        }
     }
 
     /// To find that all keys have kept prefixes means to read them all. Such searches get a tenth of the time at most.
@@ -361,8 +374,10 @@ impl Memory {
         }
         if self.pressure.has_owners() {
             // One step per tick, within the margin, so that the owners evict their shares.
-            let margin = pressure::margin_bytes(now);
-            let next = now.min(self.held().by_keys() + margin).saturating_sub(margin / 2);
+            let (margin, used) = (pressure::margin_bytes(now), self.held().by_keys());
+            let next = now.min(used + margin).saturating_sub(margin / 2);
+            // In a large node they need many ticks for that, and the next write would have to do their work.
+            let next = next.max(now.min(used).saturating_sub(2 * PORTION_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;
         }
