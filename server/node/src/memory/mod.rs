@@ -326,7 +326,7 @@ impl Memory {
         self.limit.lock().prolong_bonus();
     }
 
-    /// Called when members come or go, or copies arrive, so that no key is evicted for the memory that this takes.
+    /// Called when members come or go, after a freeze, and when copies arrive, so that no key is evicted for the memory that this takes.
     pub fn grant_bonus(&self) {
         if self.evicts() {
             let mut limit = self.limit.lock();

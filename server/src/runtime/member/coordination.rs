@@ -207,6 +207,7 @@ impl Coordination {
         let (gap_end_ms, is_long) = (guard.gap_end_ms(boot_ms), guard.take_long_gap(boot_ms));
         if gap_end_ms > self.gap_end_ms || is_long {
             self.gap_end_ms = gap_end_ms.max(self.gap_end_ms);
+            self.node.memory.grant_bonus();
             self.coordinator.thaw(io, is_long);
         }
         act(&mut self.coordinator, io);
