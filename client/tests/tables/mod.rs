@@ -219,6 +219,16 @@ async fn value_that_a_rule_finds_due_is_refreshed_in_the_background() {
     until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
 }
 
+#[tokio::test]
+async fn value_that_was_loaded_within_lag_is_loaded_again() {
+    let (node, admin, _) = start().await;
+    run(&admin, "SHIELD SET user: LAG 3s").await;
+    let users = counting(process(node.builder()).await.table("user", TTL));
+    run(&admin, "DEL user:7").await;
+    assert_eq!(users.get(&7).await.unwrap(), 1);
+    until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
+}
+
 #[test]
 fn table_outlives_the_runtime_of_its_first_call() {
     let node = TestNode::start();

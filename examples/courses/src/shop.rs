@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The rule that the nodes start with. It leaves some of the database's connections for purchases.
-pub(crate) const RULE: &str = "shop: LOADS 15";
+pub(crate) const RULE: &str = "shop: LOADS 15 WAIT 800ms";
 const TTL: Duration = Duration::from_secs(300);
 
 pub(crate) struct Shop {

@@ -3,7 +3,7 @@
 //! A rule is a prefix, followed by the options that differ from the defaults, in the words of `SHIELD SET`. Bytes of a
 //! prefix that would be ambiguous are written as `\x20`, and the empty prefix as `*`.
 
-use rondache_store::shield::rules::{LEASE_MS_MAX, Options, RULES_MAX, Rules};
+use rondache_store::shield::rules::{LAG_MS_MAX, LEASE_MS_MAX, Options, RULES_MAX, Rules};
 
 use crate::sizes;
 
@@ -30,7 +30,7 @@ struct Field {
     set: fn(&mut Options, Option<u32>),
 }
 
-const FIELDS: [Field; 6] = [
+const FIELDS: [Field; 7] = [
     Field {
         name: "EARLY",
         unit: Unit::Ms,
@@ -60,6 +60,13 @@ const FIELDS: [Field; 6] = [
         max: 100,
         get: |o| Some(o.jitter_percent.into()),
         set: |o, percent| o.jitter_percent = percent.unwrap_or(0) as u8,
+    },
+    Field {
+        name: "LAG",
+        unit: Unit::Ms,
+        max: LAG_MS_MAX,
+        get: |o| Some(o.lag_ms),
+        set: |o, ms| o.lag_ms = ms.unwrap_or(0),
     },
 ];
 
@@ -128,6 +135,17 @@ pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
 pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     match prefix.len() > PREFIX_LEN_MAX {
         true => Err(format!("a prefix may have {PREFIX_LEN_MAX} bytes at most")),
+        false => Ok(()),
+    }
+}
+
+/// Checks that all members of a cluster with this version can read the rules.
+///
+/// # Errors
+/// A rule has a `LAG`, which a node of version 1 would take for a prefix.
+pub fn check_version(rules: &Rules, version: u16) -> Result<(), &'static str> {
+    match version == 1 && rules.has_lag() {
+        true => Err("LAG needs cluster version 2; see 'rondache status'"),
         false => Ok(()),
     }
 }

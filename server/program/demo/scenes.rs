@@ -97,9 +97,9 @@ impl Stage {
             "{CLIENTS} clients want the same page, which is not cached. Each sends GET, and on a miss queries\nthe \
              database and sends SET. The database runs {ORIGIN_CONNECTIONS} queries at a time, of {QUERY_TIME:?} each.\n"
         ));
-        self.client()?.ask(&["SHIELD", "SET", "shielded:"])?;
+        self.client()?.ask(&["SHIELD", "SET", "shielded:", "WAIT", "1s"])?;
         self.rush("as with Redis", &format!("plain:{take}"))?;
-        self.rush("with SHIELD SET shielded:", &format!("shielded:{take}"))
+        self.rush("with SHIELD SET shielded: WAIT 1s", &format!("shielded:{take}"))
     }
 
     fn rush(&self, title: &str, key: &str) -> Result<(), DemoError> {

@@ -203,6 +203,9 @@ impl RunningNode {
         let _visit = memory.visit();
         node.apply_settings();
         let settings = node.settings.load();
+        if settings.shield.has_lag() {
+            node.store.note_unknown_changes(rondache_system::clock::unix_ms());
+        }
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
         let give_up = |error| {
             // The workers are already running.

@@ -7,10 +7,10 @@ use rondache_protocol::bus::changes::{ALL_DATABASES, EVERY_KEY, Kind};
 use super::{
     DATABASES, SHARDS,
     entry::EntryBox,
-    keyspace::Keyspace,
+    keyspace::{Keyspace, shielded::end_ms},
     replicate::{ShardSlots, append_flush, changes::Listed, content::Dropped},
     shard::{Db, Shard},
-    shield::load::Moment,
+    shield::{load::Moment, rules::Rules},
     slots::SlotMask,
     waiters::WatchFlag,
 };
@@ -155,6 +155,7 @@ impl Keyspace<'_> {
     pub fn flush(&mut self, db: Option<usize>, mask: &mut SlotMask) -> Flushed {
         let mut dropped = Dropped::default();
         let now_ms = self.now_ms();
+        let has_lag = self.options.rules.is_some_and(Rules::has_lag);
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
@@ -170,8 +171,8 @@ impl Keyspace<'_> {
             if slots.is_empty() {
                 return;
             }
-            if let Some(loads) = &mut shard.loads {
-                loads.note_flush(Moment::at(now_ms));
+            if has_lag || shard.loads.is_some() {
+                shard.loads.get_or_insert_default().note_flush(Moment::at(now_ms));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 raise_watchers(shard, |shard, of, key| {
@@ -223,7 +224,8 @@ impl Keyspace<'_> {
         } else {
             self.swap_keys(a, b);
         }
-        self.report_swap([a, b], |shard, db, key| has_live(shard, db, key, now_ms));
+        let rules = self.options.rules;
+        self.report_swap([a, b], |shard, db, key| has_live(shard, db, key, rules, now_ms));
         self.counts.changes += 1;
         if self.interest.tracking() {
             self.observer.invalidated_all(self.circumstances.client_id, None);
@@ -271,10 +273,10 @@ fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
 }
 
 /// Whether a key is in a database of this shard and has not expired.
-fn has_live(shard: &Shard, db: usize, key: &[u8], now_ms: u64) -> bool {
+fn has_live(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now_ms: u64) -> bool {
     shard.db(db).is_some_and(|db| {
         let place = db.table.find(db.table.hash(key), key);
-        place.is_some_and(|place| db.table.entry(place).deadline_ms().is_none_or(|deadline_ms| deadline_ms > now_ms))
+        place.is_some_and(|place| end_ms(rules, db.table.entry(place)).is_none_or(|end_ms| end_ms > now_ms))
     })
 }
 

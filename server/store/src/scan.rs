@@ -173,7 +173,6 @@ impl Keyspace<'_> {
         budget: &mut Budget,
         visit: &mut impl FnMut(EntryRef<'_>),
     ) -> Cursor {
-        let now_ms = self.now_ms();
         let mut due: Vec<Box<[u8]>> = Vec::new();
         let is_held = self.holds(at.shard);
         if !is_held {
@@ -191,7 +190,7 @@ impl Keyspace<'_> {
                         if !served.has_key(db.database, entry.key()) {
                             return;
                         }
-                        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+                        if self.has_expired(entry) {
                             due.push(entry.key().into());
                         } else {
                             budget.entries = budget.entries.saturating_sub(1);
@@ -221,7 +220,7 @@ impl Keyspace<'_> {
         if self.circumstances.role == ExpiryRole::Owner {
             for bytes in due {
                 let key = self.key(bytes);
-                if self.decides_on(&key) && self.live_or_stale(&key).is_none() {
+                if self.decides_on(&key) {
                     self.locate(&key);
                 }
             }
@@ -256,7 +255,6 @@ impl Keyspace<'_> {
 
     /// A random key of one shard. `None` if that key has expired.
     fn sample(&mut self, shard: usize, random: u64) -> Option<Vec<u8>> {
-        let now_ms = self.now_ms();
         let is_held = self.holds(shard);
         if !is_held {
             self.hold_one(shard);
@@ -267,7 +265,7 @@ impl Keyspace<'_> {
             if !served.has_key(db.database, entry.key()) {
                 return None;
             }
-            Some((entry.key().to_vec(), entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms)))
+            Some((entry.key().to_vec(), self.has_expired(entry)))
         });
         let key = match drawn {
             Some((key, true)) => {

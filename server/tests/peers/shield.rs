@@ -143,6 +143,20 @@ fn holder_of_a_lease_is_known_at_another_node() {
 }
 
 #[test]
+fn stale_key_is_listed_and_deleted_through_another_node() {
+    let cluster = Cluster::start_with(2, |settings| {
+        parameter("shield-rules").expect("a setting").set(settings, "key: STALE 1h").expect("valid rules");
+    });
+    let (key, mut client) = (cluster.key_of(1, 0), cluster.connect(0));
+    client.call(&format!("SET {key} old PX 1"), "+OK\r\n");
+    while client.text(&format!("GET {key}")) == "old" {}
+    client.call("KEYS *", &format!("*1\r\n${}\r\n{key}\r\n", key.len()));
+    for (command, reply) in [("EXISTS", ":1\r\n"), ("DEL", ":1\r\n"), ("EXISTS", ":0\r\n")] {
+        client.call(&format!("{command} {key}"), reply);
+    }
+}
+
+#[test]
 fn wait_continues_at_the_next_owner_where_nobody_loads() {
     let cluster = Cluster::start_with(2, protect);
     for (from, to) in [(1, 0), (0, 1)] {

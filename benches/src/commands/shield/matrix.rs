@@ -118,7 +118,7 @@ async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool)
             let prefix = format!("cell{}:", prepared.len());
             if is_shielded {
                 let stale = if *event == Event::OriginDown { "5m" } else { "0" };
-                cmd("SHIELD").arg(&["SET", &prefix, "STALE", stale]).exec_async(&mut control).await?;
+                cmd("SHIELD").arg(&["SET", &prefix, "WAIT", "800ms", "STALE", stale]).exec_async(&mut control).await?;
             }
             let kind = if *kind == Kind::Recipe && !is_shielded { Kind::Shared } else { *kind };
             let callers = Arc::new(Callers::connect(kind, &addrs, format!("{prefix}other")).await?);

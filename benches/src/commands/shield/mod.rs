@@ -144,7 +144,7 @@ impl Scenario {
 
     fn rule(self, args: &ShieldArgs) -> String {
         match self {
-            Self::Together => format!("JITTER 100 EARLY {}s LOADS 18", args.seconds / 5),
+            Self::Together => format!("JITTER 100 EARLY {}s LOADS 18 WAIT 800ms", args.seconds / 5),
             Self::Restart => "LOADS 20 WAIT 2s".to_owned(),
             _ => String::new(),
         }

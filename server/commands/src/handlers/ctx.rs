@@ -351,5 +351,5 @@ pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, 
     let spec = named_subcommand(spec, args);
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
-    ks.expire_met(&keys, !spec.flags.contains(Flags::WRITE) || spec.flags.contains(Flags::SHIELDED));
+    ks.expire_met(&keys);
 }

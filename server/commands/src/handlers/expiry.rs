@@ -137,7 +137,8 @@ fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `PTTL key`
 fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    answer(ctx, args, u64::saturating_sub)
+    // A stale key has 1 ms left. Tools pass the reply to RESTORE, for which 0 means no TTL.
+    answer(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
 }
 
 /// `EXPIRETIME key`

@@ -5,11 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_store::SHARDS;
+use rondache_config::shield::show_prefix;
+use rondache_store::{SHARDS, shield::rules::Rule};
+use rondache_system::clock;
 
 use super::Node;
 use crate::peers::{
     catalog::Catalog,
+    problems::{Problem, problem},
     status,
     status::{ClusterStatus, MemberState, Reads},
 };
@@ -39,8 +42,9 @@ impl Node {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.alone(&self.settings.load());
         (status.problems, status.obstacles) = (present.problems, present.obstacles);
+        status.hints.extend(self.settings.load().shield.iter().filter_map(wait_hint));
         if self.store.has_evicted_data() && self.settings.load().keep.is_empty() {
-            status.hints.push(crate::peers::problems::problem(
+            status.hints.push(problem(
                 "lists, streams or keys without a TTL have been evicted".to_owned(),
                 "if they are jobs or sessions, name their databases or prefixes in 'keep': CONFIG SET keep '8 session:'",
             ));
@@ -101,4 +105,13 @@ impl Node {
             // The awaited members may be started only once this one is ready.
             && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
+}
+
+/// Says that a longer `WAIT` would save loads.
+fn wait_hint(rule: &Rule) -> Option<Problem> {
+    let (wait_ms, prefix) = (rule.advised_wait_ms(clock::unix_ms())?, show_prefix(&rule.prefix));
+    Some(Problem {
+        what: format!("loads of '{prefix}' take longer than clients wait by default, so several clients load one key"),
+        remedy: format!("if their timeouts and pools allow it, add WAIT {wait_ms}ms to the rule; SHIELD LIST shows it"),
+    })
 }

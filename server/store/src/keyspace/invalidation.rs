@@ -57,7 +57,7 @@ impl Keyspace<'_> {
     pub fn invalidate(&mut self, walk: &mut Invalidation) -> bool {
         let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
         if walk.shard == 0 && walk.position.is_none() {
-            self.store.invalidated.add(self.circumstances.db, &walk.prefix, self.moment());
+            self.store.invalidated.add(self.circumstances.db, &walk.prefix, self.now_ms());
             walk.shard = shards.start;
         }
         while walk.shard < shards.end && work < STEP_ENTRIES {

@@ -487,7 +487,7 @@ impl<'s> Keyspace<'s> {
         let table = &self.db(key)?.table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
-        if self.is_due(entry) {
+        if self.has_expired(entry) {
             self.lookups.met_expired.set(true);
             return None;
         }
@@ -503,9 +503,10 @@ impl<'s> Keyspace<'s> {
         Some(entry)
     }
 
+    /// Whether a stored key no longer exists. This is the same for all commands.
     #[inline]
-    pub(crate) fn is_due(&self, entry: EntryRef<'_>) -> bool {
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
+    pub(crate) fn has_expired(&self, entry: EntryRef<'_>) -> bool {
+        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms) && self.has_ended(entry)
     }
 
     /// A string.
@@ -623,13 +624,12 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
-    /// `keeps_stale`: the command is no write, so the shield's stale values stay.
-    pub fn expire_met(&mut self, keys: &[Key<'_>], keeps_stale: bool) -> bool {
+    pub fn expire_met(&mut self, keys: &[Key<'_>]) -> bool {
         if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
             return false;
         }
         for key in keys {
-            if self.decides_on(key) && !(keeps_stale && self.live_or_stale(key).is_some()) {
+            if self.decides_on(key) {
                 self.locate(key);
             }
         }

@@ -11,9 +11,9 @@ use rondache_protocol::bus::forward::Patience;
 
 use super::*;
 use crate::shield::{
-    load::{Fill, Found, Lease, Load, Moment, Reader, Token, Verdict},
+    load::{Fill, Found, Lease, Load, Moment, Reader, SHOWN_MS, Token, Verdict},
     records::{Records, name_of},
-    rules::{self, Rule, Rules, Times},
+    rules::{self, LEASE_MS_MAX, Rule, Rules, Times},
     tally::{HITS_SAMPLED, LoadEnd, Wait},
 };
 
@@ -148,7 +148,7 @@ impl<'s> Keyspace<'s> {
     fn load_of(&mut self, key: &Key<'_>) -> Option<&mut Load> {
         let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
         let load = self.shard_mut(key.shard()).loads.as_mut()?.get(name_of(db, key))?;
-        invalidated.apply(load, db, key.bytes, rule.times().lease_ms);
+        invalidated.apply(load, db, key.bytes, rule.times());
         Some(load)
     }
 
@@ -157,22 +157,62 @@ impl<'s> Keyspace<'s> {
         let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.moment());
         let name = name_of(db, key);
         let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let load = self.loads_mut(key).get_or_add(name, rule, || invalidated.new_load(random as u32), now)?;
-        invalidated.apply(load, db, key.bytes, rule.times().lease_ms);
+        let now_ms = self.now_ms();
+        let new = || invalidated.new_load(random as u32, rule.options.lag_ms, now_ms);
+        let load = self.loads_mut(key).get_or_add(name, rule, new, now)?;
+        invalidated.apply(load, db, key.bytes, rule.times());
         Some(load)
     }
 
-    /// The string that GET may return for a protected key: the live one, or a stale one.
-    #[must_use]
-    pub fn live_or_stale(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.stored(key).filter(|entry| end_ms(self.options.rules, *entry).is_none_or(|end_ms| end_ms > self.now_ms()))
+    /// Whether an entry is beyond its TTL and its `STALE`.
+    #[cold]
+    pub(super) fn has_ended(&self, entry: EntryRef<'_>) -> bool {
+        end_ms(self.options.rules, entry).is_some_and(|end_ms| end_ms <= self.now_ms())
+    }
+
+    /// Whether the key exists only because of `STALE`.
+    #[cold]
+    pub(super) fn is_stale(&self, key: &Key<'_>) -> bool {
+        let is_late = |entry: EntryRef<'_>| entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms());
+        self.is_shielding() && self.stored(key).is_some_and(|entry| is_late(entry) && !self.has_ended(entry))
+    }
+
+    /// Records that a reply shows that the key exists. Returns whether that matters, because a GET might have hidden it.
+    pub fn note_shown(&mut self, key: &Key<'_>) -> bool {
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
+        let soon = self.find_at(key, &rule.options, self.now_ms() + u64::from(SHOWN_MS));
+        let may_be_hidden = matches!(soon, Some(Found::Due | Found::InDoubt));
+        if may_be_hidden && let Some(load) = self.load_or_new(key, rule) {
+            load.note_shown(now);
+        }
+        may_be_hidden
+    }
+
+    /// Called when a GET has returned a stale value. Clients that always ask first whether the key exists never get a
+    /// lease. They load only a key that is gone, so it expires if no load has begun one `LEASE` after its TTL.
+    pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
+        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
+        let stale_ms =
+            self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
+        if stale_ms >= u64::from(rule.times().lease_ms)
+            && self.circumstances.role == ExpiryRole::Owner
+            && self.decides_on(key)
+            && self.load_of(key).is_some_and(|load| load.is_shown(now) && !load.is_open(LEASE_MS_MAX, now))
+            && let Some(place) = self.locate(key)
+        {
+            self.expire_at(key, place);
+        }
     }
 
     /// What a read of a protected key finds. `None`: a fresh value, or one of another type.
     fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<Found> {
-        let Some(entry) = self.live_or_stale(key) else { return Some(Found::Nothing) };
+        self.find_at(key, options, self.now_ms())
+    }
+
+    fn find_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<Found> {
+        let Some(entry) = self.peek(key) else { return Some(Found::Nothing) };
         entry.value().as_string()?;
-        let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(self.now_ms()));
+        let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(at_ms));
         if marks.contains(Marks::IN_DOUBT) {
             return Some(Found::InDoubt);
         }
@@ -193,7 +233,7 @@ impl<'s> Keyspace<'s> {
         let rule = self.rule_of_fetched(key)?;
         let found = match self.find(key, &rule.options) {
             Some(Found::Nothing) => Found::Nothing,
-            _ if fetch.renews && self.live_or_stale(key)?.value().as_string().is_some() => Found::Due,
+            _ if fetch.renews && self.peek(key)?.value().as_string().is_some() => Found::Due,
             found => found?,
         };
         self.read_under(rule, key, found, client, Some(fetch))
@@ -215,8 +255,8 @@ impl<'s> Keyspace<'s> {
         fetch: Option<Fetch>,
     ) -> Option<Verdict> {
         let (now, db, tally) = (self.moment(), self.circumstances.db, &rule.tally);
-        let (share, Times { lease_ms, wait_ms }) = (self.store.share_of(rule.options.loads_max), rule.times());
-        if found == Found::InDoubt && self.loads_mut(key).gap_ms(lease_ms, now) > 0 {
+        let (share, times @ Times { lease_ms, .. }) = (self.store.share_of(rule.options.loads_max), rule.times());
+        if found == Found::InDoubt && self.loads_mut(key).gap_ms(times, now) > 0 {
             return None;
         }
         let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.line_len(db, key.bytes));
@@ -233,7 +273,7 @@ impl<'s> Keyspace<'s> {
             has_token: fetch.is_some(),
         };
         let times =
-            Times { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), wait_ms };
+            Times { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
         let load = self.load_or_new(key, rule)?;
         if reader.has_token
             && let Some(lease) = load.take_plain_lease()
@@ -243,7 +283,7 @@ impl<'s> Keyspace<'s> {
         let verdict = load.read(found, reader, times, now, || tally.begin_load(share, reader.has_token, lease_ms, now));
         let is_leased = load.is_leased(times.lease_ms, now);
         match verdict {
-            Verdict::Value if is_leased || found == Found::Due => tally.count_saved(),
+            Verdict::Value if is_leased || found == Found::Due && !load.is_shown(now) => tally.count_saved(),
             Verdict::Nil if !reader.has_token => tally.count_unleased(),
             Verdict::Wait(wait_ms) if reader.blocks && !is_leased => {
                 tally.queue(db, key.bytes, now.after_ms(wait_ms), now);
@@ -298,7 +338,7 @@ impl<'s> Keyspace<'s> {
     fn being_replaced(&mut self, key: &Key<'_>) -> Option<Found> {
         let (rule, now) = (self.rule_of(key)?, self.moment());
         let found = self.find(key, &rule.options).filter(|found| *found != Found::Nothing)?;
-        self.load_of(key)?.is_leased(rule.times().lease_ms, now).then_some(found)
+        self.load_of(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
 
     /// Whether SET NX may replace the present value: the key is due, and a client is loading it.
@@ -334,17 +374,20 @@ impl<'s> Keyspace<'s> {
             return None;
         };
         self.undo_removal(key);
-        let (lease_ms, now) = (rule.times().lease_ms, self.moment());
-        self.shield.is_invalidating |= self.live_or_stale(key).is_some();
-        let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(lease_ms, now));
+        let (times, now) = (rule.times(), self.moment());
+        self.shield.is_invalidating |= self.peek(key).is_some();
+        let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(times.lease_ms, now));
+        // `LEASE auto` does not cover the slowest loads.
+        let is_outdated =
+            rule.options.lease_ms.is_none() && self.load_of(key).is_some_and(|load| load.expects_outdated(now));
         let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
-        let is_lock = writer == Writer::Adding && !self.may_be_loading(key);
-        let fill = self.load_or_new(key, rule).map(|load| load.fill(is_same, lease_ms, now)).unwrap_or_default();
+        let is_lock = writer == Writer::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
+        let fill = self.load_or_new(key, rule).map(|load| load.fill(is_same, times, now)).unwrap_or_default();
         self.end_fill(rule, fill);
         if writer == Writer::Script || is_lock {
             return Some(Protected { ttl, marks: Marks::NEVER_DUE });
         }
-        let doubt_ms = fill.doubt_ms.max(self.loads_mut(key).gap_ms(lease_ms, now));
+        let doubt_ms = fill.doubt_ms.max(is_outdated.into()).max(self.loads_mut(key).gap_ms(times, now));
         Some(self.protect(rule, key, ttl, doubt_ms))
     }
 
@@ -377,16 +420,24 @@ impl<'s> Keyspace<'s> {
     pub fn protect_hash(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
         self.undo_removal(key);
-        let Some(fill) = self.load_of(key).map(|load| load.fill_hash(rule.times().lease_ms, now)) else { return };
+        let fill = self.load_of(key).map(|load| load.fill_hash(rule.times(), now)).unwrap_or_default();
         self.end_fill(rule, fill);
-        if fill.doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
+        let doubt_ms = fill.doubt_ms.max(self.lag_gap_ms(rule, key, now));
+        if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
         }
-        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, fill.doubt_ms);
+        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
         self.set_deadline(key, ttl.deadline_ms());
         self.mark(key, marks);
         let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
         self.append_own_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
+    }
+
+    /// [`Records::lag_gap_ms`] for a load that may be older than its `LEASE`.
+    fn lag_gap_ms(&self, rule: &Rule, key: &Key<'_>, began: Moment) -> u32 {
+        let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
+        let [then_ms, left_ms] = [began, self.moment()].map(|at| loads.lag_gap_ms(rule.times(), at));
+        left_ms.max(then_ms.min(1))
     }
 
     /// Sets the marks of a key that was just stored.
@@ -420,7 +471,7 @@ impl<'s> Keyspace<'s> {
         let useless = load.take_useless_lease(times, now);
         load.void_tokens();
         let before = *load;
-        load.note_change(times.lease_ms, now);
+        load.note_change(times, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
         if self.effects.is_transaction && self.shield.replaced.len() < REPLACED_MAX {
             self.shield.replaced.push((name_of(self.circumstances.db, key), before));
@@ -439,7 +490,7 @@ impl<'s> Keyspace<'s> {
     /// Makes the token void that a client may have for a key without a rule.
     fn note_unprotected_change(&mut self, key: &Key<'_>) {
         let now = self.moment();
-        self.load_of(key).into_iter().for_each(|load| load.note_change(0, now));
+        self.load_of(key).into_iter().for_each(|load| load.note_change(Times::default(), now));
     }
 
     /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should have
@@ -482,12 +533,12 @@ impl<'s> Keyspace<'s> {
     /// Decides how to store a value that was loaded with a token. `None`: the token is void, and its lease ends.
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<Protected> {
         let (rule, now) = (self.rule_of_fetched(key)?, self.moment());
-        let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times().lease_ms, now) else {
+        let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times(), now) else {
             self.release_lease(key, token, None);
             return None;
         };
         self.end_fill(rule, fill);
-        Some(self.protect(rule, key, ttl, fill.doubt_ms))
+        Some(self.protect(rule, key, ttl, fill.doubt_ms.max(self.lag_gap_ms(rule, key, token.leased()))))
     }
 
     /// Deletes a key. The reply waits for a replica, as if the key had a rule.
@@ -506,7 +557,11 @@ impl<'s> Keyspace<'s> {
         let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
             return false;
         };
+        let gap_ms = self.lag_gap_ms(rule, key, token.leased());
         let Some(load) = self.load_of(key) else { return false };
+        // An origin that is behind may lack a new row.
+        let doubt_ms = load.token_doubt_ms(token, rule.times(), now).max(gap_ms);
+        let absent_ms = absent_ms.map(|ms| if doubt_ms > 0 { ms.min(doubt_ms) } else { ms });
         let lease = load.release(token);
         let absent_until = absent_ms.filter(|_| load.accepts(token)).map(|ms| now.after_ms(ms));
         absent_until.into_iter().for_each(|until| load.note_absent(until));
@@ -521,6 +576,13 @@ impl<'s> Keyspace<'s> {
             self.ready.push((db, key.bytes.into()));
         }
         if absent_ms.is_some() { absent_until.is_some() } else { lease.is_some() }
+    }
+}
+
+impl Store {
+    /// Records that any key may just have changed, for rules with a `LAG`. A node that starts knows no earlier change.
+    pub fn note_unknown_changes(&self, now_ms: u64) {
+        (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
     }
 }
 

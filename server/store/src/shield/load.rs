@@ -8,8 +8,8 @@
 //! ```
 //! A SET does not say whether it comes from a client that loads or from one that has changed the origin. So the store
 //! looks at its own replies. It has a load to wait for once it has returned nil, and the first SET afterwards ends that
-//! load. Any other SET counts as a change. A value is in doubt if a load that began before the last change may
-//! still have been under way.
+//! load. Any other SET counts as a change. A value is in doubt if a load that began before the last change, or
+//! within `LAG` after it, may still have been under way.
 //!
 //! All functions are transitions of this state. They get the time as an argument.
 
@@ -18,8 +18,12 @@ use bitflags::bitflags;
 use super::rules::{LEASE_MS_MAX, Times};
 
 /// Writers that delete a key shortly before they commit: a load that begins this long after the deletion may still read
-/// the old value.
+/// the old value. A longer `LAG` replaces it.
 pub const SKEW_MS: u32 = 100;
+
+/// After a reply has shown that a key exists, no GET hides its value for this time. That holds for all connections,
+/// because a pool may send the GET on another one.
+pub const SHOWN_MS: u32 = 500;
 
 /// How long the holder of a lease waits if no other connection has asked for the key (ms). A client that is alone would
 /// wait for itself. A pool shows itself in this time, because its next caller needs another connection.
@@ -99,7 +103,7 @@ bitflags! {
     }
 }
 
-/// The memory of one key: 32 bytes.
+/// The memory of one key: 36 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     /// When the last lease was given. For a hash: when its present load began.
@@ -108,8 +112,10 @@ pub struct Load {
     nil: Moment,
     /// The last nil whose load may have read a value from before the last change.
     old_nil: Moment,
-    /// When the key was last deleted or overwritten.
-    changed: Moment,
+    /// From when on a load sees the last deletion or overwrite.
+    settled: Moment,
+    /// When a reply last showed that the key exists: see [`SHOWN_MS`].
+    shown: Moment,
     /// The client that holds the lease: see [`Reader::id`].
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
@@ -128,7 +134,8 @@ pub struct Load {
 pub struct Token(pub u64);
 
 impl Token {
-    fn leased(self) -> Moment {
+    /// When its load began.
+    pub(crate) fn leased(self) -> Moment {
         Moment((self.0 >> 32) as u32)
     }
 
@@ -227,6 +234,23 @@ impl Load {
         self.marks.contains(Marks::ABSENT) && Moment(self.holder).is_after(now)
     }
 
+    /// Records that a reply has shown that the key exists.
+    pub fn note_shown(&mut self, now: Moment) {
+        self.shown = now;
+    }
+
+    /// Whether a client may rely on the key's existence.
+    #[must_use]
+    pub fn is_shown(&self, now: Moment) -> bool {
+        self.shown.is_within(SHOWN_MS, now)
+    }
+
+    /// Whether the next SET ends a load that may have missed a change, even if its `LEASE` is over.
+    #[must_use]
+    pub fn expects_outdated(&self, now: Moment) -> bool {
+        self.is_expected(LEASE_MS_MAX, now) && self.old_nil == self.nil
+    }
+
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
     /// origin bears one more load.
     pub fn read(
@@ -240,7 +264,8 @@ impl Load {
         if reader.has_token && self.is_absent(now) {
             return Verdict::Absent(self.holder.wrapping_sub(now.0));
         }
-        if found == Found::InDoubt && self.old_nil.is_within(times.lease_ms, now) {
+        let is_promised = found != Found::Nothing && !reader.has_token && self.is_shown(now);
+        if found == Found::InDoubt && self.old_nil.is_within(times.lease_ms, now) || is_promised {
             return Verdict::Value;
         }
         let is_leased = self.is_leased(times.lease_ms, now);
@@ -350,17 +375,17 @@ impl Load {
             self.marks -= Marks::SPENT | Marks::WANTS_STRING;
         }
         self.nil = self.nil.later(until);
-        if self.changed.is_within(SKEW_MS, now) {
+        if self.settled.is_after(now) {
             self.old_nil = self.old_nil.later(until);
         }
     }
 
     /// Records that the key was deleted or changed. Loads that are under way may carry the old value.
-    pub fn note_change(&mut self, lease_ms: u32, now: Moment) {
+    pub fn note_change(&mut self, times: Times, now: Moment) {
         self.old_nil = self.nil;
-        self.changed = now;
+        self.settled = self.settled.later(times.settled(now));
         self.marks -= Marks::ABSENT;
-        self.marks.set(Marks::OVERTAKEN, self.nil.is_within(lease_ms, now));
+        self.marks.set(Marks::OVERTAKEN, self.nil.is_within(times.lease_ms, now));
         self.void_tokens();
     }
 
@@ -370,7 +395,7 @@ impl Load {
     }
 
     /// Records a SET. `is_same`: the key had this value before.
-    pub fn fill(&mut self, is_same: bool, lease_ms: u32, now: Moment) -> Fill {
+    pub fn fill(&mut self, is_same: bool, times: Times, now: Moment) -> Fill {
         // Clients that were waiting get the value. They do not load.
         self.nil = self.nil.earlier(now);
         self.old_nil = self.old_nil.earlier(now);
@@ -379,34 +404,52 @@ impl Load {
             // After several leases, the first SET may belong to the first of them. The later SETs show that.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil).min(self.fruitless_ms.into())),
         };
-        if !self.is_expected(lease_ms, now) && !is_same {
+        if !self.is_expected(times.lease_ms, now) && !is_same {
             // After one load and two SETs, one of them may be a change, and nothing says which.
-            self.note_change(lease_ms, now);
+            self.note_change(times, now);
+        } else if times.lag_ms > 0 && !self.is_expected(times.lease_ms, now) {
+            // The SET before may have been a change that this load has seen. The next load may still miss it.
+            self.settled = self.settled.later(times.settled(now));
         }
         self.void_tokens();
-        let doubt_ms = if self.nil.is_within(lease_ms, now) { self.old_nil.left_ms(lease_ms, now) } else { 0 };
+        let doubt_ms =
+            if self.nil.is_within(times.lease_ms, now) { self.old_nil.left_ms(times.lease_ms, now) } else { 0 };
         Fill { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
+    /// [`Fill::doubt_ms`] of the result of a load with a valid token.
+    #[must_use]
+    pub fn token_doubt_ms(&self, token: Token, times: Times, now: Moment) -> u32 {
+        if !self.settled.is_after(token.leased()) {
+            return 0;
+        }
+        token.leased().left_ms(times.lease_ms, now).max(1)
+    }
+
+    /// The time until a load sees the last change.
+    pub(super) fn unsettled_ms(&self, now: Moment) -> u32 {
+        if self.settled.is_after(now) { self.settled.since_ms(now) } else { 0 }
+    }
+
     /// Records a write of a hash. A hash is loaded by any number of commands, so their count says nothing. It is in doubt
-    /// only if a deletion has overtaken a load.
-    pub fn fill_hash(&mut self, lease_ms: u32, now: Moment) -> Fill {
+    /// only if a deletion has overtaken a load, or a load has begun within `LAG`.
+    pub fn fill_hash(&mut self, times: Times, now: Moment) -> Fill {
         let is_first = !self.marks.contains(Marks::SPENT) && self.leased.is_within(LEASE_MS_MAX, now);
-        let doubt_ms = if self.marks.contains(Marks::OVERTAKEN) { self.old_nil.left_ms(lease_ms, now) } else { 0 };
+        let may_be_outdated = self.marks.contains(Marks::OVERTAKEN) || times.lag_ms > 0;
+        let doubt_ms = if may_be_outdated { self.old_nil.left_ms(times.lease_ms, now) } else { 0 };
         self.void_tokens();
         Fill { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased)) }
     }
 
-    /// Records a FILL. `None`: the key was written since the token was given. Otherwise only a writer that deletes
-    /// before it commits can have outrun the load.
-    pub fn fill_with_token(&mut self, token: Token, lease_ms: u32, now: Moment) -> Option<Fill> {
+    /// Records a FILL. `None`: the key was written since the token was given. Otherwise the value is in doubt only
+    /// if its load began too soon after a change.
+    pub fn fill_with_token(&mut self, token: Token, times: Times, now: Moment) -> Option<Fill> {
         if !self.accepts(token) {
             return None;
         }
-        let (leased, mut doubt_ms) = (token.leased(), 0);
-        if self.changed.is_within(SKEW_MS, leased) {
+        let (leased, doubt_ms) = (token.leased(), self.token_doubt_ms(token, times, now));
+        if doubt_ms > 0 {
             self.old_nil = self.old_nil.later(leased);
-            doubt_ms = leased.left_ms(lease_ms, now).max(1);
         }
         self.void_tokens();
         Some(Fill { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased)) })
@@ -455,10 +498,10 @@ impl Load {
         self.is_leased(window_ms, now) || self.is_expected(window_ms, now)
     }
 
-    /// Whether the state still matters. Loads that it knows of end within `kept_ms`.
+    /// Whether the reads of the key still matter. Loads that it knows of end within `kept_ms`.
     #[must_use]
     pub fn is_recent(&self, kept_ms: u32, now: Moment) -> bool {
-        self.nil.is_within(kept_ms, now) || self.leased.is_within(kept_ms, now) || self.changed.is_within(SKEW_MS, now)
+        self.nil.is_within(kept_ms, now) || self.leased.is_within(kept_ms, now) || self.is_shown(now)
     }
 }
 
@@ -470,7 +513,7 @@ fn saturated(ms: u32) -> u16 {
 mod tests {
     use super::*;
 
-    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 500 };
+    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 500, lag_ms: 0 };
     const READER: Reader = Reader { id: 1, wait_ms: 500, blocks: true, has_token: false };
 
     fn at(ms: u64) -> Moment {
@@ -489,12 +532,12 @@ mod tests {
     }
 
     fn set(load: &mut Load, ms: u64) -> Fill {
-        load.fill(false, TIMES.lease_ms, at(ms))
+        load.fill(false, TIMES, at(ms))
     }
 
     #[test]
-    fn state_has_32_bytes() {
-        assert_eq!(size_of::<Load>(), 32);
+    fn state_has_36_bytes() {
+        assert_eq!(size_of::<Load>(), 36);
     }
 
     #[test]
@@ -528,14 +571,14 @@ mod tests {
         let mut load = Load::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!(set(&mut load, 50).doubt_ms, 0);
-        assert_eq!(load.fill(true, TIMES.lease_ms, at(60)).doubt_ms, 0);
+        assert_eq!(load.fill(true, TIMES, at(60)).doubt_ms, 0);
     }
 
     #[test]
     fn load_that_begins_right_after_a_deletion_may_be_too_early() {
         for (begins_ms, is_certain) in [(SKEW_MS - 1, false), (SKEW_MS, true)] {
             let mut load = Load::default();
-            load.note_change(TIMES.lease_ms, at(0));
+            load.note_change(TIMES, at(0));
             assert_eq!(read(&mut load, 1, begins_ms.into()), Verdict::Lease);
             assert_eq!(set(&mut load, 500).doubt_ms == 0, is_certain, "{begins_ms}");
         }
@@ -546,7 +589,7 @@ mod tests {
         let mut load = Load::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!(read(&mut load, 2, 100), Verdict::Wait(400));
-        load.note_change(TIMES.lease_ms, at(800));
+        load.note_change(TIMES, at(800));
         assert!(set(&mut load, 3400).doubt_ms > 0, "the second client loads since 500 at the latest");
     }
 
@@ -584,7 +627,7 @@ mod tests {
         let mut load = Load::new(7);
         let (first, second) = (fetch(&mut load, 0), fetch(&mut load, 3000));
         assert!(!Load::new(8).accepts(first) && load.release(first).is_none());
-        let fill = load.fill_with_token(first, TIMES.lease_ms, at(4000)).unwrap();
+        let fill = load.fill_with_token(first, TIMES, at(4000)).unwrap();
         assert_eq!((fill.doubt_ms, fill.load_ms), (0, Some(4000)));
         assert!(!load.accepts(first) && !load.accepts(second));
     }

@@ -9,7 +9,10 @@
 //! | due: in the last `EARLY` of its TTL | nil, and the lease: this client loads | the value |
 //! | stale: up to `STALE` beyond its TTL | as due | as due |
 //! | missing | nil, and the lease | wait for the SET, up to `WAIT`, then nil |
-//! | in doubt: its load may have begun before a change | as due, once all such loads have had their `LEASE` | as due |
+//! | in doubt: its load may have begun before a change, or within `LAG` after it | as due, once all such loads have had their `LEASE` | as due |
+//!
+//! A key exists for every command until it is removed, also while it is due or stale. Only the nil that gives a lease
+//! hides a value, and never just after another reply has shown the key.
 //!
 //! [`load`] is the state of one key, with all decisions. [`records`] has the states of a shard's keys, [`tally`] the
 //! leases and counters of a rule. `keyspace::shielded` connects them with the keys, and `keyspace::invalidation`

@@ -10,7 +10,10 @@ use std::{
 
 use parking_lot::RwLock;
 
-use super::load::{Load, Moment};
+use super::{
+    load::{Load, Moment},
+    rules::Times,
+};
 
 /// The largest number of prefixes. A key whose memory has missed more counts as invalidated.
 const PREFIXES_MAX: usize = 1024;
@@ -22,7 +25,7 @@ const PREFIX_LEN_MAX: usize = 256;
 struct Prefix {
     db: usize,
     bytes: Box<[u8]>,
-    at: Moment,
+    at_ms: u64,
 }
 
 /// The last invalidations of this node.
@@ -36,22 +39,27 @@ pub(crate) struct InvalidatedPrefixes {
 
 impl InvalidatedPrefixes {
     /// Records that an invalidation begins.
-    pub(crate) fn add(&self, db: usize, prefix: &[u8], at: Moment) {
+    pub(crate) fn add(&self, db: usize, prefix: &[u8], at_ms: u64) {
         let mut prefixes = self.prefixes.write();
         prefixes.truncate(PREFIXES_MAX - 1);
-        prefixes.push_front(Prefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into(), at });
+        prefixes.push_front(Prefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into(), at_ms });
         self.last.fetch_add(1, Ordering::Release);
     }
 
-    /// The memory of a key that had none: see [`Load::new`].
-    pub(crate) fn new_load(&self, random: u32) -> Load {
+    /// The memory of a key that had none: see [`Load::new`]. It has missed the invalidations within `LAG`.
+    pub(crate) fn new_load(&self, random: u32, lag_ms: u32, now_ms: u64) -> Load {
         let mut load = Load::new(random);
         load.invalidation = self.last.load(Ordering::Acquire);
+        if lag_ms > 0 {
+            let recent = self.prefixes.read().partition_point(|prefix| prefix.at_ms + u64::from(lag_ms) > now_ms);
+            let missed = recent + usize::from(recent == PREFIXES_MAX);
+            load.invalidation = load.invalidation.wrapping_sub(missed as u16);
+        }
         load
     }
 
     /// Records a change of the key if an invalidation has covered it since the last call.
-    pub(crate) fn apply(&self, load: &mut Load, db: usize, key: &[u8], lease_ms: u32) {
+    pub(crate) fn apply(&self, load: &mut Load, db: usize, key: &[u8], times: Times) {
         if load.invalidation == self.last.load(Ordering::Acquire) {
             return;
         }
@@ -60,7 +68,7 @@ impl InvalidatedPrefixes {
         let missed = usize::from(last.wrapping_sub(std::mem::replace(&mut load.invalidation, last)));
         let covers = |prefix: &&Prefix| missed > PREFIXES_MAX || prefix.db == db && key.starts_with(&prefix.bytes);
         if let Some(prefix) = prefixes.iter().take(missed).find(covers) {
-            load.note_change(lease_ms, prefix.at);
+            load.note_change(times, Moment::at(prefix.at_ms));
         }
     }
 }

@@ -9,14 +9,14 @@ use hashbrown::{HashMap, hash_map::Entry};
 
 use super::{
     load::{Load, Moment, SKEW_MS},
-    rules::{LEASE_MS_MAX, Rule},
+    rules::{LAG_MS_MAX, LEASE_MS_MAX, Rule, Times},
 };
 use crate::key::Key;
 
-/// The largest number of keys. 1 million for the whole store, with 40 to 80 MB.
+/// The largest number of keys. 1 million for the whole store, with 50 to 100 MB.
 const KEYS_MAX: usize = 1024;
 
-/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 5 MB.
+/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 6 MB.
 const WIDE_KEYS_MAX: usize = 7 << 14;
 const WIDE_SHARDS_MAX: usize = 16;
 
@@ -79,6 +79,8 @@ pub struct Records {
     /// Since when states are missing, because there were too many, or because another node owned the keys before.
     /// Loads may be under way that nothing is known of.
     gap: Option<Moment>,
+    /// When keys without a state may last have changed. Only rules with a `LAG` need that.
+    unlisted_change: Option<Moment>,
     wide: Option<WideShards>,
 }
 
@@ -105,7 +107,7 @@ impl Records {
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
-                self.gap = Some(now);
+                (self.gap, self.unlisted_change) = (Some(now), Some(now));
                 None
             }
             Entry::Vacant(place) => Some(place.insert(new())),
@@ -119,19 +121,28 @@ impl Records {
 
     /// Whether nothing is known of some loads that may be under way. Then each SET is in doubt for this time in ms.
     #[must_use]
-    pub fn gap_ms(&self, lease_ms: u32, now: Moment) -> u32 {
-        self.gap.map_or(0, |gap| gap.left_ms(lease_ms, now))
+    pub fn gap_ms(&self, times: Times, now: Moment) -> u32 {
+        self.gap.map_or(0, |gap| gap.left_ms(times.lease_ms, now)).max(self.lag_gap_ms(times, now))
+    }
+
+    /// For how long a load may still arrive that began within `LAG` after an unknown change. A token cannot rule that out.
+    #[must_use]
+    pub fn lag_gap_ms(&self, times: Times, now: Moment) -> u32 {
+        let change = self.unlisted_change.filter(|_| times.lag_ms > 0);
+        change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
     /// Records that another node has served some of the keys. Nothing is known of its loads and its writes.
     pub fn note_gap(&mut self, now: Moment) {
-        self.gap = Some(now);
+        (self.gap, self.unlisted_change) = (Some(now), Some(now));
         self.by_key.values_mut().for_each(Load::void_tokens);
     }
 
     /// Records that all keys were deleted.
     pub fn note_flush(&mut self, now: Moment) {
-        self.by_key.values_mut().for_each(|load| load.note_change(self.lease_ms, now));
+        let times = Times { lease_ms: self.lease_ms, ..Times::default() };
+        self.by_key.values_mut().for_each(|load| load.note_change(times, now));
+        self.unlisted_change = Some(now);
     }
 
     /// As [`Records::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
@@ -146,21 +157,35 @@ impl Records {
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
         let is_useful =
             |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now);
-        self.by_key.retain(|_, load| load.is_recent(lease_ms, now) || has_room && is_useful(load));
+        let is_full = self.by_key.len() >= self.keys_max();
+        self.by_key.retain(|_, load| match load.unsettled_ms(now) {
+            _ if load.is_recent(lease_ms, now) => true,
+            0 => has_room && is_useful(load),
+            // Otherwise a mass deletion would leave no room for leases until its `LAG` is over.
+            left_ms if is_full && left_ms > SKEW_MS => {
+                self.unlisted_change = Some(now);
+                false
+            }
+            _ => true,
+        });
         if self.by_key.len() < KEYS_MAX {
             self.wide = None;
         }
         self.clean_at = (2 * self.by_key.len()).min(self.keys_max());
         self.cleaned = now;
         self.gap = self.gap.filter(|gap| gap.is_within(LEASE_MS_MAX, now));
+        self.unlisted_change = self.unlisted_change.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
         self.by_key.shrink_to(self.clean_at);
-        self.by_key.is_empty() && self.gap.is_none()
+        self.by_key.is_empty() && self.unlisted_change.is_none()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{super::rules::Rules, *};
+
+    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 0, lag_ms: 0 };
+    const LAGGING: Times = Times { lag_ms: 100_000, ..TIMES };
 
     fn add<'l>(loads: &'l mut Records, name: &str, ms: u64) -> Option<&'l mut Load> {
         let name = name_of(0, &Key::new(Default::default(), name.as_bytes(), 7));
@@ -177,11 +202,28 @@ mod tests {
         for index in 0..KEYS_MAX {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
-        assert_eq!((loads.gap_ms(3000, Moment::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
-        assert_eq!(loads.gap_ms(3000, Moment::at(2500)), 2500);
+        assert_eq!((loads.gap_ms(TIMES, Moment::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
+        assert_eq!(loads.gap_ms(TIMES, Moment::at(2500)), 2500);
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
         assert!(!loads.clean(Moment::at(7000)) && loads.by_key.len() == 1);
-        assert!(loads.clean(Moment::at(70_000)));
+        assert!(loads.clean(Moment::at(700_000)));
+    }
+
+    #[test]
+    fn unknown_changes_leave_a_gap_of_lag_and_lease() {
+        let overflow = |loads: &mut Records, now: Moment| {
+            for index in 0..KEYS_MAX {
+                add(loads, &index.to_string(), 500).unwrap().note_change(LAGGING, now);
+            }
+            assert!(add(loads, "loaded", 1000).is_some(), "changes make room for loads");
+        };
+        let causes: [fn(&mut Records, Moment); 3] = [Records::note_gap, Records::note_flush, overflow];
+        for cause in causes {
+            let (mut loads, later) = (Records::default(), Moment::at(101_000));
+            cause(&mut loads, Moment::at(1000));
+            assert!(!loads.clean(later));
+            assert_eq!([loads.gap_ms(LAGGING, later), loads.gap_ms(TIMES, later)], [3000, 0]);
+        }
     }
 
     /// As many keys as fit, which are known to be absent for an hour.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    load::Moment,
-    tally::{Report, Tally},
+    load::{Moment, SKEW_MS},
+    tally::{Pace, Report, Tally},
 };
 
 /// The longest `LEASE`.
@@ -13,11 +13,14 @@ pub const LEASE_MS_MAX: u32 = 60_000;
 /// The shortest `LEASE auto`.
 const AUTO_LEASE_MS_MIN: u32 = 3000;
 
-/// The longest `WAIT auto`. Many clients time out after a second.
-const AUTO_WAIT_MS_MAX: u32 = 800;
+/// The longest `LAG`.
+pub const LAG_MS_MAX: u32 = 600_000;
 
-/// What `WAIT auto` adds to twice the slowest load (ms), for the network and for the scheduler.
-const AUTO_WAIT_SLACK_MS: u32 = 100;
+/// `WAIT auto`. A read that waits occupies a connection of its pool, and clients often time out after 250 ms.
+const AUTO_WAIT_MS: u32 = 100;
+
+/// Fewer nils without a lease are no reason to advise a longer `WAIT`.
+const ADVISED_NILS_MIN: u64 = 3;
 
 /// How the keys of one prefix are protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +38,21 @@ pub struct Options {
     pub loads_max: u32,
     /// `JITTER`: the largest share, in percent, by which a relative TTL is shortened.
     pub jitter_percent: u8,
+    /// `LAG`: how long after a change the origin may still return the old value (ms).
+    pub lag_ms: u32,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { early_ms: 10_000, wait_ms: None, lease_ms: None, stale_ms: 0, loads_max: 0, jitter_percent: 10 }
+        Self {
+            early_ms: 10_000,
+            wait_ms: None,
+            lease_ms: None,
+            stale_ms: 0,
+            loads_max: 0,
+            jitter_percent: 10,
+            lag_ms: 0,
+        }
     }
 }
 
@@ -51,34 +64,40 @@ impl Options {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
-    /// The times in force. `slowest_ms` is the longest recent load, if there was one.
+    /// The times in force.
     #[must_use]
-    pub fn times(&self, slowest_ms: Option<u32>) -> Times {
-        let twice_ms = slowest_ms.map(|ms| ms.min(LEASE_MS_MAX) * 2);
-        let wait_ms = twice_ms.map_or(AUTO_WAIT_MS_MAX, |ms| (ms + AUTO_WAIT_SLACK_MS).min(AUTO_WAIT_MS_MAX));
+    pub fn times(&self, pace: Pace) -> Times {
         Times {
-            lease_ms: self.lease_ms.unwrap_or(twice_ms.unwrap_or(0).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
-            wait_ms: self.wait_ms.unwrap_or(wait_ms),
+            lease_ms: self.lease_ms.unwrap_or(pace.slow_ms.saturating_mul(2).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
+            wait_ms: self.wait_ms.unwrap_or(if pace.median_ms > AUTO_WAIT_MS { 0 } else { AUTO_WAIT_MS }),
+            lag_ms: self.lag_ms,
         }
     }
 
     /// How long a client waits for its turn under `LOADS` (ms).
     #[must_use]
     pub fn turn_ms(&self) -> u32 {
-        self.wait_ms.unwrap_or(AUTO_WAIT_MS_MAX)
+        self.wait_ms.unwrap_or(AUTO_WAIT_MS)
     }
 }
 
-/// `LEASE` and `WAIT` as they are at present.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// `LEASE`, `WAIT` and `LAG` as they are at present.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// See [`Options::lease_ms`].
     pub lease_ms: u32,
     /// See [`Options::wait_ms`].
     pub wait_ms: u32,
+    /// See [`Options::lag_ms`].
+    pub lag_ms: u32,
 }
 
 impl Times {
+    /// From when on a load sees a change.
+    pub(super) fn settled(self, changed: Moment) -> Moment {
+        changed.after_ms(self.lag_ms.max(SKEW_MS))
+    }
+
     /// How long a value in doubt is stored (ms). It is due after `doubt_ms`, and two loads have their chance then.
     #[must_use]
     pub fn life_in_doubt_ms(self, doubt_ms: u32) -> u64 {
@@ -103,7 +122,16 @@ impl Rule {
     /// The times in force at this node.
     #[must_use]
     pub fn times(&self) -> Times {
-        self.options.times(self.tally.slowest_ms())
+        self.options.times(self.tally.pace())
+    }
+
+    /// A `WAIT` that would have saved loads (ms), if the rule names none.
+    #[must_use]
+    pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
+        let slow_ms = self.tally.pace().slow_ms;
+        let is_too_short = self.options.wait_ms.is_none() && slow_ms > AUTO_WAIT_MS;
+        (is_too_short && self.report(now_ms).unleased >= ADVISED_NILS_MIN)
+            .then(|| slow_ms.saturating_mul(2).min(LEASE_MS_MAX).next_multiple_of(AUTO_WAIT_MS))
     }
 
     /// The counters at this node.
@@ -197,6 +225,12 @@ impl Rules {
         self.rules.iter()
     }
 
+    /// Whether a rule has a `LAG`.
+    #[must_use]
+    pub fn has_lag(&self) -> bool {
+        self.iter().any(|rule| rule.options.lag_ms > 0)
+    }
+
     /// The number of rules.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -252,12 +286,11 @@ mod tests {
     }
 
     #[test]
-    fn automatic_times_follow_the_slowest_load_within_their_limits() {
-        let times = |slowest_ms| Options::default().times(slowest_ms);
-        assert_eq!(times(None), Times { lease_ms: 3000, wait_ms: 800 });
-        assert_eq!(times(Some(5)), Times { lease_ms: 3000, wait_ms: 110 });
-        assert_eq!(times(Some(8000)), Times { lease_ms: 16_000, wait_ms: 800 });
-        assert_eq!(times(Some(u32::MAX)).lease_ms, LEASE_MS_MAX);
+    fn automatic_times_follow_the_loads_within_their_limits() {
+        let times =
+            [0, 100, 600, 8000, u32::MAX].map(|ms| Options::default().times(Pace { median_ms: ms, slow_ms: ms }));
+        assert_eq!(times.map(|times| times.wait_ms), [100, 100, 0, 0, 0]);
+        assert_eq!(times.map(|times| times.lease_ms), [3000, 3000, 3000, 16_000, LEASE_MS_MAX]);
     }
 
     proptest! {

@@ -1,14 +1,15 @@
 //! One key of a look-aside cache, with readers and writers whose steps interleave at random.
 //!
 //! Readers GET the key, and on nil they load it from the origin and SET it. Writers change the origin, and then DEL or
-//! SET the key; some delete it first, too. Three `LEASE`s after the last write, the cache must have the origin's value, and
-//! the origin must have seen hardly more loads than behind a plain cache.
+//! SET the key; some delete it first, too. `LAG` and three `LEASE`s after the last write, the cache must have the origin's
+//! value, and the origin must have seen hardly more loads than behind a plain cache.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::{
     load::{Fill, Found, Load, Moment, Reader, Token, Verdict},
     rules::{Options, Times},
+    tally::Pace,
 };
 
 const TTL_MS: u64 = 600_000;
@@ -29,6 +30,9 @@ struct Clients {
     /// The share of clients that do not wait, because they share their connection.
     hurried: f64,
     has_tokens: bool,
+    wait_ms: Option<u32>,
+    /// Loads read from replicas of the origin that are up to this far behind.
+    lag_ms: u32,
 }
 
 const USUAL: Clients = Clients {
@@ -39,6 +43,8 @@ const USUAL: Clients = Clients {
     lost: 0.0,
     hurried: 0.1,
     has_tokens: false,
+    wait_ms: None,
+    lag_ms: 0,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +88,8 @@ struct World {
     events: BinaryHeap<Reverse<(u64, u32, Event)>>,
     scheduled: u32,
     origin: u32,
+    /// When the origin was changed.
+    written_ms: Vec<u64>,
     cached: Option<Cached>,
     load: Load,
     loads: u32,
@@ -99,9 +107,10 @@ struct Outcome {
 
 impl World {
     fn run(seed: u64, clients: Clients, is_shielded: bool) -> Outcome {
-        let times = Options::default().times(Some(clients.load_ms_max));
+        let pace = Pace { median_ms: clients.load_ms as u32, slow_ms: clients.load_ms_max };
+        let times = Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.times(pace);
         let writing_ms = u64::from(times.lease_ms) * 4 / 3;
-        let settled_ms = writing_ms + 150 + 3 * u64::from(times.lease_ms);
+        let settled_ms = writing_ms + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
         let mut world = Self {
             random: fastrand::Rng::with_seed(seed),
             clients,
@@ -112,6 +121,7 @@ impl World {
             events: BinaryHeap::new(),
             scheduled: 0,
             origin: 0,
+            written_ms: Vec::new(),
             cached: None,
             load: Load::default(),
             loads: 0,
@@ -166,12 +176,13 @@ impl World {
             Event::Timeout if self.present().is_none() => self.load(None),
             Event::Timeout => {}
             Event::ReadOrigin { then_ms, ticket } => {
-                let value = self.origin;
+                let behind_ms = if self.clients.lag_ms > 0 && self.random.bool() { self.clients.lag_ms } else { 0 };
+                let value = self.written_ms.partition_point(|at_ms| at_ms + u64::from(behind_ms) <= self.now_ms) as u32;
                 self.schedule(self.now_ms + then_ms, Event::Fill { value, ticket });
             }
             Event::Fill { value, ticket: None } | Event::Set { value } => self.set(value),
             Event::Fill { value, ticket: Some(token) } => {
-                match self.load.fill_with_token(token, self.times.lease_ms, self.now()) {
+                match self.load.fill_with_token(token, self.times, self.now()) {
                     Some(fill) => self.store(value, fill),
                     None => _ = self.load.release(token),
                 }
@@ -179,10 +190,11 @@ impl World {
             Event::Delete => {
                 self.cached = None;
                 self.load.take_useless_lease(self.times, self.now());
-                self.load.note_change(self.times.lease_ms, self.now());
+                self.load.note_change(self.times, self.now());
             }
             Event::Write { sets, then_ms } => {
                 self.origin += 1;
+                self.written_ms.push(self.now_ms);
                 let next = if sets { Event::Set { value: self.origin } } else { Event::Delete };
                 self.schedule(self.now_ms + then_ms, next);
             }
@@ -224,7 +236,7 @@ impl World {
 
     fn set(&mut self, value: u32) {
         let is_same = self.present().is_some_and(|cached| cached.value == value);
-        let fill = self.load.fill(is_same, self.times.lease_ms, self.now());
+        let fill = self.load.fill(is_same, self.times, self.now());
         self.store(value, fill);
     }
 
@@ -251,6 +263,9 @@ fn cache_agrees_with_the_origin_and_causes_few_loads() {
         Clients { lost: 0.3, ..USUAL },
         Clients { hurried: 1.0, ..USUAL },
         Clients { has_tokens: true, ..USUAL },
+        Clients { wait_ms: Some(800), ..USUAL },
+        Clients { lag_ms: 5000, ..USUAL },
+        Clients { lag_ms: 5000, has_tokens: true, ..USUAL },
     ];
     for (kind, load_ms_max) in kinds.into_iter().flat_map(|kind| [5, 300, 1500, 8000].map(|ms| (kind, ms))) {
         let clients = Clients { load_ms: f64::from(load_ms_max), load_ms_max, ..kind };

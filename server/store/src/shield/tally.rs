@@ -18,9 +18,6 @@ use super::{
 /// One read in this many is counted as so many hits, because a hit must not cost anything.
 pub const HITS_SAMPLED: u64 = 64;
 
-/// The slowest load counts for one to two of these periods (ms).
-const SLOWEST_PERIOD_MS: u32 = 3_600_000;
-
 /// How long a lease without a token counts against `LOADS` while no load was measured (ms).
 const UNMEASURED_LOAD_MS: u32 = 1000;
 
@@ -35,8 +32,9 @@ pub struct Tally {
     in_doubt: AtomicU64,
     unleased: AtomicU64,
     waiting: AtomicU64,
-    /// One more than the longest recent load in ms. 0: none was measured.
-    slowest: AtomicU32,
+    /// The [`Pace`], which commands read without the lock.
+    median_ms: AtomicU32,
+    slow_ms: AtomicU32,
     /// Guards the leases. Locked when a load begins or ends, and while a shard is locked. No other lock is taken
     /// meanwhile.
     loads: Mutex<Loads>,
@@ -53,12 +51,20 @@ struct Loads {
     times: LoadTimes,
     /// The time that nine of ten loads do not exceed (ms).
     usual_ms: Option<u32>,
-    /// The start of the present period, and the longest loads of this period and of the one before (ms).
-    slowest: (Moment, [u32; 2]),
     /// Keys whose clients wait because of the limit, with the end of their wait.
     ///
     /// Bound: the waiting clients, and those that have stopped to wait within the last `WAIT`.
     queue: VecDeque<(Moment, usize, Box<[u8]>)>,
+}
+
+/// How long recent loads have taken. 0: none was measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// Half of them took no longer.
+    pub median_ms: u32,
+    /// The longest, apart from the slowest hundredth. Of several loads, at least one is left out: a key that is missed,
+    /// and created much later, looks like a slow load.
+    pub slow_ms: u32,
 }
 
 /// How a lease ends.
@@ -139,22 +145,19 @@ impl Tally {
         self.unleased.fetch_add(1, Relaxed);
     }
 
-    /// The longest load of the last one or two hours in which there were loads (ms).
-    pub(crate) fn slowest_ms(&self) -> Option<u32> {
-        self.slowest.load(Relaxed).checked_sub(1)
+    /// How long recent loads have taken.
+    pub(crate) fn pace(&self) -> Pace {
+        Pace { median_ms: self.median_ms.load(Relaxed), slow_ms: self.slow_ms.load(Relaxed) }
     }
 
     /// Records how long a load has taken.
     pub(crate) fn record_load(&self, load_ms: u32, now: Moment) {
         let loads = &mut *self.loads.lock();
-        loads.times.record(load_ms);
-        loads.usual_ms = u32::try_from(loads.times.percentile_ms(90)).ok();
-        let (began, [present_ms, before_ms]) = &mut loads.slowest;
-        if !began.is_within(SLOWEST_PERIOD_MS, now) {
-            (*began, *before_ms, *present_ms) = (now, *present_ms, 0);
-        }
-        *present_ms = load_ms.max(*present_ms);
-        self.slowest.store((*present_ms).max(*before_ms).saturating_add(1), Relaxed);
+        let times = &mut loads.times;
+        times.record(load_ms, now);
+        loads.usual_ms = Some(times.percentile_ms(90));
+        self.median_ms.store(times.percentile_ms(50), Relaxed);
+        self.slow_ms.store(times.ranked_ms(times.total() * 99 / 100), Relaxed);
     }
 
     /// Counts a waiting client.
@@ -233,8 +236,8 @@ impl Tally {
             in_doubt: self.in_doubt.load(Relaxed),
             waiting: self.waiting.load(Relaxed),
             loading: loads.out.into(),
-            load_p50_ms: loads.times.percentile_ms(50),
-            load_p99_ms: loads.times.percentile_ms(99),
+            load_p50_ms: loads.times.percentile_ms(50).into(),
+            load_p99_ms: loads.times.percentile_ms(99).into(),
             lease_ms: times.lease_ms.into(),
             wait_ms: times.wait_ms.into(),
         }
@@ -261,18 +264,25 @@ const BUCKETS: usize = (33 - SUB_BITS as usize) << SUB_BITS;
 /// When there are this many samples, all counts are halved, so that the times follow the origin.
 const SAMPLES_MAX: u32 = 1024;
 
+/// With few loads, the counts are halved after this time.
+const HALF_LIFE_MS: u32 = 3_600_000;
+
 /// How long recent loads took. The width of a bucket is at most a quarter of its values.
 #[derive(Debug)]
-struct LoadTimes([u32; BUCKETS]);
+struct LoadTimes {
+    counts: [u32; BUCKETS],
+    longest_ms: u32,
+    halved: Moment,
+}
 
 impl Default for LoadTimes {
     fn default() -> Self {
-        Self([0; BUCKETS])
+        Self { counts: [0; BUCKETS], longest_ms: 0, halved: Moment::default() }
     }
 }
 
 impl LoadTimes {
-    fn record(&mut self, ms: u32) {
+    fn record(&mut self, ms: u32, now: Moment) {
         let bucket = match ms.checked_ilog2() {
             Some(exponent) if exponent >= SUB_BITS => {
                 let sub = (ms >> (exponent - SUB_BITS)) & (SUB - 1);
@@ -280,22 +290,32 @@ impl LoadTimes {
             }
             _ => ms,
         };
-        if self.0.iter().sum::<u32>() >= SAMPLES_MAX {
-            self.0.iter_mut().for_each(|count| *count /= 2);
+        if self.total() >= SAMPLES_MAX || !self.halved.is_within(HALF_LIFE_MS, now) {
+            self.counts.iter_mut().for_each(|count| *count /= 2);
+            self.halved = now;
         }
-        self.0[bucket as usize] += 1;
+        self.counts[bucket as usize] += 1;
+        self.longest_ms = self.longest_ms.max(ms);
+    }
+
+    fn total(&self) -> u32 {
+        self.counts.iter().sum()
     }
 
     /// The time that `percent` of the loads do not exceed.
-    fn percentile_ms(&self, percent: u64) -> u64 {
-        let total: u64 = self.0.iter().copied().map(u64::from).sum();
-        let rank = (total * percent).div_ceil(100).max(1);
+    fn percentile_ms(&self, percent: u32) -> u32 {
+        self.ranked_ms((self.total() * percent).div_ceil(100))
+    }
+
+    /// The time that the `rank` quickest loads do not exceed, or the quickest one.
+    fn ranked_ms(&self, rank: u32) -> u32 {
         let mut seen = 0;
-        for (bucket, count) in (0..).zip(self.0) {
-            seen += u64::from(count);
-            if seen >= rank {
+        for (bucket, count) in (0_u64..).zip(self.counts) {
+            seen += count;
+            if seen >= rank.max(1) {
                 let (group, sub) = (bucket >> SUB_BITS, bucket & (u64::from(SUB) - 1));
-                return if group == 0 { sub } else { ((u64::from(SUB) + sub + 1) << (group - 1)) - 1 };
+                let end_ms = if group == 0 { sub } else { ((u64::from(SUB) + sub + 1) << (group - 1)) - 1 };
+                return end_ms.min(self.longest_ms.into()) as u32;
             }
         }
         0
@@ -324,7 +344,7 @@ mod tests {
         end(&tally, 0, 50);
         assert!(begin(50) && !begin(60));
         assert!(begin(3000), "the first lease has expired");
-        let report = tally.report(Times { lease_ms: LEASE_MS, wait_ms: 0 }, at(3000));
+        let report = tally.report(Times { lease_ms: LEASE_MS, ..Times::default() }, at(3000));
         assert_eq!((report.loads, report.fruitless, report.loading), (4, 1, 2));
     }
 
@@ -358,21 +378,24 @@ mod tests {
     }
 
     #[test]
-    fn slow_load_is_forgotten_after_two_periods() {
-        let (tally, period_ms) = (Tally::default(), u64::from(SLOWEST_PERIOD_MS));
-        let slowest_after = |(load_ms, at_ms)| {
-            tally.record_load(load_ms, at(at_ms));
-            tally.slowest_ms()
-        };
-        assert_eq!([(9000, 0), (5, period_ms), (7, 2 * period_ms)].map(slowest_after), [9000, 9000, 7].map(Some));
+    fn slow_loads_count_only_if_they_are_no_exception() {
+        for (quick, slow, slow_ms) in [(1000, 1, 5), (1000, 10, 5), (3, 1, 5), (0, 1, 31_000), (900, 20, 31_000)] {
+            let tally = Tally::default();
+            (0..quick).for_each(|_| tally.record_load(5, at(0)));
+            (0..slow).for_each(|_| tally.record_load(31_000, at(0)));
+            assert_eq!(tally.pace().slow_ms, slow_ms, "{quick} {slow}");
+            (1..6).for_each(|hours| tally.record_load(5, at(hours * u64::from(HALF_LIFE_MS))));
+            assert_eq!(tally.pace().slow_ms, 5, "{quick} {slow}");
+        }
     }
 
     #[test]
     fn load_times_are_exact_to_a_quarter() {
         for ms in (0..300).chain([5000, 60_000, u32::MAX]) {
             let mut times = LoadTimes::default();
-            times.record(ms);
-            let (ms, shown) = (u64::from(ms), times.percentile_ms(50));
+            times.record(ms, at(0));
+            times.record(u32::MAX, at(0));
+            let (ms, shown) = (u64::from(ms), u64::from(times.percentile_ms(50)));
             assert!(shown >= ms && shown <= ms + ms / 4, "{ms} {shown}");
         }
         assert_eq!(LoadTimes::default().percentile_ms(99), 0);

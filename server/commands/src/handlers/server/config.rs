@@ -95,6 +95,10 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let (before, cluster) = (settings.users.clone(), settings.cluster.clone());
         apply(settings, &changes)?;
         settings.cluster.check_secrets_after(&cluster).map_err(|refusal| refused("cluster-secret", refusal))?;
+        if changes.iter().any(|(parameter, ..)| parameter.name == "shield-rules") {
+            rondache_config::shield::check_version(&settings.shield, cluster.version)
+                .map_err(|refusal| refused("shield-rules", refusal))?;
+        }
         // Only a password can be the reason.
         ctx.node.check_trust(settings).map_err(|refusal| refused("requirepass", &refusal.to_string()))?;
         Ok::<_, CommandError>(before)

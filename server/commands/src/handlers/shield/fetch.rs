@@ -1,7 +1,7 @@
 //! FETCH, FILL and RELEASE: loads with a token.
 //!
-//! A token proves that a load began after the last change of its key. So a value that is stored with it is never
-//! outdated, and the client learns if the key has changed meanwhile.
+//! A token proves that a load began after the last change of its key. So a value that is stored with it is outdated
+//! only if the origin was behind (`LAG`), and the client learns if the key has changed meanwhile.
 
 use rondache_request::{
     args::Args,
@@ -77,9 +77,8 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(Verdict::Lease) => (ctx.ks.token(&key), ctx.settings.shield.of_fetched(key.bytes).times().lease_ms),
         Some(Verdict::Value | Verdict::Nil) | None => (None, 0),
     };
-    let sees_stale = matches!(verdict, Some(Verdict::Value | Verdict::Lease));
     ctx.reply.array(3);
-    let deadline_ms = reply_found(ctx, &key, sees_stale)?;
+    let deadline_ms = reply_found(ctx, &key)?;
     match token {
         Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
         None => ctx.reply.null(),

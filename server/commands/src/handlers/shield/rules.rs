@@ -1,6 +1,6 @@
 //! SHIELD: which keys are protected, and what that has saved.
 
-use rondache_config::shield::{check_no_pattern, check_prefix, options_shown, replaced, set_option};
+use rondache_config::shield::{check_no_pattern, check_prefix, check_version, options_shown, replaced, set_option};
 use rondache_node::peers::catalog::{Kind, SHIELD_RULES};
 use rondache_request::{
     args::Args,
@@ -26,7 +26,7 @@ pub(super) fn shield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             args,
             &[
                 (
-                    "SET <prefix> [EARLY <10s>] [WAIT <auto>] [LEASE <auto>] [STALE <0>] [LOADS <0>] [JITTER <10>]",
+                    "SET <prefix> [EARLY <10s>] [WAIT <auto>] [LEASE <auto>] [STALE <0>] [LOADS <0>] [JITTER <10>] [LAG <0>]",
                     "Protect the keys that begin with a prefix.",
                 ),
                 ("GET <key>", "Show the rule that applies to a key."),
@@ -80,7 +80,7 @@ fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Opti
         .settings
         .update(|settings| {
             settings.shield = replaced(change(&settings.shield), &settings.shield)?;
-            Ok(())
+            check_version(&settings.shield, settings.cluster.version).map_err(str::to_owned)
         })
         .map_err(|refusal: String| CommandError::err(refusal))?;
     ctx.node.cluster.catalog.note(&[(Kind::Setting, SHIELD_RULES.to_owned())], &ctx.node.settings);

@@ -1,6 +1,6 @@
 //! Replies to clients of a protected key, with a clock that the tests set.
 
-use rondache_store::shield::load::PROBE_MS;
+use rondache_store::shield::load::{PROBE_MS, SHOWN_MS};
 
 use crate::executor::harness::{Harness, NOW_MS};
 
@@ -158,6 +158,7 @@ fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!(harness.run("SET page:1 new NX EX 100"), NIL);
+    harness.now_ms += u64::from(SHOWN_MS);
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(harness.run("SET page:1 new NX EX 100"), "+OK|");
     assert_eq!(harness.run("GET page:1"), "$3|new|");
@@ -284,7 +285,7 @@ fn client_with_tokens_ends_a_lease_that_lasts_too_long_for_it() {
 #[test]
 fn rules_are_shown_in_the_words_that_set_them() {
     let mut harness = shielded("WAIT 1s LOADS 20");
-    let rule = "page: EARLY 10s WAIT 1s LEASE auto STALE 0ms LOADS 20 JITTER 0";
+    let rule = "page: EARLY 10s WAIT 1s LEASE auto STALE 0ms LOADS 20 JITTER 0 LAG 0ms";
     assert_eq!(harness.call("SHIELD GET page:7"), rule);
     assert_eq!(harness.call("SHIELD LIST"), rule);
     assert_eq!(harness.run("SHIELD GET pag"), NIL);
@@ -450,11 +451,11 @@ fn stale_value_serves_all_but_one_client_for_each_lease() {
         assert_eq!(as_other(&mut harness, "MGET page:1"), "*1|$3|old|");
         assert_eq!([harness.run("GETEX page:1 EX 100"), harness.run("GET page:1")], ["$3|old|"; 2]);
         for (line, reply) in
-            [("EXISTS page:1", ":0|"), ("TTL page:1", ":-2|"), ("STRLEN page:1", ":0|"), ("KEYS *", "*0|")]
+            [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|"), ("PTTL page:1", ":1|"), ("KEYS *", "*1|$6|page:1|")]
         {
             assert_eq!(harness.run(line), reply);
         }
-        assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), NIL);
+        assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), "$3|old|");
         harness.now_ms += 3000;
     }
     assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, NIL]);
@@ -462,9 +463,9 @@ fn stale_value_serves_all_but_one_client_for_each_lease() {
 }
 
 #[test]
-fn any_write_ends_a_stale_value() {
+fn any_deletion_ends_a_stale_value() {
     for write in
-        ["DEL page:1", "GETDEL page:1", "SET page:1 v XX", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
+        ["DEL page:1", "GETDEL page:1", "DELIFEQ page:1 old", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
     {
         let mut harness = with_stale_value();
         finish(&mut harness, write);
@@ -500,4 +501,168 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
         assert_eq!(harness.run("DBSIZE"), ":3|");
         assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
     }
+}
+
+/// Commands that show whether `page:1` exists. A GET may rely on the first [`DIRECT`] of them.
+const COMPARED: [&str; 25] = [
+    "EXISTS page:1",
+    "TYPE page:1",
+    "STRLEN page:1",
+    "TOUCH page:1",
+    "GETRANGE page:1 0 0",
+    "MULTI|EXISTS page:1|EXEC",
+    "EVAL return(redis.call('EXISTS',KEYS[1])) 1 page:1",
+    "MULTI|GET page:1|EXEC",
+    "KEYS *",
+    "SCAN 0 COUNT 100000",
+    "RANDOMKEY",
+    "EXISTS page:1|DBSIZE",
+    "DEL page:1",
+    "UNLINK page:1",
+    "GETDEL page:1",
+    "EXPIRE page:1 0",
+    "INVALIDATE page:",
+    "PERSIST page:1",
+    "SET page:1 x XX",
+    "SET page:1 y GET",
+    "APPEND page:1 z",
+    "HLEN page:1",
+    "RENAME page:1 page:2|RENAME page:2 page:1",
+    "COPY page:1 page:2|DEL page:2",
+    "MOVE page:1 1|FLUSHALL",
+];
+const DIRECT: usize = 7;
+
+/// The model is a node without rules, whose keys live longer by `STALE`.
+#[test]
+fn key_exists_for_all_commands_or_for_none() {
+    for seed in 0..4 {
+        let (mut random, stale_ms) = (fastrand::Rng::with_seed(seed), seed % 2 * 2000);
+        let mut nodes = [shielded(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::unjittered()];
+        for _ in 0..100 {
+            for (node, ttl_ms) in nodes.iter_mut().zip([5000, 5000 + stale_ms]) {
+                node.now_ms += 100_000;
+                node.run(&format!("SET page:1 v PX {ttl_ms}"));
+                node.now_ms += 3000;
+            }
+            for _ in 0..5 {
+                let (pause_ms, index) = (random.u64(..2000), random.usize(..COMPARED.len()));
+                nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
+                for line in COMPARED[index].split('|') {
+                    let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
+                    assert_eq!(seen, wanted, "{line}, seed {seed}");
+                }
+                if COMPARED[index].starts_with("SET") {
+                    // The new value may be in doubt, which the model does not know.
+                    break;
+                }
+                let pause_ms = random.u64(..u64::from(SHOWN_MS));
+                nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
+                for (read, may_load) in [("GET page:1", index >= DIRECT), ("MGET page:1", false)] {
+                    let [seen, wanted] = nodes.each_mut().map(|node| as_other(node, read));
+                    assert!(seen == wanted || may_load && seen == NIL, "{read} after {}, seed {seed}", COMPARED[index]);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
+    for (question, yes) in [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|"), ("SETNX page:1 v", ":0|")] {
+        let mut harness = with_stale_value();
+        for _ in 0..=3 {
+            assert_eq!([harness.run(question), harness.run("GET page:1")], [yes, "$3|old|"]);
+            harness.now_ms += 1000;
+        }
+        assert_eq!(harness.run("EXISTS page:1"), ":0|");
+        assert!(harness.effects().contains(&"DEL page:1".to_owned()));
+    }
+}
+
+/// Loads a key with GET and SET in the given time.
+fn load(harness: &mut Harness, key: &str, load_ms: u64) {
+    assert_eq!(as_other(harness, &format!("GET {key}")), NIL);
+    harness.now_ms += load_ms;
+    harness.run(&format!("SET {key} v EX 300"));
+}
+
+#[test]
+fn default_wait_is_short_and_slow_loads_bring_advice_instead() {
+    let mut harness = shielded("");
+    assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, WAITS]);
+    harness.now_ms += 100;
+    assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+    load(&mut harness, "page:2", 600);
+    assert!(harness.node().cluster_status_with(0).hints.is_empty());
+    (0..4).for_each(|_| assert_eq!(as_other(&mut harness, "GET page:3"), NIL));
+    assert!(harness.node().cluster_status_with(0).hints[0].remedy.contains("WAIT 1200ms"));
+}
+
+#[test]
+fn exceptionally_slow_load_is_in_doubt_without_a_longer_lease() {
+    let mut harness = shielded("");
+    (0..20).for_each(|number| load(&mut harness, &format!("page:{number}"), 5));
+    harness.run("GET page:slow");
+    harness.run("DEL page:slow");
+    harness.now_ms += 31_000;
+    harness.run("SET page:slow old EX 300");
+    assert_eq!(ttl_ms(&mut harness, "page:slow"), 1 + 2 * 3000);
+}
+
+#[test]
+fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
+    let loads: [fn(&mut Harness); 3] = [
+        |harness| load(harness, "page:1", 0),
+        |harness| {
+            ["HGETALL page:1", "HSET page:1 f v", "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)))
+        },
+        |harness| {
+            let token = token(harness, "page:1");
+            harness.run(&format!("FILL page:1 {token} v EX 300"));
+        },
+    ];
+    for change in ["DEL page:1", "RELEASE page:1 ALL", "SET page:1 new PX 1", "INVALIDATE page:", "FLUSHDB"] {
+        let certain_ms = if change == "FLUSHDB" { 23_000 } else { 20_000 };
+        for (load, pause_ms) in loads.into_iter().flat_map(|load| [500, 19_999, certain_ms].map(|ms| (load, ms))) {
+            let mut harness = shielded("LAG 20s");
+            finish(&mut harness, change);
+            harness.now_ms += pause_ms;
+            load(&mut harness);
+            let wanted_ms = if pause_ms < certain_ms { 9000..=29_000 } else { 320_000..=323_000 };
+            let end_ms = pause_ms as i64 + ttl_ms(&mut harness, "page:1");
+            assert!(wanted_ms.contains(&end_ms), "{change} {pause_ms}: {end_ms}");
+        }
+    }
+}
+
+#[test]
+fn lag_costs_one_load_for_each_lease_and_only_for_changed_keys() {
+    let mut harness = shielded("LAG 5s");
+    finish(&mut harness, "INVALIDATE page:1");
+    ["page:1", "page:2"].iter().for_each(|key| load(&mut harness, key, 0));
+    assert_eq!(ttl_ms(&mut harness, "page:2"), 300_000);
+    let token = token(&mut harness, "page:10");
+    harness.run(&format!("RELEASE page:10 {token} ABSENT 300"));
+    harness.now_ms += 2999;
+    assert_eq!([harness.run("GET page:1"), harness.run("FETCH page:10")], ["$1|v|", "*3|$-1|$-1|:1|"]);
+    harness.now_ms += 1;
+    load(&mut harness, "page:1", 0);
+    harness.now_ms += 3000;
+    load(&mut harness, "page:1", 5);
+    assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
+}
+
+#[test]
+fn lag_is_refused_while_old_nodes_may_be_members() {
+    let mut harness = shielded("");
+    let lowered = harness.node().settings.update(|settings| {
+        settings.cluster.version = 1;
+        Ok::<_, ()>(())
+    });
+    assert_eq!(lowered, Ok(()));
+    for line in ["SHIELD SET a: LAG 1s", "CONFIG SET shield-rules a:\tLAG\t1s"] {
+        assert!(harness.run(line).contains("needs cluster version 2"), "{line}");
+    }
+    assert_eq!(harness.run("SHIELD GET a:"), NIL);
 }

@@ -55,28 +55,32 @@ impl Ctx<'_, '_> {
     }
 
     /// Called after each command. A client that has found a key missing may load it, and a write of a
-    /// hash may be the end of such a load.
+    /// hash may be the end of such a load. A client that has found a key may rely on its value.
     #[inline]
     pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
-        let has_missed =
-            self.ks.take_missed() && self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
+        let has_missed = self.ks.take_missed();
+        let is_read = || self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
         match self.spec.group {
             Group::Hash if changed => self.ks.protect_hash(&self.key(args, 1)),
-            Group::String | Group::Hash | Group::Generic if has_missed => return self.note_misses(args),
+            Group::Hash if has_missed && is_read() => return self.note_reads(args, true),
+            Group::String | Group::Generic if is_read() => return self.note_reads(args, has_missed),
             _ => {}
         }
         Ok(())
     }
 
     #[cold]
-    fn note_misses(&mut self, args: &Args<'_>) -> CommandResult {
+    fn note_reads(&mut self, args: &Args<'_>, has_missed: bool) -> CommandResult {
         for found in keys_of(self.spec, args.len(), |index| args.get(index)).unwrap_or_default() {
             let key = self.key(args, found.index);
-            let is_missed = self.spec.group == Group::Hash || !self.ks.exists(&key);
-            if is_missed && self.settings.shield.protecting(key.bytes).is_some() {
-                if !self.waiting.is_atomic() {
-                    self.require_owner(&key)?;
-                }
+            if self.settings.shield.protecting(key.bytes).is_none() {
+                continue;
+            }
+            let is_missed = has_missed && (self.spec.group == Group::Hash || !self.ks.exists(&key));
+            if (is_missed || self.ks.note_shown(&key)) && !self.waiting.is_atomic() {
+                self.require_owner(&key)?;
+            }
+            if is_missed {
                 self.ks.note_miss(&key, false);
             }
         }

@@ -247,7 +247,7 @@ fn mset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `MSETNX key value [key value …]`
 fn msetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     check_pairs(ctx, args)?;
-    let any_exists = (1..args.len()).step_by(2).any(|index| ctx.ks.exists(&ctx.key(args, index)));
+    let any_exists = (1..args.len()).step_by(2).any(|index| !set::is_absent(ctx, &ctx.key(args, index)));
     if !any_exists {
         put_all(ctx, args, true);
     }

@@ -20,8 +20,16 @@ use crate::handlers::ctx::{Ctx, Waiting};
 #[cold]
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
     match decide(ctx, key)? {
-        None => return Ok(reply_found(ctx, key, false)?.is_some()),
-        Some(Verdict::Value) => return Ok(reply_found(ctx, key, true)?.is_some() && ctx.ks.exists(key)),
+        None | Some(Verdict::Value) => match reply_found(ctx, key)? {
+            Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
+                // Within a transaction or a script no key may expire.
+                if ctx.waiting.is_atomic() {
+                    return Ok(false);
+                }
+                ctx.ks.expire_if_never_loaded(key);
+            }
+            found => return Ok(found.is_some()),
+        },
         Some(Verdict::Wait(wait_ms)) => ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?,
         Some(Verdict::Lease | Verdict::Nil | Verdict::Absent(_)) => ctx.reply.null(),
     }
@@ -30,12 +38,8 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
 
 /// Writes the string at a key, or nil. The read was already counted. Returns the string's deadline, as
 /// [`Keyspace::deadline_ms`](rondache_store::keyspace::Keyspace::deadline_ms) does.
-pub(crate) fn reply_found(
-    ctx: &mut Ctx<'_, '_>,
-    key: &Key<'_>,
-    sees_stale: bool,
-) -> Result<Option<Option<u64>>, WrongType> {
-    let found = if sees_stale { ctx.ks.live_or_stale(key) } else { ctx.ks.peek(key) };
+pub(crate) fn reply_found(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<Option<u64>>, WrongType> {
+    let found = ctx.ks.peek(key);
     match found {
         Some(entry) => ctx.strings.bulk(&mut ctx.reply, entry.value().as_string().ok_or(WrongType)?),
         None => ctx.reply.null(),

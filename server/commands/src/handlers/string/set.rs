@@ -146,8 +146,12 @@ pub(super) fn getset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Whether a value may be added. A value that is due counts as missing while a client loads the next one.
-fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
-    !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_replaced(key)
+pub(super) fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
+    let is_absent = !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_replaced(key);
+    if !is_absent && ctx.ks.is_shielding() {
+        ctx.ks.note_shown(key);
+    }
+    is_absent
 }
 
 /// Whether the key fulfils SET's condition.
