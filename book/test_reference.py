@@ -133,5 +133,5 @@ class Reference(unittest.TestCase):
 
         page = metrics_page(wait_until("every metric has a series", complete_metrics, seconds=30))
         self.compare("metrics.md", page)
-        for name in re.findall(r"(?<!:)rondache_\w+", (ROOT / "deploy/monitoring/alerts.yaml").read_text()):
+        for name in re.findall(r"(?<!:)rondache_(?!invalidator_)\w+", (ROOT / "deploy/monitoring/alerts.yaml").read_text()):
             self.assertIn(f"`{name.removesuffix('_bucket')}`", page)

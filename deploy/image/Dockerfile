@@ -2,7 +2,7 @@
 #
 #     docker build -f deploy/image/Dockerfile -t rondache:0.1.0 .
 #
-# `--build-context binary=DIR` takes the program from DIR/rondache instead of compiling it.
+# `--build-context binary=DIR` takes the programs rondache and rondache-invalidator from DIR instead of compiling them.
 
 ARG BASE=debian:bookworm-slim
 ARG RUST=rust:1.95-bookworm
@@ -13,10 +13,11 @@ COPY . .
 # ARM machines have pages of up to 64 KB. The allocator does not start on larger pages than it was built for.
 RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
     && cargo build --locked --profile dist \
-    && strip --strip-debug target/dist/rondache
+    && cargo build --locked --profile dist --package rondache-invalidator \
+    && strip --strip-debug target/dist/rondache target/dist/rondache-invalidator
 
 FROM scratch AS binary
-COPY --from=build /src/target/dist/rondache /rondache
+COPY --from=build /src/target/dist/rondache /src/target/dist/rondache-invalidator /
 
 FROM ${BASE}
 RUN apt-get update \
@@ -29,7 +30,7 @@ RUN apt-get update \
     && ln -s rondache /usr/local/bin/redis-server \
     && ln -s rondache /usr/local/bin/valkey-server \
     && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
-COPY --from=binary /rondache /usr/local/bin/
+COPY --from=binary /rondache /rondache-invalidator /usr/local/bin/
 COPY deploy/image/healthcheck deploy/image/entrypoint /usr/local/bin/
 
 LABEL org.opencontainers.image.title="Rondache" \

@@ -11,6 +11,9 @@ description: |
 contents:
   - { src: rondache, dst: /usr/bin/rondache }
   - { src: rondache.service, dst: /usr/lib/systemd/system/rondache.service }
+  - { src: rondache-invalidator, dst: /usr/bin/rondache-invalidator }
+  - { src: rondache-invalidator.service, dst: /usr/lib/systemd/system/rondache-invalidator.service }
+  - { src: invalidator.toml, dst: /usr/share/doc/rondache/invalidator.toml }
   - { dst: /etc/rondache, type: dir }
   - { src: rondache.toml, dst: /etc/rondache/rondache.toml, type: config|noreplace }
   - { src: rondache.1.gz, dst: /usr/share/man/man1/rondache.1.gz }

@@ -107,3 +107,27 @@ tests:
         eval_time: 19m
       - { expr: *RondacheKeysLost, eval_time: 20m, exp_samples: [{ labels: '{job="cache",severity="warning"}', value: 1 }] }
       - { expr: *RondacheKeysLost, eval_time: 36m }
+
+  - interval: 1m
+    input_series:
+      - { series: 'rondache_invalidator_lag_seconds{job="cache",instance="a"}', values: 2x9 90x20 }
+    promql_expr_test:
+      - expr: &RondacheInvalidatorBehind 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheInvalidatorBehind",alertstate="firing"})'
+        eval_time: 11m
+      - { expr: *RondacheInvalidatorBehind, eval_time: 12m, exp_samples: [{ labels: '{job="cache",severity="warning"}', value: 1 }] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'rondache_invalidator_slot_bytes{job="cache",instance="a"}', values: 1000x9 3000000000x20 }
+    promql_expr_test:
+      - expr: &RondacheInvalidatorHoldsLog 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheInvalidatorHoldsLog",alertstate="firing"})'
+        eval_time: 14m
+      - { expr: *RondacheInvalidatorHoldsLog, eval_time: 15m, exp_samples: [{ labels: '{job="cache",severity="warning"}', value: 1 }] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'rondache_invalidator_active{job="cache",instance="a"}', values: 1x9 stale }
+    promql_expr_test:
+      - expr: &RondacheInvalidatorStopped 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheInvalidatorStopped",alertstate="firing"})'
+        eval_time: 11m
+      - { expr: *RondacheInvalidatorStopped, eval_time: 12m, exp_samples: [{ labels: '{job="cache",severity="critical"}', value: 1 }] }

@@ -7,6 +7,7 @@ import re
 import socket
 import tempfile
 import time
+import tomllib
 import unittest
 import urllib.parse
 from pathlib import Path
@@ -89,7 +90,7 @@ class Monitoring(Case):
         panels = json.loads((DEPLOY / "monitoring/dashboard.json").read_text())["panels"]
         queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
         self.assertGreater(len(queries), 20)
-        for query in queries + re.findall(r"(?<!:)rondache_\w+", ALERTS.read_text()):
+        for query in queries + re.findall(r"(?<!:)rondache_(?!invalidator_)\w+", ALERTS.read_text()):
             for variable, value in [("$job", "rondache"), ("$namespace", ".*"), ("$__rate_interval", "1m")]:
                 query = query.replace(variable, value)
             wait_until(query, lambda: values_of(query), seconds=60)
@@ -117,6 +118,13 @@ class Chart(Case):
         secret = self.file("cluster-secret", run(PROGRAM, "secret"))
         run(PROGRAM, "check", "--config", self.file("rondache.toml", config.replace("/secrets", str(secret.parent))))
 
+    def test_invalidator_finds_the_nodes_and_is_not_taken_for_one(self):
+        values = ["invalidator.enabled=true", "invalidator.secret=pg", "invalidator.config=[tables]", "tls.secret=tls"]
+        objects = render(*values, "monitoring.serviceMonitor=true", "networkPolicy.enabled=true").stdout
+        cache = tomllib.loads(block(objects, "  invalidator.toml: |"))["cache"]
+        self.assertEqual(cache, {"nodes": ["rondache.default.svc:6380"], "db": 0, "ca-file": "/tls/ca.crt"})
+        self.assertRegex(objects, 'labels: .*name":"rondache-invalidator"')
+
     def test_rules_of_a_release_are_valid(self):
         need("promtool")
         rules = block(render("monitoring.rules=true", only="monitoring.yaml").stdout, "spec:")
@@ -128,7 +136,7 @@ class Chart(Case):
             ("memory=2GB", "memory"), ("memory=64Mi", "128Mi or more"), ("replicaCount=5", "replicaCount"),
             ("nodes=many", "nodes"), ("config.requirepass=word", "use auth.password"), ("config.port=1", "remove it"),
             ("tls.authClients=true", "needs tls.secret"), ("config.maxmemory=2Gi", "write 2gb"),
-            ("fullnameOverride=1c", "begin with a letter"),
+            ("fullnameOverride=1c", "begin with a letter"), ("invalidator.enabled=true", "invalidator.config needs"),
         ]:
             ended = render(value)
             self.assertNotEqual(ended.returncode, 0, value)
@@ -138,7 +146,8 @@ class Chart(Case):
 class Packages(Case):
     def test_unit_is_confined(self):
         need("systemd-analyze")
-        run("systemd-analyze", "security", "--offline=true", "--threshold=20", DEPLOY / "packages/rondache.service")
+        for unit in DEPLOY.glob("packages/*.service"):
+            run("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 
     def test_node_reads_every_line_of_the_commented_configuration(self):
         config = re.sub(r"(?m)^#(?=\w)", "", (DEPLOY / "packages/rondache.toml").read_text())

@@ -43,6 +43,20 @@ sentinel:
   enabled: false
   name: mymaster
 
+# Deletes keys when their rows change in PostgreSQL: see docs/invalidator.md. Uninstalling does not drop its slot.
+invalidator:
+  enabled: false
+  # The sections [postgres] and [tables] of its file, as one text. The chart adds [cache].
+  config: ""
+  # A secret with PostgreSQL's `password`. If it also has `ca.crt`, set `ca-file = "/postgres/ca.crt"`.
+  secret: ""
+  # The cache's database.
+  db: 0
+  # One is active, and the others stand by.
+  instances: 2
+  # Rows of tens of megabytes need more.
+  memory: 256Mi
+
 # Replicas are placed in other zones than their owners. A pod takes its zone from its own label
 # topology.kubernetes.io/zone, which Kubernetes copies from the machine since version 1.35.
 zone:

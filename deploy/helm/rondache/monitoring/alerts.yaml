@@ -145,3 +145,36 @@ groups:
           description: >-
             Examples are a closed port, a member with another configuration, and a memory limit that does not fit its
             container. `rondache doctor` prints each problem with its remedy.
+
+      - alert: RondacheInvalidatorBehind
+        expr: max by (namespace, job) (rondache_invalidator_lag_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the invalidator is {{ $value | humanizeDuration }} behind"
+          description: >-
+            The cache may hold old values. Look for a very large transaction, for a listed standby that is down or
+            behind, and for errors in the invalidator's log.
+
+      - alert: RondacheInvalidatorHoldsLog
+        expr: max by (namespace, job) (rondache_invalidator_slot_bytes) > 2e9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the invalidator's slot holds {{ $value | humanize }}B of PostgreSQL's log"
+          description: >-
+            The invalidator is behind, or a transaction has been open for long. At `max_slot_wal_keep_size` the slot is
+            lost, and all prefixes are invalidated. To free the disk now, stop all instances and run
+            `rondache-invalidator drop-slot`.
+
+      - alert: RondacheInvalidatorStopped
+        expr: >-
+          count by (namespace, job) (last_over_time(rondache_invalidator_active[1d]))
+          unless on (namespace, job) rondache_invalidator_active == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: no invalidator reads the log"
+          description: >-
+            Changed rows delete no keys, and PostgreSQL keeps its log. `rondache-invalidator check` names the cause.
+            If you have removed the invalidator, run `rondache-invalidator drop-slot`.

@@ -9,6 +9,11 @@ app.kubernetes.io/name: rondache
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{- define "rondache.invalidatorSelector" -}}
+app.kubernetes.io/name: rondache-invalidator
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
 {{/* The namespace and the labels, to which further labels may be appended. */}}
 {{- define "rondache.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}

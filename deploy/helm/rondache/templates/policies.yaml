@@ -47,7 +47,11 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "rondache.selector" . | nindent 14 }}
-    - from: {{ toJson .Values.networkPolicy.clients }}
+    {{- $clients := .Values.networkPolicy.clients }}
+    {{- if (.Values.invalidator).enabled }}
+    {{- $clients = append $clients (dict "podSelector" (dict "matchLabels" (include "rondache.invalidatorSelector" . | fromYaml))) }}
+    {{- end }}
+    - from: {{ toJson $clients }}
       ports:
         {{- range include "rondache.clientPorts" . | fromYaml }}
         - { port: {{ . }} }

@@ -1,0 +1,105 @@
+//! Deletes keys and prefixes in the cache.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    env,
+    time::{Duration, Instant},
+};
+
+use rondache_client::{Client, ClientError, Cmd};
+
+use crate::{
+    Error, Result,
+    changes::Batch,
+    config::{Config, trusting},
+    metrics,
+};
+
+const PIPELINE_KEYS: usize = 2000;
+/// An owner waits a second for its replica, and then replies all the same. So only a quicker reply proves anything.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(900);
+const ATTEMPTS: usize = 5;
+/// INVALIDATE visits every key of the database.
+const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub(crate) struct Cache<'a> {
+    config: &'a Config,
+    for_keys: Client,
+    for_prefixes: Client,
+}
+
+impl<'a> Cache<'a> {
+    pub(crate) async fn connect(config: &'a Config) -> Result<Self> {
+        let nodes = &config.cache;
+        let mut builder = Client::builder().seeds(&nodes.nodes).db(nodes.db).client_name("rondache-invalidator");
+        if let Some(user) = &nodes.user {
+            builder = builder.username(user);
+        }
+        if let Ok(password) = env::var("REDISCLI_AUTH") {
+            builder = builder.password(password);
+        }
+        if let Some(path) = &nodes.ca_file {
+            builder = builder.tls(trusting(path)?);
+        }
+        let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
+        let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;
+        let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
+        cache.refuse_kept_keys().await?;
+        for template in config.tables.values().flat_map(|table| &table.keys) {
+            // A void token tests the permission, and changes nothing.
+            cache.for_keys.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
+        }
+        Ok(cache)
+    }
+
+    /// Returns when the replicas have the deletions.
+    pub(crate) async fn delete<'b>(&self, batches: impl Iterator<Item = &'b Batch<'b>> + Clone) -> Result<()> {
+        let mut keys = batches.clone().flat_map(Batch::keys).peekable();
+        while keys.peek().is_some() {
+            self.release(&Vec::from_iter(keys.by_ref().take(PIPELINE_KEYS))).await?;
+        }
+        self.invalidate(batches.flat_map(|batch| batch.prefixes.iter().copied()).collect()).await
+    }
+
+    async fn release(&self, keys: &[&str]) -> Result<()> {
+        for _ in 0..ATTEMPTS {
+            let commands =
+                Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
+            let began = Instant::now();
+            if self.for_keys.pipeline(commands).await?.contains(&0) {
+                // An owner of version 0.1.
+                self.for_keys.del(keys).await?;
+            }
+            if began.elapsed() < ACKNOWLEDGED_WITHIN {
+                metrics::DELETIONS.add(keys.len() as u64);
+                return Ok(());
+            }
+        }
+        Err(Error::SlowReplicas)
+    }
+
+    pub(crate) async fn invalidate(&self, prefixes: BTreeSet<&str>) -> Result<()> {
+        for prefix in prefixes {
+            self.refuse_kept_keys().await?;
+            let keys: u64 = self.for_prefixes.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
+            tracing::info!(prefix, keys, "invalidated");
+            metrics::PREFIXES.add(1);
+        }
+        Ok(())
+    }
+
+    async fn refuse_kept_keys(&self) -> Result<()> {
+        let setting: HashMap<String, String> = self.for_keys.query(Cmd::new("CONFIG").arg("GET").arg("keep")).await?;
+        for kept in setting.values().flat_map(|words| words.split_whitespace()) {
+            let (first, last) = kept.split_once('-').unwrap_or((kept, kept));
+            let overlaps = |prefix: &&str| match (first.parse::<u32>(), last.parse()) {
+                (Ok(first), Ok(last)) => (first..=last).contains(&self.config.cache.db),
+                _ => kept.starts_with(prefix) || prefix.starts_with(kept),
+            };
+            if let Some(prefix) = self.config.prefixes().find(overlaps) {
+                return Err(Error::KeptKeys { prefix: prefix.to_owned(), kept: kept.to_owned() });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Turns the replication stream into batches of keys. A batch may hold many transactions, or a part of one.
+
+use std::collections::{BTreeSet, HashMap};
+
+use postgres_protocol::escape::escape_literal;
+
+use crate::{
+    Error, Result,
+    config::{Config, Table},
+    connection::{Connection, Lsn, Reader},
+    metrics,
+    pgoutput::{Event, Tuple, decode},
+    template::Template,
+    visibility::{Commits, await_snapshot},
+};
+
+/// A batch ends with the row that fills this, or as soon as the stream pauses.
+const BATCH_BYTES: usize = 16 << 10;
+
+#[derive(Default)]
+pub(crate) struct Batch<'a> {
+    /// Each key ends with NUL, which no text of PostgreSQL contains.
+    keys: String,
+    pub(crate) prefixes: BTreeSet<&'a str>,
+    pub(crate) commits: Commits,
+    /// The position that may be confirmed when this batch and all before it are done. 0: none.
+    pub(crate) end: Lsn,
+}
+
+impl Batch<'_> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.keys.split_terminator('\0')
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.keys.capacity() + self.commits.xids.capacity() * size_of::<u32>()
+    }
+}
+
+/// What a change of one table or partition deletes.
+#[derive(Default)]
+struct Relation<'a> {
+    /// Each with the indexes of its columns.
+    templates: Vec<(&'a Template, Vec<usize>)>,
+    prefixes: Vec<&'a str>,
+    /// The log lacks something that a key needs, so each change invalidates the prefixes.
+    is_opaque: bool,
+}
+
+impl Relation<'_> {
+    fn append_keys(&self, rows: &[Tuple<'_>], out: &mut String) {
+        for (template, indexes) in &self.templates {
+            let key = |row: &Tuple<'_>| template.render(indexes.iter().map(|index| *row.get(*index)?));
+            let mut keys = Vec::from_iter(rows.iter().filter_map(key));
+            keys.dedup();
+            out.extend(keys.iter().flat_map(|key| [key, "\0"]));
+        }
+    }
+}
+
+struct Transaction<'a> {
+    xid: u32,
+    commit_start: Lsn,
+    /// Prefixes that a batch has already. Once is enough, because all rows become visible together.
+    prefixes: BTreeSet<&'a str>,
+}
+
+pub(crate) struct Changes<'a> {
+    config: &'a Config,
+    stream: Reader,
+    catalog: Connection,
+    relations: HashMap<u32, Relation<'a>>,
+    transaction: Option<Transaction<'a>>,
+}
+
+impl<'a> Changes<'a> {
+    pub(crate) async fn new(config: &'a Config, stream: Reader) -> Result<Self> {
+        let catalog = Connection::open(&config.postgres, &config.postgres.host).await?;
+        Ok(Self { config, stream, catalog, relations: HashMap::new(), transaction: None })
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Batch<'a>> {
+        let mut batch = Batch::default();
+        loop {
+            match decode(&self.stream.copy_data().await?)? {
+                // Without this, the slot would hold the log while only other tables change.
+                Event::Keepalive { sent } if self.transaction.is_none() => batch.end = batch.end.max(sent),
+                Event::Keepalive { .. } | Event::Other => {}
+                Event::Begin { commit_start, xid } => {
+                    self.transaction = Some(Transaction { xid, commit_start, prefixes: BTreeSet::new() });
+                }
+                Event::Commit { end } => (self.transaction, batch.end) = (None, end),
+                Event::Relation { oid, name, identity } => {
+                    let relation = self.resolve(oid, name, &identity).await?;
+                    self.relations.insert(oid, relation);
+                }
+                Event::Rows { oid, rows } => self.add(&mut batch, oid, Some(&rows))?,
+                Event::Truncate { oids } => oids.iter().try_for_each(|oid| self.add(&mut batch, *oid, None))?,
+            }
+            if batch.keys.len() >= BATCH_BYTES || !self.stream.has_message() {
+                batch.keys.shrink_to_fit();
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Without `rows`, all rows have changed.
+    fn add(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<&[Tuple<'_>]>) -> Result<()> {
+        let (Some(transaction), Some(relation)) = (&mut self.transaction, self.relations.get(&oid)) else {
+            return Err(Error::Protocol("row"));
+        };
+        match rows {
+            Some(rows) if !relation.is_opaque => relation.append_keys(rows, &mut batch.keys),
+            _ => batch.prefixes.extend(relation.prefixes.iter().filter(|prefix| transaction.prefixes.insert(prefix))),
+        }
+        if batch.commits.xids.last() != Some(&transaction.xid) {
+            batch.commits.xids.push(transaction.xid);
+            // A standby's position is always the end of a record.
+            batch.commits.replayed = transaction.commit_start.saturating_add(1);
+        }
+        metrics::ROWS.add(rows.is_some().into());
+        Ok(())
+    }
+
+    async fn resolve(&mut self, oid: u32, name: &str, identity: &[(&str, usize)]) -> Result<Relation<'a>> {
+        let mut relation = Relation::default();
+        let mut tables = self.tables_of(oid).await?;
+        if tables.is_empty() {
+            // This very transaction may have made the partition.
+            await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
+            tables = self.tables_of(oid).await?;
+        }
+        if tables.is_empty() && !self.catalog.holds(&format!("{oid} IN (SELECT oid FROM pg_class)")).await? {
+            tracing::warn!("{name} has been dropped, so its last changes invalidate all prefixes");
+            return Ok(Relation { prefixes: self.config.prefixes().collect(), is_opaque: true, ..relation });
+        }
+        let index_of = |column| identity.iter().find(|(name, _)| *name == column).map(|found| found.1).ok_or(column);
+        for table in tables {
+            relation.prefixes.extend(table.prefixes.iter().map(String::as_str));
+            for template in &table.keys {
+                match template.columns().map(index_of).collect() {
+                    Ok(indexes) => relation.templates.push((template, indexes)),
+                    Err(column) => {
+                        tracing::error!("the log lacks {name}.{column}, so these changes invalidate whole prefixes");
+                        relation.is_opaque = true;
+                    }
+                }
+            }
+        }
+        Ok(relation)
+    }
+
+    /// The configured tables among this relation and its ancestors.
+    async fn tables_of(&mut self, oid: u32) -> Result<Vec<&'a Table>> {
+        let names = Vec::from_iter(self.config.tables.keys().map(|name| escape_literal(name))).join(",");
+        let sql = format!(
+            "WITH RECURSIVE up(id) AS (SELECT {oid}::oid UNION SELECT inhparent FROM pg_inherits, up WHERE inhrelid = id)
+             SELECT name FROM unnest(ARRAY[{names}]) name, up WHERE to_regclass(name) = id"
+        );
+        Ok(self.catalog.query(&sql).await?.iter().filter_map(|[name]| self.config.tables.get(name)).collect())
+    }
+}

@@ -1,0 +1,125 @@
+//! Finds what would make the invalidator miss a change or harm the database. It only reads.
+
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+
+use crate::{
+    Error, Result,
+    config::{Config, Postgres, Table},
+    connection::{APPLICATION_NAME, Connection},
+    template::Template,
+};
+
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// A script for psql.
+    script: Vec<String>,
+    /// Some changes do not reach the stream.
+    pub(crate) has_gap: bool,
+    /// A table is unfit, and no statement of the script mends it.
+    has_wrong_table: bool,
+}
+
+impl Findings {
+    pub(crate) fn into_result(self) -> Result<()> {
+        if self.script.is_empty() { Ok(()) } else { Err(Error::NotReady(self.script)) }
+    }
+
+    fn wrong_table(&mut self, problem: String) {
+        self.script.push(format!("-- {problem}"));
+        self.has_wrong_table = true;
+    }
+}
+
+/// Checks the server's settings and the user.
+pub(crate) async fn server(primary: &mut Connection, config: &Postgres) -> Result<Findings> {
+    let grant =
+        format!("-- The user may not read the log.\nALTER ROLE {} REPLICATION;", escape_identifier(&config.user));
+    let faults = [
+        ("pg_is_in_recovery()", "-- This is a standby. Set `host` to the primary."),
+        (
+            "current_setting('wal_level') <> 'logical'",
+            "-- The log has no rows. Restart PostgreSQL after this:\nALTER SYSTEM SET wal_level = logical;",
+        ),
+        (
+            &format!("current_setting('max_slot_wal_keep_size') = '-1' AND NOT {}", config.allow_unbounded_log),
+            "-- A stopped invalidator would fill the disk. Set `allow-unbounded-log`, or a limit for all slots:\n\
+             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';\nSELECT pg_reload_conf();",
+        ),
+        (
+            &format!("current_setting('synchronous_standby_names') ~* '[*]|{APPLICATION_NAME}'"),
+            "-- Commits could wait for the invalidator. List only your standbys in synchronous_standby_names, without *.",
+        ),
+        (
+            // Amazon RDS grants a role instead of the attribute.
+            "NOT EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolreplication OR rolsuper)
+                OR rolname = 'rds_replication' AND pg_has_role(oid, 'member'))",
+            &grant,
+        ),
+    ];
+    let found = primary.row::<5>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
+    let script = found.iter().zip(faults).filter(|(found, _)| *found == "t").map(|(_, (_, text))| text.to_owned());
+    Ok(Findings { script: script.collect(), ..Findings::default() })
+}
+
+/// Checks the server, the tables and the publication.
+pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
+    let mut findings = server(primary, &config.postgres).await?;
+    let publication = &config.postgres.publication;
+    for (name, table) in &config.tables {
+        check_table(primary, name, table, publication, &mut findings).await?;
+    }
+    // With `publish_via_partition_root`, the TRUNCATE of a partition is not sent.
+    let is_complete = "pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot";
+    let found =
+        primary.query(&format!("SELECT {is_complete} FROM pg_publication WHERE pubname = '{publication}'")).await?;
+    findings.has_gap |= found != [["t"]];
+    // This comes last, because UPDATE fails on a published table without a replica identity.
+    if findings.has_gap && !findings.has_wrong_table {
+        let tables = Vec::from_iter(config.tables.keys().map(String::as_str)).join(", ");
+        findings.script.push("-- The publication must have all changes of the tables.".to_owned());
+        findings.script.extend(found.first().map(|_| format!("DROP PUBLICATION \"{publication}\";")));
+        findings.script.push(format!("CREATE PUBLICATION \"{publication}\" FOR TABLE {tables};"));
+    }
+    Ok(findings)
+}
+
+async fn check_table(
+    primary: &mut Connection,
+    name: &str,
+    table: &Table,
+    publication: &str,
+    findings: &mut Findings,
+) -> Result<()> {
+    let literal = escape_literal(name);
+    let sql = format!(
+        "SELECT attname FROM pg_attribute
+         WHERE attrelid = to_regclass({literal}) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum"
+    );
+    let logged = primary.query::<1>(&sql).await?.into_flattened();
+    let columns = || table.keys.iter().flat_map(Template::columns);
+    if logged.is_empty() {
+        findings.wrong_table(format!("There is no table {name}. Correct the name, or add its schema."));
+        return Ok(());
+    }
+    if let Some(column) = columns().find(|column| !logged.iter().any(|name| name == column)) {
+        findings
+            .wrong_table(format!("The log has no column {name}.{column}. Its `keys` can use: {}.", logged.join(", ")));
+        return Ok(());
+    }
+    let sql = include_str!("tables.sql")
+        .replace("$publication", &escape_literal(publication))
+        .replace("$table", &literal)
+        .replace("$columns", &format!("ARRAY[{}]::name[]", Vec::from_iter(columns().map(escape_literal)).join(",")));
+    for [part, is_logged, has_identity, is_published] in primary.query(&sql).await? {
+        if is_logged != "t" {
+            findings.wrong_table(format!("{part} writes no log. Name only ordinary, logged tables."));
+            continue;
+        }
+        if has_identity != "t" {
+            let problem = format!("-- The log lacks old values that the keys of {part} need.");
+            findings.script.push(format!("{problem}\nALTER TABLE {part} REPLICA IDENTITY FULL;"));
+        }
+        findings.has_gap |= is_published != "t";
+    }
+    Ok(())
+}

@@ -1,0 +1,148 @@
+//! The four subcommands.
+
+use std::{
+    cell::Cell,
+    convert::Infallible,
+    io::{self, Write},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+
+use crate::{
+    Error, Result, cache::Cache, changes::Changes, check, config::Config, connection::Connection, metrics, passes,
+    slot, visibility::Standby,
+};
+
+const TICK: Duration = Duration::from_secs(1);
+const TICKS_PER_TABLE_CHECK: usize = 5;
+/// The SQLSTATE of a stream that has reached a part of the log in which the publication did not exist.
+const UNDEFINED_OBJECT: &str = "42704";
+
+fn print(line: &str) -> Result<()> {
+    writeln!(io::stdout(), "{line}").map_err(|error| Error::System("print", error))
+}
+
+async fn open_primary(config: &Config) -> Result<Connection> {
+    Connection::open(&config.postgres, &config.postgres.host).await
+}
+
+pub(crate) async fn check(config: &Config) -> Result<()> {
+    if let Err(Error::NotReady(script)) = check::all(&mut open_primary(config).await?, config).await?.into_result() {
+        print(&script.join("\n"))?;
+        return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
+    }
+    Connection::open_for_replication(&config.postgres).await?;
+    for mut standby in Standby::all(&config.postgres) {
+        standby.poll(&config.postgres).await?;
+    }
+    Cache::connect(config).await?;
+    print("-- The database and the cache are ready.")
+}
+
+pub(crate) async fn drop_slot(config: &Config) -> Result<()> {
+    let mut primary = open_primary(config).await?;
+    if !slot::try_lock(&mut primary, &config.postgres).await? {
+        return Err(Error::SlotInUse);
+    }
+    match &slot::remove(&mut primary, &config.postgres).await?[..] {
+        [] => print("There is no slot."),
+        names => print(&format!("Dropped {}.", names.join(", "))),
+    }
+}
+
+pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
+    let mut primary = open_primary(config).await?;
+    check::all(&mut primary, config).await?.into_result()?;
+    let mut stream = Connection::open_for_replication(&config.postgres).await?;
+    let create = "pg_create_logical_replication_slot('rondache_dry_run_' || pg_backend_pid(), 'pgoutput', true)";
+    let [slot] = stream.row(&format!("SELECT slot_name FROM {create}")).await?;
+    let (reader, writer) = stream.replicate(&slot, &config.postgres.publication).await?;
+    let (mut changes, done, mut has_gap) = (Changes::new(config, reader).await?, Cell::new(0), false);
+    tracing::info!(slot, "reading the log");
+    let printing = async {
+        loop {
+            let batch = changes.next().await?;
+            batch.keys().try_for_each(|key| print(&format!("DEL {key:?}")))?;
+            batch.prefixes.iter().try_for_each(|prefix| print(&format!("INVALIDATE {prefix:?}")))?;
+            done.set(done.get().max(batch.end));
+        }
+    };
+    tokio::select! {
+        error = printing => error,
+        error = passes::confirm(writer, &done) => error,
+        error = watch(&mut primary, config, &mut has_gap) => error,
+    }
+}
+
+/// A mistake ends the program only at the start. Later it keeps trying, and its metrics show the slot meanwhile.
+pub(crate) async fn run(config: &Config) -> Result<Infallible> {
+    for mut standby in Standby::all(&config.postgres) {
+        standby.poll(&config.postgres).await.or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
+    }
+    let (mut has_started, mut is_slot_broken) = (false, false);
+    loop {
+        let Err(error) = attempt(config, &mut has_started, &mut is_slot_broken).await;
+        if !has_started && !error.is_transient() {
+            return Err(error);
+        }
+        metrics::ACTIVE.set(0);
+        metrics::ERRORS.add(1);
+        tracing::error!("{error}");
+        sleep(TICK).await;
+    }
+}
+
+/// Returning closes all connections, so PostgreSQL never waits for an instance that cannot confirm.
+async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut bool) -> Result<Infallible> {
+    let postgres = &config.postgres;
+    let mut primary = open_primary(config).await?;
+    slot::observe(&mut primary, postgres).await?;
+    if !slot::try_lock(&mut primary, postgres).await? {
+        check::all(&mut primary, config).await?.into_result()?;
+        Cache::connect(config).await?;
+        tracing::info!("another instance is active: standing by");
+        (*has_started, *is_slot_broken) = (true, false);
+        while !slot::try_lock(&mut primary, postgres).await? {
+            sleep(TICK).await;
+            slot::observe(&mut primary, postgres).await?;
+        }
+    }
+    let findings = check::all(&mut primary, config).await?;
+    *is_slot_broken |= findings.has_gap;
+    if *is_slot_broken {
+        slot::remove(&mut primary, postgres).await?;
+        *is_slot_broken = false;
+    }
+    findings.into_result()?;
+    let cache = Cache::connect(config).await?;
+    let slot = slot::ensure(&mut primary, config, &cache).await?;
+    let stream = Connection::open_for_replication(postgres).await?.replicate(&slot, &postgres.publication).await?;
+    tracing::info!(slot, "reading the log");
+    metrics::ACTIVE.set(1);
+    *has_started = true;
+    tokio::select! {
+        Err(error) = passes::run(config, &cache, stream) => {
+            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if code == UNDEFINED_OBJECT);
+            Err(error)
+        }
+        error = watch(&mut primary, config, is_slot_broken) => error,
+    }
+}
+
+/// Fails when the database is no longer fit. It also fails at a shutdown, which first ends ordinary connections and then
+/// waits for replication streams.
+async fn watch(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
+    // A frozen instance must lose its lock.
+    primary.query::<0>("SET idle_session_timeout = '20s'").await?;
+    loop {
+        for _ in 0..TICKS_PER_TABLE_CHECK {
+            check::server(primary, &config.postgres).await?.into_result()?;
+            slot::observe(primary, &config.postgres).await?;
+            sleep(TICK).await;
+        }
+        let findings = check::all(primary, config).await?;
+        *has_gap |= findings.has_gap;
+        findings.into_result()?;
+    }
+}

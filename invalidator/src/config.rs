@@ -1,0 +1,128 @@
+//! The TOML file, whose settings docs/invalidator.md lists. Passwords come from the environment.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use serde::Deserialize;
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+use crate::{Error, Result, template::Template};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Config {
+    pub(crate) postgres: Postgres,
+    #[serde(default)]
+    pub(crate) cache: Nodes,
+    /// By their names as SQL writes them.
+    pub(crate) tables: BTreeMap<String, Table>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Postgres {
+    pub(crate) host: String,
+    pub(crate) user: String,
+    pub(crate) database: String,
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Also names the replication slot.
+    #[serde(default = "default_publication")]
+    pub(crate) publication: String,
+    #[serde(default)]
+    pub(crate) standbys: Vec<String>,
+    /// How far the standbys that are not listed may be behind.
+    #[serde(default)]
+    pub(crate) delay_ms: u32,
+    #[serde(default)]
+    pub(crate) allow_unbounded_log: bool,
+}
+
+fn default_publication() -> String {
+    "rondache".to_owned()
+}
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Nodes {
+    pub(crate) nodes: Vec<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) db: u32,
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+impl Default for Nodes {
+    fn default() -> Self {
+        Self { nodes: vec!["127.0.0.1:6379".to_owned()], user: None, db: 0, ca_file: None }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Table {
+    pub(crate) keys: Vec<Template>,
+    /// These are invalidated when the changed rows are not known.
+    pub(crate) prefixes: Vec<String>,
+}
+
+fn in_file(path: &Path, problem: impl ToString) -> Error {
+    Error::File { path: path.to_owned(), problem: problem.to_string() }
+}
+
+impl Config {
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let text = fs::read_to_string(path).map_err(|error| in_file(path, error))?;
+        let config: Self = toml::from_str(&text).map_err(|error| in_file(path, error))?;
+        config.mistake().map_or(Ok(config), |mistake| Err(in_file(path, mistake)))
+    }
+
+    pub(crate) fn prefixes(&self) -> impl Iterator<Item = &str> {
+        self.tables.values().flat_map(|table| &table.prefixes).map(String::as_str)
+    }
+
+    fn mistake(&self) -> Option<String> {
+        // Statements contain this name without escapes.
+        let name = &self.postgres.publication;
+        if !(1..=40).contains(&name.len()) || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+        {
+            return Some("`publication` must have 1 to 40 of a-z, 0-9 and _".to_owned());
+        }
+        if self.cache.nodes.iter().any(|node| node.contains('/')) {
+            return Some("write `nodes` as host:port, and use `user`, `db` and `ca-file`".to_owned());
+        }
+        if self.tables.is_empty() || self.tables.values().any(|table| table.keys.is_empty()) {
+            return Some("name at least one table, and `keys` for each".to_owned());
+        }
+        if self.prefixes().any(|prefix| prefix.is_empty() || prefix.ends_with('*')) {
+            return Some("a prefix is neither empty nor a pattern: write it like \"user:\"".to_owned());
+        }
+        self.tables.iter().find_map(|(name, table)| {
+            let key =
+                table.keys.iter().find(|key| !table.prefixes.iter().any(|prefix| key.head.starts_with(prefix)))?;
+            Some(format!(
+                "each key of {name} must begin with one of its `prefixes`, but one begins with {:?}",
+                key.head
+            ))
+        })
+    }
+}
+
+/// Returns settings of TLS that trust only the authorities in this file.
+pub(crate) fn trusting(path: &Path) -> Result<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    let pem = fs::read(path).map_err(|error| in_file(path, error))?;
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+    if roots.is_empty() {
+        return Err(in_file(path, "`ca-file` must hold certificates as PEM"));
+    }
+    let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| in_file(path, error))?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth().into())
+}

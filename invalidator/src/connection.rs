@@ -1,0 +1,233 @@
+//! A connection to PostgreSQL, for simple queries or for replication. `postgres-protocol` has the messages and SCRAM.
+
+use std::{env, io, str::FromStr, time::Duration};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use fallible_iterator::FallibleIterator;
+use postgres_protocol::{
+    authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256},
+    message::{
+        backend::{ErrorResponseBody, Header, Message},
+        frontend,
+    },
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
+use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+
+use crate::{
+    Error, Result,
+    config::{Postgres, trusting},
+};
+
+/// A position in the log, in bytes.
+pub(crate) type Lsn = u64;
+
+pub(crate) const APPLICATION_NAME: &str = "rondache_invalidator";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than `statement_timeout`, so that a living server ends its own work.
+const SILENCE_MAX: Duration = Duration::from_secs(70);
+const READ_BYTES: usize = 64 << 10;
+const SETTINGS: [(&str, &str); 10] = [
+    ("application_name", APPLICATION_NAME),
+    ("statement_timeout", "60s"),
+    ("idle_session_timeout", "0"),
+    // A key must not depend on the server's defaults.
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO"),
+    ("TimeZone", "UTC"),
+    // An instance whose machine has died must release its slot and its lock.
+    ("wal_sender_timeout", "20s"),
+    ("tcp_keepalives_idle", "10"),
+    ("tcp_keepalives_interval", "2"),
+    ("tcp_keepalives_count", "5"),
+];
+
+/// A row of a result, as text. NULL is empty.
+pub(crate) type Row<const N: usize> = [String; N];
+
+pub(crate) fn number<T: FromStr>(text: &str) -> Result<T> {
+    text.parse().map_err(|_| Error::Protocol("number"))
+}
+
+pub(crate) struct Reader {
+    socket: Box<dyn AsyncRead + Unpin>,
+    buffer: BytesMut,
+}
+
+pub(crate) struct Writer(Box<dyn AsyncWrite + Unpin>);
+
+/// After an error or a cancelled call it must be dropped.
+pub(crate) struct Connection {
+    pub(crate) reader: Reader,
+    pub(crate) writer: Writer,
+}
+
+impl Connection {
+    pub(crate) async fn open(config: &Postgres, host: &str) -> Result<Self> {
+        Self::connect(config, host).await?.log_in(config, "false").await
+    }
+
+    pub(crate) async fn open_for_replication(config: &Postgres) -> Result<Self> {
+        Self::connect(config, &config.host).await?.log_in(config, "database").await
+    }
+
+    fn over(socket: impl AsyncRead + AsyncWrite + 'static) -> Self {
+        let (read, write) = tokio::io::split(socket);
+        Self { reader: Reader { socket: Box::new(read), buffer: BytesMut::new() }, writer: Writer(Box::new(write)) }
+    }
+
+    async fn connect(config: &Postgres, host: &str) -> Result<Self> {
+        let with_port = host.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
+        let (name, port) = with_port.unwrap_or((host, 5432));
+        let name = name.trim_matches(['[', ']']);
+        let unreachable = |error| Error::Unreachable(host.to_owned(), error);
+        let steps = async {
+            let mut socket = TcpStream::connect((name, port)).await.map_err(unreachable)?;
+            socket.set_nodelay(true)?;
+            let Some(ca_file) = &config.ca_file else { return Ok(Self::over(socket)) };
+            let mut request = BytesMut::new();
+            frontend::ssl_request(&mut request);
+            socket.write_all(&request).await?;
+            if socket.read_u8().await? != b'S' {
+                return Err(Error::Login("it has no TLS. Set `ssl = on` there, or remove `ca-file`"));
+            }
+            let name = ServerName::try_from(name.to_owned()).map_err(|error| Error::Tls(error.to_string()))?;
+            match TlsConnector::from(trusting(ca_file)?).connect(name, socket).await {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Tls(error.to_string())),
+                socket => Ok(Self::over(socket?)),
+            }
+        };
+        timeout(CONNECT_TIMEOUT, steps).await.map_err(|elapsed| unreachable(elapsed.into()))?
+    }
+
+    async fn log_in(mut self, config: &Postgres, replication: &str) -> Result<Self> {
+        let login = [("user", &*config.user), ("database", &config.database), ("replication", replication)];
+        self.writer.send(|out| frontend::startup_message(login.into_iter().chain(SETTINGS), out)).await?;
+        match self.reader.message().await? {
+            Message::AuthenticationOk => {}
+            Message::AuthenticationSasl(_) => self.scram().await?,
+            _ => return Err(Error::Login("use scram-sha-256 in pg_hba.conf, and for the user's password")),
+        }
+        self.rows::<0>().await?;
+        Ok(self)
+    }
+
+    async fn scram(&mut self) -> Result<()> {
+        let password = env::var("PGPASSWORD").map_err(|_| Error::Login("set PGPASSWORD"))?;
+        let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        self.writer.send(|out| frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), out)).await?;
+        let Message::AuthenticationSaslContinue(challenge) = self.reader.message().await? else {
+            return Err(Error::Protocol("step of SCRAM"));
+        };
+        scram.update(challenge.data())?;
+        self.writer.send(|out| frontend::sasl_response(scram.message(), out)).await?;
+        match self.reader.message().await? {
+            Message::AuthenticationSaslFinal(proof) => Ok(scram.finish(proof.data())?),
+            _ => Err(Error::Protocol("step of SCRAM")),
+        }
+    }
+
+    pub(crate) async fn query<const N: usize>(&mut self, sql: &str) -> Result<Vec<Row<N>>> {
+        self.writer.send(|out| frontend::query(sql, out)).await?;
+        self.rows().await
+    }
+
+    pub(crate) async fn row<const N: usize>(&mut self, sql: &str) -> Result<Row<N>> {
+        self.query(sql).await?.pop().ok_or(Error::Protocol("empty result"))
+    }
+
+    /// Whether a condition of SQL is true.
+    pub(crate) async fn holds(&mut self, condition: &str) -> Result<bool> {
+        Ok(self.row(&format!("SELECT {condition}")).await? == ["t"])
+    }
+
+    async fn rows<const N: usize>(&mut self) -> Result<Vec<Row<N>>> {
+        let mut rows = Vec::new();
+        loop {
+            match self.reader.message().await? {
+                Message::DataRow(row) => {
+                    let text = |range| String::from_utf8_lossy(&row.buffer()[range]).into_owned();
+                    let texts: Vec<_> = row.ranges().map(|range| Ok(range.map(text).unwrap_or_default())).collect()?;
+                    rows.push(texts.try_into().map_err(|_| Error::Protocol("number of columns"))?);
+                }
+                Message::ReadyForQuery(_) => return Ok(rows),
+                _ => {}
+            }
+        }
+    }
+
+    /// Starts the stream at the slot's confirmed position.
+    pub(crate) async fn replicate(mut self, slot: &str, publication: &str) -> Result<(Reader, Writer)> {
+        let options = format!("proto_version '1', publication_names '{publication}'");
+        let command = format!("START_REPLICATION SLOT \"{slot}\" LOGICAL 0/0 ({options})");
+        self.writer.send(|out| frontend::query(&command, out)).await?;
+        Ok((self.reader, self.writer))
+    }
+}
+
+impl Reader {
+    /// Whether a whole message has been received.
+    pub(crate) fn has_message(&self) -> bool {
+        matches!(Header::parse(&self.buffer), Ok(Some(header)) if self.buffer.len() > header.len() as usize)
+    }
+
+    /// Returns the next message of the replication stream.
+    pub(crate) async fn copy_data(&mut self) -> Result<Bytes> {
+        match self.message().await? {
+            Message::CopyData(data) => Ok(data.into_bytes()),
+            _ => Err(io::Error::other("the server has ended the stream").into()),
+        }
+    }
+
+    async fn message(&mut self) -> Result<Message> {
+        loop {
+            match Header::parse(&self.buffer)?.filter(|_| self.has_message()) {
+                // The library does not know CopyBothResponse, which only announces the stream.
+                Some(header) if header.tag() == b'W' => self.buffer.advance(header.len() as usize + 1),
+                Some(_) => match Message::parse(&mut self.buffer)? {
+                    Some(Message::ErrorResponse(body)) => return Err(refusal(&body)),
+                    Some(Message::NoticeResponse(_) | Message::ParameterStatus(_)) | None => {}
+                    Some(message) => return Ok(message),
+                },
+                None => {
+                    self.buffer.reserve(READ_BYTES);
+                    let read = timeout(SILENCE_MAX, self.socket.read_buf(&mut self.buffer));
+                    if read.await.map_err(io::Error::from)?? == 0 {
+                        return Err(io::Error::other("the server has closed it").into());
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn refusal(body: &ErrorResponseBody) -> Error {
+    let text = |kinds: &[u8]| {
+        let fields = body.fields().iterator().map_while(Result::ok).filter(|field| kinds.contains(&field.type_()));
+        Vec::from_iter(fields.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned())).join(": ")
+    };
+    // The message, its detail and its hint.
+    Error::Postgres { code: text(b"C"), message: text(b"MDH") }
+}
+
+impl Writer {
+    async fn send(&mut self, encode: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> Result<()> {
+        let mut message = BytesMut::new();
+        encode(&mut message)?;
+        self.0.write_all(&message).await?;
+        Ok(self.0.flush().await?)
+    }
+
+    /// Lets the slot advance to `position`, unless that is 0. Asks for a keepalive, so that silence means a fault.
+    pub(crate) async fn confirm(&mut self, position: Lsn) -> Result<()> {
+        let mut status = vec![b'r'];
+        // Written, flushed, applied, and a time that is only displayed.
+        [position, position, position, 0].into_iter().for_each(|field| status.put_u64(field));
+        status.push(1);
+        self.send(|out| frontend::CopyData::new(&status[..]).map(|data| data.write(out))).await
+    }
+}

@@ -1,0 +1,73 @@
+//! The invalidator's errors, and which of them may end without an operator.
+
+use std::{io, path::PathBuf};
+
+use rondache_client::ClientError;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{}: {problem}", path.display())]
+    File { path: PathBuf, problem: String },
+    /// Each entry is a comment of SQL, followed by the statement that mends it, if there is one.
+    #[error("the database is not ready:\n{}", .0.join("\n"))]
+    NotReady(Vec<String>),
+    #[error("cannot reach PostgreSQL at {0}: {1}")]
+    Unreachable(String, io::Error),
+    #[error("the connection to PostgreSQL has failed: {0}")]
+    Connection(#[from] io::Error),
+    #[error("cannot log in to PostgreSQL: {0}")]
+    Login(&'static str),
+    #[error("TLS to PostgreSQL has failed: {0}. Its certificate must name `host`, and be signed by `ca-file`")]
+    Tls(String),
+    #[error("PostgreSQL: {message} ({code}){}", remedy(code))]
+    Postgres { code: String, message: String },
+    #[error("PostgreSQL has sent an unexpected {0}")]
+    Protocol(&'static str),
+    #[error("{0} is not a physical standby: remove it from `standbys`")]
+    NotStandby(String),
+    #[error("an instance uses the replication slot: stop all instances first")]
+    SlotInUse,
+    #[error("the cache: {0}. Check `[cache]` and REDISCLI_AUTH. The user needs +release +del +invalidate +config|get")]
+    Cache(#[from] ClientError),
+    #[error("the cache's replicas do not acknowledge deletions in time: see `rondache doctor`")]
+    SlowReplicas,
+    #[error("the prefix {prefix:?} would delete keys that the cache keeps by `keep {kept}`: change one of the two")]
+    KeptKeys { prefix: String, kept: String },
+    #[error("cannot {0}: {1}")]
+    System(&'static str, io::Error),
+}
+
+fn remedy(sqlstate: &str) -> &'static str {
+    match sqlstate {
+        "28P01" => ". Set PGPASSWORD to the password of `user`",
+        "28000" => ". Check `user` and pg_hba.conf. For TLS, set `ca-file`",
+        "3D000" => ". Correct `database`",
+        "42501" => ". The user needs REPLICATION, CONNECT on the database, and USAGE on the tables' schemas",
+        _ => "",
+    }
+}
+
+impl Error {
+    /// Whether a later attempt may succeed although nobody has changed a configuration.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable(..) | Self::Connection(_) | Self::SlotInUse | Self::SlowReplicas => true,
+            // A lost connection, too many connections, an object in use, a shutdown.
+            Self::Postgres { code, .. } => ["08", "53300", "55", "57"].iter().any(|class| code.starts_with(class)),
+            // The client has a refused login only as the text of its reason.
+            Self::Cache(error) => {
+                !matches!(error, ClientError::Config(_))
+                    && !["NOPERM", "NOAUTH", "WRONGPASS"].iter().any(|code| error.to_string().contains(code))
+            }
+            _ => false,
+        }
+    }
+}
+
+impl From<bytes::TryGetError> for Error {
+    fn from(_: bytes::TryGetError) -> Self {
+        Self::Protocol("end of a message")
+    }
+}

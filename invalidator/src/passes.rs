@@ -1,0 +1,120 @@
+//! Deletes each batch three times, and then confirms its position.
+//!
+//! ```text
+//! stream ─► delete ─► queue ─► visible? delete ─► queue ─► a second later: delete ─► confirm
+//! ```
+//!
+//! The first pass is for speed. The second removes values that were loaded while queries still saw the old row. The
+//! third removes those whose load was under way at the second. Batches keep their order, and any error ends all passes.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    convert::Infallible,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, Semaphore, SemaphorePermit},
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    Result,
+    cache::Cache,
+    changes::{Batch, Changes},
+    config::Config,
+    connection::{Lsn, Reader, Writer},
+    visibility::{POLL_INTERVAL, Visibility},
+};
+
+pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(1);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+/// The bound of both queues together. When it is reached, further changes wait in PostgreSQL's log.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+
+struct Entry<'a> {
+    batch: Batch<'a>,
+    due: Instant,
+    _room: SemaphorePermit<'a>,
+}
+
+#[derive(Default)]
+struct Queue<'a> {
+    entries: RefCell<VecDeque<Entry<'a>>>,
+    pushed: Notify,
+}
+
+impl<'a> Queue<'a> {
+    fn push(&self, entry: Entry<'a>) {
+        self.entries.borrow_mut().push_back(entry);
+        self.pushed.notify_one();
+    }
+
+    /// Returns the first entry a little after it is due, so that its successors can share its requests.
+    async fn pop(&self) -> Entry<'a> {
+        loop {
+            let first = self.entries.borrow_mut().pop_front();
+            if let Some(entry) = first {
+                sleep_until(entry.due + POLL_INTERVAL).await;
+                return entry;
+            }
+            self.pushed.notified().await;
+        }
+    }
+
+    /// Returns `first` with the following entries that are due and ready.
+    fn group(&self, first: Entry<'a>, is_ready: impl Fn(&Batch<'_>) -> bool) -> Vec<Entry<'a>> {
+        let (mut entries, now) = (self.entries.borrow_mut(), Instant::now());
+        let count = entries.iter().take_while(|entry| entry.due <= now && is_ready(&entry.batch)).count();
+        [first].into_iter().chain(entries.drain(..count)).collect()
+    }
+}
+
+pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (Reader, Writer)) -> Result<Infallible> {
+    let mut changes = Changes::new(config, reader).await?;
+    let mut visibility = Visibility::new(&config.postgres).await?;
+    let room = Semaphore::new(QUEUED_BYTES_MAX);
+    let (deleted_once, deleted_twice, done) = (Queue::default(), Queue::default(), Cell::new(0));
+    let first_pass = async {
+        loop {
+            let batch = changes.next().await?;
+            let due = Instant::now() + Duration::from_millis(config.postgres.delay_ms.into());
+            cache.delete([&batch].into_iter()).await?;
+            // Each of the two queues may have twice the capacity that it needs.
+            let bytes = (batch.heap_bytes() + 4 * size_of::<Entry<'_>>()).min(QUEUED_BYTES_MAX);
+            let _room = room.acquire_many(bytes as u32).await.expect("the semaphore is never closed");
+            deleted_once.push(Entry { batch, due, _room });
+        }
+    };
+    let second_pass = async {
+        loop {
+            let first = deleted_once.pop().await;
+            visibility.wait(&first.batch.commits).await?;
+            let group = deleted_once.group(first, |batch| visibility.shows(&batch.commits));
+            cache.delete(group.iter().map(|entry| &entry.batch)).await?;
+            let due = Instant::now() + REPEAT_AFTER;
+            group.into_iter().for_each(|entry| deleted_twice.push(Entry { due, ..entry }));
+        }
+    };
+    let third_pass = async {
+        loop {
+            let group = deleted_twice.group(deleted_twice.pop().await, |_| true);
+            cache.delete(group.iter().map(|entry| &entry.batch)).await?;
+            done.set(group.iter().map(|entry| entry.batch.end).fold(done.get(), Lsn::max));
+        }
+    };
+    tokio::select! {
+        error = first_pass => error,
+        error = second_pass => error,
+        error = third_pass => error,
+        error = confirm(writer, &done) => error,
+    }
+}
+
+pub(crate) async fn confirm(mut writer: Writer, done: &Cell<Lsn>) -> Result<Infallible> {
+    loop {
+        sleep(CONFIRM_INTERVAL).await;
+        writer.confirm(done.get()).await?;
+    }
+}

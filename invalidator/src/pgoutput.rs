@@ -1,0 +1,118 @@
+//! Decodes the replication stream: version 1 of "Logical Replication Message Formats" in PostgreSQL's manual. In this
+//! version transactions arrive whole, in the order of their commits. No I/O.
+
+use std::ffi::CStr;
+
+use bytes::Buf;
+
+use crate::{Error, Result, connection::Lsn};
+
+pub(crate) enum Event<'a> {
+    Keepalive {
+        sent: Lsn,
+    },
+    Begin {
+        commit_start: Lsn,
+        xid: u32,
+    },
+    Commit {
+        end: Lsn,
+    },
+    /// Precedes a table's first row, and the first after each change of its definition.
+    Relation {
+        oid: u32,
+        name: &'a str,
+        identity: Vec<(&'a str, usize)>,
+    },
+    /// The old row, the new row, or both. Only the columns of the replica identity are reliable.
+    Rows {
+        oid: u32,
+        rows: Vec<Tuple<'a>>,
+    },
+    Truncate {
+        oids: Vec<u32>,
+    },
+    Other,
+}
+
+/// The columns of a row as text. `None` is NULL.
+pub(crate) type Tuple<'a> = Vec<Option<&'a str>>;
+
+pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
+    let input = &mut message;
+    match input.try_get_u8()? {
+        b'k' => return Ok(Event::Keepalive { sent: input.try_get_u64()? }),
+        // Two positions and a time.
+        b'w' => take(input, 24)?,
+        _ => return Err(Error::Protocol("kind of replication message")),
+    };
+    Ok(match input.try_get_u8()? {
+        b'B' => {
+            let (commit_start, _time, xid) = (input.try_get_u64()?, input.try_get_u64()?, input.try_get_u32()?);
+            Event::Begin { commit_start, xid }
+        }
+        b'C' => {
+            let (_flags, _start, end) = (input.try_get_u8()?, input.try_get_u64()?, input.try_get_u64()?);
+            Event::Commit { end }
+        }
+        b'R' => {
+            let (oid, _schema, name, _kind) = (input.try_get_u32()?, string(input)?, string(input)?, take(input, 1)?);
+            let mut identity = Vec::new();
+            for index in 0..input.try_get_u16()?.into() {
+                let (flags, column, _type) = (input.try_get_u8()?, string(input)?, take(input, 8)?);
+                identity.extend((flags & 1 == 1).then_some((column, index)));
+            }
+            Event::Relation { oid, name, identity }
+        }
+        b'I' | b'U' | b'D' => {
+            let (oid, first) = (input.try_get_u32()?, tuple(input, &[])?);
+            let second = input.has_remaining().then(|| tuple(input, &first)).transpose()?;
+            Event::Rows { oid, rows: [first].into_iter().chain(second).collect() }
+        }
+        b'T' => {
+            let (count, _options) = (input.try_get_u32()?, input.try_get_u8()?);
+            Event::Truncate { oids: (0..count).map(|_| input.try_get_u32()).collect::<Result<_, _>>()? }
+        }
+        // Replication origins, and types.
+        b'O' | b'Y' => Event::Other,
+        _ => return Err(Error::Protocol("kind of change")),
+    })
+}
+
+fn tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>> {
+    let (_kind, count) = (input.try_get_u8()?, input.try_get_u16()?);
+    let column = |index: usize| match input.try_get_u8()? {
+        b'n' => Ok(None),
+        // An unchanged TOAST value. The log has the old row whenever the replica identity has such a value.
+        b'u' => Ok(old.get(index).copied().flatten()),
+        b't' => {
+            let len = input.try_get_u32()? as usize;
+            str::from_utf8(take(input, len)?).map(Some).map_err(|_| Error::Protocol("encoding"))
+        }
+        _ => Err(Error::Protocol("kind of value")),
+    };
+    (0..count.into()).map(column).collect()
+}
+
+fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
+    input.split_off(..len).ok_or(Error::Protocol("end of a message"))
+}
+
+fn string<'a>(input: &mut &'a [u8]) -> Result<&'a str> {
+    let text = CStr::from_bytes_until_nul(input).ok().and_then(|text| text.to_str().ok());
+    text.inspect(|text| input.advance(text.len() + 1)).ok_or(Error::Protocol("name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decode;
+
+    #[test]
+    fn message_that_ends_early_is_an_error() {
+        for body in [&b"I\0\0\0\x01N\0\x02nt\0\0\0\x0242"[..], b"R\0\0\0\x01s\0t\0d\0\x01\x01id\0typemode"] {
+            let message = [&[b'w'; 25], body].concat();
+            assert!(decode(&message).is_ok());
+            assert!((0..message.len()).all(|len| decode(&message[..len]).is_err()));
+        }
+    }
+}

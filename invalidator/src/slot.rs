@@ -1,0 +1,92 @@
+//! The replication slot, which is the invalidator's only durable state.
+//!
+//! **If the slot exists, all changes before its position have been deleted.** So a missing slot records the duty to
+//! invalidate all prefixes. A new slot is temporary until that is done, and a crash leaves the duty in place. The name
+//! ends with the timeline, so the slot is also missing after a promotion or a recovery to an earlier time.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::{
+    Error, Result,
+    cache::Cache,
+    config::{Config, Postgres},
+    connection::{Connection, number},
+    metrics,
+    passes::REPEAT_AFTER,
+    visibility::{Commits, Visibility},
+};
+
+/// The slots of all timelines, for a FROM clause.
+fn slots(config: &Postgres) -> String {
+    format!(
+        "pg_replication_slots WHERE database = current_database() AND slot_name ~ '^{}_t[0-9]+$'",
+        config.publication
+    )
+}
+
+/// Tries to make this instance the only one that uses the slot, until the connection ends.
+pub(crate) async fn try_lock(primary: &mut Connection, config: &Postgres) -> Result<bool> {
+    let attempt = format!("pg_try_advisory_lock(hashtextextended('rondache-invalidator {}', 0))", config.publication);
+    primary.holds(&attempt).await
+}
+
+/// Returns the names of the dropped slots.
+pub(crate) async fn remove(primary: &mut Connection, config: &Postgres) -> Result<Vec<String>> {
+    let sql = format!("SELECT slot_name, pg_drop_replication_slot(slot_name) FROM {}", slots(config));
+    Ok(primary.query(&sql).await?.into_iter().map(|[name, _]| name).collect())
+}
+
+/// Updates the metrics of the slot.
+pub(crate) async fn observe(primary: &mut Connection, config: &Postgres) -> Result<()> {
+    let sql = format!(
+        "SELECT pg_current_wal_flush_lsn() - '0/0', coalesce(min(confirmed_flush_lsn) - '0/0', 0),
+            coalesce(pg_current_wal_insert_lsn() - min(restart_lsn), 0) FROM {} HAVING NOT pg_is_in_recovery()",
+        slots(config)
+    );
+    for [written, confirmed, held_bytes] in primary.query(&sql).await? {
+        metrics::record_positions(number(&written)?, number(&confirmed)?);
+        metrics::SLOT_BYTES.set(number(&held_bytes)?);
+    }
+    Ok(())
+}
+
+/// Returns the name of a usable slot. The caller holds the lock.
+pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Cache<'_>) -> Result<String> {
+    let postgres = &config.postgres;
+    let [_, timeline, _, _] = Connection::open_for_replication(postgres).await?.row("IDENTIFY_SYSTEM").await?;
+    let name = format!("{}_t{}", postgres.publication, number::<u32>(&timeline)?);
+    if primary
+        .holds(&format!("'{name}' IN (SELECT slot_name FROM {} AND wal_status <> 'lost')", slots(postgres)))
+        .await?
+    {
+        return Ok(name);
+    }
+    remove(primary, postgres).await?;
+    if primary.holds(&format!("'{name}' IN (SELECT slot_name FROM pg_replication_slots)")).await? {
+        return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
+    }
+    tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
+    // Reserves room for the copy. Without room, each attempt would empty the cache and then fail.
+    primary.row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
+    let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
+    let [start] = primary.row(&create).await?;
+    // Any of these may have its commit in the log before the slot's start.
+    let open = primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
+    let xids = open.iter().map(|[xid]| number(xid)).collect::<Result<_>>()?;
+
+    cache.invalidate(config.prefixes().collect()).await?;
+    Visibility::new(postgres).await?.wait(&Commits { xids, replayed: number(&start)? }).await?;
+    for pause in [Duration::from_millis(postgres.delay_ms.into()), REPEAT_AFTER] {
+        sleep(pause).await;
+        cache.invalidate(config.prefixes().collect()).await?;
+    }
+    let sql = format!(
+        "SELECT pg_drop_replication_slot('{name}_room');
+         SELECT pg_copy_logical_replication_slot('{name}_new', '{name}', false);
+         SELECT pg_drop_replication_slot('{name}_new')"
+    );
+    primary.query::<1>(&sql).await?;
+    Ok(name)
+}

@@ -1,0 +1,125 @@
+//! Waits until queries see what the log has shown.
+//!
+//! The primary writes a commit to the log before snapshots include it. With a synchronous standby that gap has no
+//! bound. Standbys are asked for their replay position, because their snapshots do not list running transactions.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::{
+    Error, Result,
+    config::Postgres,
+    connection::{Connection, Lsn, number},
+};
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Commits {
+    pub(crate) xids: Vec<u32>,
+    /// A standby at this position has them all.
+    pub(crate) replayed: Lsn,
+}
+
+/// The primary's transactions at one moment, with ids of 32 bits as the log has them.
+pub(crate) struct Snapshot {
+    xmax: u32,
+    running: Vec<u32>,
+}
+
+impl Snapshot {
+    /// Parses `xmin:xmax:running,running`.
+    fn parse(text: &str) -> Result<Self> {
+        let mut xids = text.split_terminator([':', ',']).map(|xid| number::<u64>(xid).map(|xid| xid as u32));
+        Ok(Self { xmax: xids.nth(1).ok_or(Error::Protocol("snapshot"))??, running: xids.collect::<Result<_>>()? })
+    }
+
+    fn shows(&self, xids: &[u32]) -> bool {
+        xids.iter().all(|xid| xid.wrapping_sub(self.xmax).cast_signed() < 0 && !self.running.contains(xid))
+    }
+}
+
+/// Returns the first snapshot in which these transactions have ended.
+pub(crate) async fn await_snapshot(primary: &mut Connection, xids: &[u32]) -> Result<Snapshot> {
+    loop {
+        let [text] = primary.row("SELECT pg_current_snapshot()").await?;
+        let snapshot = Snapshot::parse(&text)?;
+        if snapshot.shows(xids) {
+            return Ok(snapshot);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(crate) struct Standby<'a> {
+    host: &'a str,
+    connection: Option<Connection>,
+    replayed: Lsn,
+}
+
+impl<'a> Standby<'a> {
+    pub(crate) fn all(config: &'a Postgres) -> Vec<Self> {
+        config.standbys.iter().map(|host| Self { host, connection: None, replayed: 0 }).collect()
+    }
+
+    pub(crate) async fn poll(&mut self, config: &Postgres) -> Result<()> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open(config, self.host).await?,
+        };
+        let mut rows = connection.query("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()").await?;
+        let [replayed] = rows.pop().ok_or_else(|| Error::NotStandby(self.host.to_owned()))?;
+        (self.replayed, self.connection) = (number(&replayed)?, Some(connection));
+        Ok(())
+    }
+}
+
+/// Remembers the last reply of each server, so that the number of queries does not grow with that of the commits.
+pub(crate) struct Visibility<'a> {
+    config: &'a Postgres,
+    primary: Connection,
+    snapshot: Snapshot,
+    standbys: Vec<Standby<'a>>,
+}
+
+impl<'a> Visibility<'a> {
+    pub(crate) async fn new(config: &'a Postgres) -> Result<Self> {
+        let mut primary = Connection::open(config, &config.host).await?;
+        let snapshot = await_snapshot(&mut primary, &[]).await?;
+        Ok(Self { config, primary, snapshot, standbys: Standby::all(config) })
+    }
+
+    /// Whether the commits were visible at the end of the last wait.
+    pub(crate) fn shows(&self, commits: &Commits) -> bool {
+        self.snapshot.shows(&commits.xids) && self.standbys.iter().all(|standby| standby.replayed >= commits.replayed)
+    }
+
+    /// Also waits for a standby that is down, because it will serve old rows when it returns.
+    pub(crate) async fn wait(&mut self, commits: &Commits) -> Result<()> {
+        for standby in &mut self.standbys {
+            while standby.replayed < commits.replayed {
+                if let Err(error) = standby.poll(self.config).await {
+                    tracing::warn!("waiting for the standby {}: {error}", standby.host);
+                    sleep(RECONNECT_PAUSE).await;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        self.snapshot = await_snapshot(&mut self.primary, &commits.xids).await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Snapshot;
+
+    #[test]
+    fn snapshot_is_right_where_ids_wrap_around() {
+        let snapshot = Snapshot::parse("4294967295:4294967302:4294967295,4294967300").unwrap();
+        assert!(snapshot.shows(&[u32::MAX - 1, 3, 5]));
+        assert!([u32::MAX, 4, 6, 7].iter().all(|xid| !snapshot.shows(&[*xid])));
+    }
+}

@@ -1,0 +1,148 @@
+"""Real processes on loopback: PostgreSQL and its standbys, nodes, and invalidators."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import unittest
+import urllib.request
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "cluster-tests/bystanders"))
+from nodes import TARGET, Cluster, wait_for
+
+PROGRAM = os.environ.get("TEST_INVALIDATOR_BINARY", TARGET / "debug/rondache-invalidator")
+try:
+    import psycopg
+
+    BIN = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+except (ImportError, ValueError):
+    assert os.environ.get("TEST_REQUIRE_CLIENTS") != "1", "required, and missing: PostgreSQL or psycopg"
+    print("SKIPPED: not on this machine: PostgreSQL or psycopg", file=sys.stderr)
+    raise unittest.SkipTest("needs PostgreSQL and psycopg")
+
+# PostgreSQL refuses to run as root.
+OWNER = "postgres" if os.getuid() == 0 else None
+
+
+def free_port():
+    """Below the ports of outgoing connections, so that it stays free during a restart."""
+    while True:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port := random.randrange(23000, 26000))):
+            return port
+
+
+class Postgres:
+    # A folder with the result of the first initdb, which is quicker to copy than to repeat.
+    blank = None
+
+    def __init__(self, stack, primary=None, **settings):
+        self.folder, self.port = Path(stack.enter_context(tempfile.TemporaryDirectory())), free_port()
+        self.host = f"127.0.0.1:{self.port}"
+        if OWNER:
+            shutil.chown(self.folder, OWNER)
+        if primary:
+            self.run(BIN / "pg_basebackup", "-D.", "-RN", "-cfast", "-h127.0.0.1", f"-p{primary.port}", "-Upostgres")
+        elif self.blank:
+            subprocess.run(["cp", "-aT", self.blank.name, self.folder], check=True)
+        else:
+            self.run(BIN / "initdb", "-D.", "-N", "-Upostgres", "-EUTF8", "--no-locale")
+            rules = "host all invalidator all scram-sha-256\nhost all,replication postgres all trust\n"
+            (self.folder / "pg_hba.conf").write_text(rules)
+            Postgres.blank = tempfile.TemporaryDirectory()
+            subprocess.run(["cp", "-aT", self.folder, self.blank.name], check=True)
+        settings = dict(port=self.port, listen_addresses="127.0.0.1", unix_socket_directories="", fsync="off",
+                        wal_level="logical", max_slot_wal_keep_size="10GB", wal_keep_size="64MB",
+                        wal_retrieve_retry_interval="200ms") | settings
+        (self.folder / "postgresql.conf").write_text("".join(f"{name} = '{value}'\n" for name, value in settings.items()))
+        self.control("start")
+        stack.callback(self.control, "stop", "-mimmediate")
+
+    def run(self, *words):
+        ended = subprocess.run(words, user=OWNER, cwd=self.folder, capture_output=True, text=True, timeout=120)
+        assert ended.returncode == 0, ended.stderr
+
+    def control(self, *words):
+        self.run(BIN / "pg_ctl", "-D.", "-llog", *words)
+
+    def connect(self):
+        return psycopg.connect(host="127.0.0.1", port=self.port, user="postgres", dbname="postgres", autocommit=True)
+
+    def __call__(self, *statements):
+        """Commits each statement, and returns the first value of the last."""
+        with self.connect() as connection:
+            last = [connection.execute(statement) for statement in statements][-1]
+            return last.fetchone()[0] if last.description and last.rowcount else None
+
+    def set(self, name, value):
+        self(f"ALTER SYSTEM SET {name} = '{value}'", "SELECT pg_reload_conf()")
+        wait_for(f"{name} has changed", lambda: self(f"SHOW {name}") == value)
+
+    def has_confirmed(self, position):
+        return self(f"SELECT confirmed_flush_lsn >= '{position}' FROM pg_replication_slots WHERE NOT temporary")
+
+    def await_confirmation(self, seconds=60):
+        position = self("SELECT pg_current_wal_flush_lsn()")
+        wait_for("all changes are confirmed", lambda: self.has_confirmed(position), seconds)
+
+
+class Invalidator:
+    def __init__(self, stack, *words):
+        self.log = Path(stack.enter_context(tempfile.NamedTemporaryFile()).name)
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen([PROGRAM, *words], stdout=log, stderr=log, **stack.options())
+        stack.callback(self.kill)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def says(self, words, times=1):
+        has_said = lambda: self.log.read_text().count(words) >= times
+        with contextlib.suppress(AssertionError):
+            wait_for(words, lambda: has_said() or self.process.poll() is not None)
+        assert has_said(), f"{words!r} is missing in:\n{self.log.read_text()}"
+        return self
+
+    def metric(self, name):
+        page = urllib.request.urlopen(re.search(r"http://\S+", self.log.read_text())[0], timeout=30).read().decode()
+        return int(re.search(rf"(?m)^rondache_invalidator_{name} (\d+)", page)[1])
+
+
+class Stack(contextlib.ExitStack):
+    def begin(self, nodes=1, **settings):
+        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.cluster = self.enter_context(Cluster("--threads=1"))
+        self.cache = self.cluster.add(nodes)[0].client()
+        self.sql = Postgres(self, **settings)
+        self.sql("CREATE ROLE invalidator LOGIN REPLICATION PASSWORD 'secret'")
+        return self
+
+    def configure(self, tables, cache=(), **settings):
+        """Each table has a list of templates, whose prefixes end at their first colon."""
+        settings = dict(host=self.sql.host, user="invalidator", database="postgres") | settings
+        sections = {"postgres": settings, "cache": dict(cache, nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes])}
+        for name, keys in tables.items():
+            sections[f"tables.{name}"] = dict(keys=keys, prefixes=[key.split(":")[0] + ":" for key in keys])
+        lines = lambda section: "".join(f"{name.replace('_', '-')} = {json.dumps(value)}\n" for name, value in section.items())
+        (self.folder / "invalidator.toml").write_text("".join(f"[{name}]\n{lines(section)}" for name, section in sections.items()))
+
+    def options(self, **variables):
+        return dict(cwd=self.folder, env=dict(PGPASSWORD="secret") | variables)
+
+    def call(self, command, **variables):
+        return subprocess.run([PROGRAM, command], capture_output=True, text=True, timeout=60, **self.options(**variables))
+
+    def mend(self):
+        """Runs the statements that `check` prints."""
+        self.sql(*self.call("check").stdout.splitlines())
+
+    def start(self, until="reading the log"):
+        return Invalidator(self, "run", "--metrics=127.0.0.1:0").says(until)

@@ -1,0 +1,171 @@
+"""The invalidator between a real PostgreSQL and real nodes."""
+
+import re
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from races import Races
+from stack import ROOT, Invalidator, Postgres, Stack, wait_for
+
+TABLES = {"users": ["user:{id}"], "comments": ["post:{post_id}:comments"]}
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.stack = self.enterContext(Stack()).begin()
+        self.sql, self.cache = self.stack.sql, self.stack.cache
+        self.sql("CREATE TABLE users (id int PRIMARY KEY, name text)", "INSERT INTO users VALUES (7, 'Ann')",
+                 "CREATE TABLE comments (id int PRIMARY KEY, post_id int)", "INSERT INTO comments VALUES (1, 10)")
+        self.stack.configure(TABLES)
+
+    def prepare(self, tables=TABLES, **settings):
+        self.stack.configure(tables, **settings)
+        self.stack.mend()
+        return self.stack
+
+    def assert_deletes(self, key, action, *arguments):
+        self.cache("SET", key, "old")
+        result = action(*arguments)
+        wait_for(f"{key} is deleted", lambda: self.cache("EXISTS", key) == 0)
+        return result
+
+    def assert_refused(self, remedy, command="run", **variables):
+        ended = self.stack.call(command, **variables)
+        self.assertIn(remedy, ended.stderr)
+        self.assertNotEqual(ended.returncode, 0)
+
+    def test_example_of_the_guide(self):
+        self.assertIn(self.stack.call("check").stdout, (ROOT / "docs/invalidator.md").read_text())
+        self.assertEqual(self.prepare().call("check").returncode, 0)
+        invalidator = self.stack.start()
+        self.cache("SET", "user:8", "unchanged")
+        self.assert_deletes("user:7", self.sql, "UPDATE users SET name = 'Anna'")
+        self.assert_deletes("post:99:comments", self.sql, "TRUNCATE comments", "CREATE TABLE unpublished ()")
+        self.sql.await_confirmation()
+        self.assertEqual((self.cache("GET", "user:8"), invalidator.metric("deletions_total")), (b"unchanged", 3))
+        for name in re.findall(r"rondache_invalidator_(\w+)", (ROOT / "deploy/monitoring/alerts.yaml").read_text()):
+            invalidator.metric(name)
+        self.assert_refused("stop all instances", "drop-slot")
+        invalidator.process.terminate()
+        self.assertEqual(invalidator.process.wait(60), 0)
+        wait_for("the slot is dropped", lambda: self.stack.call("drop-slot").stdout == "Dropped rondache_t1.\n")
+
+    def test_dry_run_prints_old_and_new_keys_of_partitions_and_toasted_values(self):
+        self.sql("CREATE TABLE pages (id int, path text) PARTITION BY LIST (id)",
+                 "CREATE TABLE reversed (path text, id int)", "ALTER TABLE reversed ALTER path SET STORAGE EXTERNAL",
+                 "ALTER TABLE pages ATTACH PARTITION reversed FOR VALUES IN (1, 2)",
+                 f"INSERT INTO pages VALUES (1, '{(long := 'x' * 5000)}')")
+        dry = Invalidator(self.prepare(TABLES | {"pages": ["page:{id}:{path}"]}), "dry-run").says("reading the log")
+        self.cache("SET", "user:7", "old")
+        self.sql("UPDATE comments SET post_id = 11", "INSERT INTO comments VALUES (2, NULL)", "DELETE FROM users",
+                 "UPDATE pages SET id = 2",
+                 "CREATE TABLE late PARTITION OF pages DEFAULT; ALTER TABLE late REPLICA IDENTITY FULL;"
+                 "INSERT INTO pages VALUES (3, 'é')", "TRUNCATE reversed")
+        keys = re.findall('DEL "(.*)"', dry.says('INVALIDATE "page:"').log.read_text())
+        self.assertEqual(keys, ["post:10:comments", "post:11:comments", "user:7", f"page:1:{long}", f"page:2:{long}", "page:3:é"])
+        self.assertEqual(self.cache("GET", "user:7"), b"old")
+        dry.kill()
+        wait_for("no slot is left", lambda: not self.sql("TABLE pg_replication_slots"))
+
+    def test_mistake_ends_the_start_and_names_its_remedy(self):
+        self.assert_refused("ALTER TABLE comments REPLICA IDENTITY FULL")
+        self.prepare()
+        self.assert_refused("Set PGPASSWORD", PGPASSWORD="wrong")
+        self.cache("ACL", "SETUSER", "weak", "on", ">word", "~user:*", "+@all")
+        self.stack.configure(TABLES, cache={"user": "weak"})
+        self.assert_refused("NOPERM", REDISCLI_AUTH="word")
+        self.assert_refused("WRONGPASS", REDISCLI_AUTH="wrong")
+        self.stack.configure(TABLES, standbys=[self.sql.host])
+        self.assert_refused("not a physical standby")
+        for tables, remedy in [({"user": ["a:"]}, "no table user"), ({"users": ["a:{uid}"]}, "can use: id, name")]:
+            self.stack.configure(tables)
+            self.assert_refused(remedy)
+        self.stack.configure(TABLES)
+        for kept in ("user:session:", "us", "0-3"):
+            self.cache("CONFIG", "SET", "keep", kept)
+            self.assert_refused(f"`keep {kept}`")
+        self.sql("ALTER ROLE invalidator NOREPLICATION", "ALTER PUBLICATION rondache SET TABLE users WHERE (id > 9), comments")
+        self.sql.set("max_slot_wal_keep_size", "-1")
+        self.sql.set("synchronous_standby_names", "*")
+        for remedy in ("ALTER ROLE", "CREATE PUBLICATION", "allow-unbounded-log", "Commits could wait"):
+            self.assert_refused(remedy)
+        self.assertIsNone(self.sql("TABLE pg_replication_slots"))
+
+    def test_tls_verifies_the_server(self):
+        for name in ("server", "other"):
+            self.sql.run("openssl", "req", "-x509", "-newkey=ec", "-pkeyopt=ec_paramgen_curve:P-256", "-noenc", f"-subj=/CN={name}",
+                         "-addext=subjectAltName=IP:127.0.0.1", "-addext=basicConstraints=CA:FALSE",
+                         f"-keyout={name}.key", f"-out={name}.crt")
+        self.stack.configure(TABLES, ca_file=f"{self.sql.folder}/other.crt")
+        self.assert_refused("it has no TLS")
+        self.sql.set("ssl", "on")
+        self.assert_refused("be signed by `ca-file`")
+        self.prepare(ca_file=f"{self.sql.folder}/server.crt").start()
+        self.assert_deletes("user:7", self.sql, "DELETE FROM users")
+        self.assertTrue(self.sql("SELECT ssl FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)"))
+
+    def test_commit_that_the_log_shows_early_is_deleted_again_when_it_is_visible(self):
+        self.sql.set("synchronous_commit", "local")
+        self.sql.set("synchronous_standby_names", "absent")
+        invalidator = self.prepare().start()
+        self.assert_deletes("user:7", ThreadPoolExecutor().submit, self.sql, "SET synchronous_commit = on", "DELETE FROM users")
+        wait_for("the lag grows", lambda: invalidator.metric("lag_seconds") >= 3)
+        self.assertEqual(self.sql("SELECT name FROM users"), "Ann")
+        self.assert_deletes("user:7", self.sql.set, "synchronous_standby_names", "")
+        self.sql.set("synchronous_standby_names", "*")
+        invalidator.says("Commits could wait")
+        wait_for("it has disconnected", lambda: not self.sql("TABLE pg_stat_replication"))
+
+    def test_paused_standby_delays_the_confirmation_but_no_shutdown(self):
+        standby = Postgres(self.stack, self.sql)
+        first, second = self.prepare(standbys=[standby.host]).start(), self.stack.start("standing by")
+        standby("SELECT pg_wal_replay_pause()")
+        wait_for("it has paused", lambda: standby("SELECT pg_get_wal_replay_pause_state()") == "paused")
+        position = self.assert_deletes("user:7", self.sql, "DELETE FROM users", "SELECT pg_current_wal_flush_lsn()")
+        wait_for("the lag grows", lambda: first.metric("lag_seconds") >= 3)
+        self.assertFalse(self.sql.has_confirmed(position))
+        self.assertEqual([first.metric("active"), second.metric("active")], [1, 0])
+        self.assert_deletes("user:7", first.kill)
+        self.assert_deletes("user:7", self.sql.control, "restart", "-mfast")
+        self.assert_deletes("user:7", standby, "SELECT pg_wal_replay_resume()")
+        self.assertEqual(second.metric("prefix_invalidations_total"), 0)
+
+    def test_vanished_column_and_unpublished_table_are_loud_and_lose_no_change(self):
+        invalidator = self.prepare().start()
+        self.cache("SET", "post:10:comments", "old")
+        self.sql("ALTER TABLE comments RENAME post_id TO post; DELETE FROM comments")
+        self.assertEqual(invalidator.says("no column comments.post_id").metric("active"), 0)
+        self.sql("ALTER TABLE comments RENAME post TO post_id")
+        wait_for("the prefix is invalidated", lambda: not self.cache("EXISTS", "post:10:comments"))
+        self.sql("DROP PUBLICATION rondache", "DELETE FROM users")
+        invalidator.says("CREATE PUBLICATION")
+        self.assert_deletes("user:7", self.stack.mend)
+
+    def test_new_timeline_invalidates_prefixes_even_across_a_crash(self):
+        self.prepare().start().kill()
+        (self.sql.folder / "standby.signal").touch()
+        self.sql.control("restart")
+        self.sql.control("promote")
+        self.prepare(delay_ms=600_000).start("invalidated").kill()
+        self.cache("SET", "session:1", "stays")
+        self.assert_deletes("user:7", self.prepare().start)
+        self.assertEqual(self.sql("SELECT array_agg(slot_name) FROM pg_replication_slots"), ["rondache_t2"])
+        self.assertEqual(self.cache("GET", "session:1"), b"stays")
+
+    def test_slot_that_has_lost_its_log_is_replaced(self):
+        self.prepare().start().kill()
+        for name in ("max_slot_wal_keep_size", "wal_keep_size"):
+            self.sql.set(name, "0")
+        steps = ["UPDATE users SET id = id", "SELECT pg_switch_wal()", "CHECKPOINT", "SELECT wal_status FROM pg_replication_slots"]
+        wait_for("the slot is lost", lambda: self.sql(*steps) == "lost")
+        self.assert_deletes("user:99", self.stack.start)
+
+
+class Racing(unittest.TestCase):
+    def test_no_wrong_value_is_left_after_10_000_races_with_faults(self):
+        races = Races(self.enterContext(Stack()))
+        for fault in races.faults:
+            races.run(2000, fault)
+            wait_for(f"no value is wrong: {fault.__name__}", lambda: races.wrong("both") == 0 or time.sleep(0.3))
+            self.assertGreater(races.wrong("plain"), 100, fault.__name__)
