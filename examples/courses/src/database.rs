@@ -20,15 +20,26 @@ pub(crate) const COURSES: i32 = 120;
 #[derive(clap::Args)]
 pub(crate) struct Address {
     #[arg(long, env = "PGHOST")]
-    pg_host: String,
+    pub(crate) pg_host: String,
     #[arg(long, env = "PGPORT", default_value_t = 5432)]
-    pg_port: u16,
+    pub(crate) pg_port: u16,
     #[arg(long, env = "PGUSER", default_value = "postgres")]
-    pg_user: String,
+    pub(crate) pg_user: String,
     #[arg(long, env = "PGPASSWORD", default_value = "", hide_env_values = true)]
-    pg_password: String,
+    pub(crate) pg_password: String,
     #[arg(long, env = "PGDATABASE", default_value = "postgres")]
-    pg_database: String,
+    pub(crate) pg_database: String,
+}
+
+impl Address {
+    pub(crate) async fn connect(&self) -> Result<Client> {
+        let mut config = Config::new();
+        config.host(&self.pg_host).port(self.pg_port).dbname(&self.pg_database);
+        config.user(&self.pg_user).password(&self.pg_password).options("-c search_path=rondache_courses");
+        let (client, connection) = config.connect(NoTls).await?;
+        tokio::spawn(connection);
+        Ok(client)
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -63,14 +74,9 @@ pub(crate) struct Database {
 impl Database {
     /// Connects, and creates the tables.
     pub(crate) async fn create(address: &Address) -> Result<Arc<Self>> {
-        let mut config = Config::new();
-        config.host(&address.pg_host).port(address.pg_port).dbname(&address.pg_database);
-        config.user(&address.pg_user).password(&address.pg_password).options("-c search_path=rondache_courses");
         let mut idle = Vec::new();
         for _ in 0..CONNECTIONS {
-            let (client, connection) = config.connect(NoTls).await?;
-            tokio::spawn(connection);
-            idle.push(client);
+            idle.push(address.connect().await?);
         }
         idle[0].batch_execute(include_str!("schema.sql")).await?;
         let (idle, permits) = (Mutex::new(idle), Semaphore::new(CONNECTIONS));

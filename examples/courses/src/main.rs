@@ -6,6 +6,7 @@
 //! ```
 
 mod database;
+mod invalidator;
 mod nodes;
 mod shop;
 mod stage;
@@ -50,6 +51,9 @@ struct Options {
     /// The nodes' program (default: the one beside this program)
     #[arg(long)]
     rondache: Option<PathBuf>,
+    /// Start the invalidator. Only for a temporary PostgreSQL: this prints its password, and leaves a replication slot
+    #[arg(long)]
+    invalidator: bool,
     #[command(flatten)]
     database: database::Address,
 }
@@ -86,7 +90,11 @@ async fn serve(options: Options) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await?;
     let program = options.rondache.unwrap_or(std::env::current_exe()?.with_file_name("rondache"));
     let database = Database::create(&options.database).await?;
-    let stage = Stage::start(Nodes::new(program, options.node_port)?, database, options.rate).await?;
+    let mut nodes = Nodes::new(program, options.node_port)?;
+    nodes.start().await?;
+    let _invalidator =
+        if options.invalidator { Some(invalidator::start(&options.database, options.node_port).await?) } else { None };
+    let stage = Stage::start(nodes, database, options.rate).await?;
     eprintln!("Open http://{}", listener.local_addr()?);
     Ok(axum::serve(listener, routes().with_state(stage)).await?)
 }

@@ -77,9 +77,8 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Starts the nodes and the visitors, who request `rate` pages a second.
-    pub(crate) async fn start(mut nodes: Nodes, database: Arc<Database>, rate: u32) -> Result<Arc<Self>> {
-        nodes.start().await?;
+    /// Starts the visitors, who request `rate` pages a second.
+    pub(crate) async fn start(nodes: Nodes, database: Arc<Database>, rate: u32) -> Result<Arc<Self>> {
         let shop = |_| Ok(Shop::new(nodes.client()?, database.clone(), CONNECTIONS / INSTANCES));
         let stage = Arc::new(Self {
             shops: (0..INSTANCES).map(shop).collect::<Result<_>>()?,

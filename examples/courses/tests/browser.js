@@ -1,7 +1,7 @@
 // Starts the site, presses its buttons in Chromium, and checks the figures that the page shows.
 // Arguments: Chromium, then the site's command line. With SCREENSHOT=file.png it presses all buttons in both modes.
 const assert = require("node:assert/strict");
-const { spawn } = require("node:child_process");
+const { execFileSync, spawn } = require("node:child_process");
 const { once } = require("node:events");
 const { createInterface } = require("node:readline");
 const { chromium } = require("playwright-core");
@@ -22,7 +22,6 @@ async function press(page, name, mode) {
   return { queries, queue, failures };
 }
 
-// The page reads once after the purchase, so an outdated value would stay.
 async function checkPurchase(page) {
   await page.getByRole("link", { name: "SQL for beginners" }).click();
   await page.locator("#title", { hasText: "SQL" }).waitFor();
@@ -30,6 +29,11 @@ async function checkPurchase(page) {
   await page.getByRole("button", { name: "Buy" }).click();
   await page.locator("#library", { hasText: "SQL for beginners" }).waitFor();
   await page.locator("#students", { hasText: `${before + 1} students` }).waitFor();
+}
+
+async function checkUpdateInPsql(page) {
+  execFileSync("psql", ["-c", "UPDATE rondache_courses.courses SET price = 777 WHERE title = 'SQL for beginners'"]);
+  for (const part of ["#students", "#catalogue"]) await page.locator(part, { hasText: "€777" }).waitFor();
 }
 
 async function checkIncidents(page) {
@@ -64,6 +68,7 @@ async function main() {
     page.setDefaultTimeout(150_000);
     await page.goto(url);
     await checkPurchase(page);
+    await checkUpdateInPsql(page);
     await checkIncidents(page);
     assert.equal(await page.locator("#problem").textContent(), "");
   } finally {

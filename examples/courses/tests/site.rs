@@ -10,9 +10,9 @@ fn shield_protects_the_database_in_each_incident_of_the_page() {
     let found = ["pg_virtualenv", "node", "chromium-headless-shell"].map(programs::find);
     let (Some(modules), [Some(with_postgres), Some(node), Some(chromium)]) = (modules, found) else { return };
     let status = Command::new(with_postgres)
-        .arg("-t")
+        .args(["-t", "-o", "wal_level=logical", "-o", "max_slot_wal_keep_size=1GB"])
         .args([node, "tests/browser.js".into(), chromium])
-        .args([env!("CARGO_BIN_EXE_rondache-courses"), "--rate", "500", "--node-port", "16401"])
+        .args([env!("CARGO_BIN_EXE_rondache-courses"), "--invalidator", "--rate", "500", "--node-port", "16401"])
         .env("NODE_PATH", modules)
         .status();
     assert!(status.expect("it starts").success());
