@@ -240,6 +240,9 @@ impl Ctx<'_, '_> {
     /// between.
     #[inline(always)]
     pub(crate) fn run(&mut self, handler: Handler, args: &Args<'_>, has_run: impl FnOnce(&mut Self)) -> CommandResult {
+        if self.ks.is_shielding() && self.spec.flags & (Flags::WRITE | Flags::SHIELDED) == Flags::WRITE {
+            self.expire_stale_keys(args);
+        }
         let (reply_from, changes_before) = (self.reply.len(), self.ks.changes());
         let result = handler(self, args);
         // Keys that a read has found expired do not count here. Their deletion is a separate effect.

@@ -195,11 +195,21 @@ impl<'s> Keyspace<'s> {
         let stale_ms =
             self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
         if stale_ms >= u64::from(rule.times().lease_ms)
-            && self.circumstances.role == ExpiryRole::Owner
-            && self.decides_on(key)
             && self.load_of(key).is_some_and(|load| load.is_shown(now) && !load.is_open(LEASE_MS_MAX, now))
+        {
+            self.expire_if_stale(key);
+        }
+    }
+
+    /// Ends the `STALE` of a key that is beyond its TTL.
+    pub fn expire_if_stale(&mut self, key: &Key<'_>) {
+        if self.rule_of(key).is_some_and(|rule| rule.options.stale_ms > 0)
+            && self.holds(key.shard())
+            && self.is_stale(key)
+            && self.decides_on(key)
             && let Some(place) = self.locate(key)
         {
+            self.shield.is_invalidating = true;
             self.expire_at(key, place);
         }
     }

@@ -504,7 +504,7 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
 }
 
 /// Commands that show whether `page:1` exists. A GET may rely on the first [`DIRECT`] of them.
-const COMPARED: [&str; 25] = [
+const COMPARED: [&str; 17] = [
     "EXISTS page:1",
     "TYPE page:1",
     "STRLEN page:1",
@@ -520,22 +520,14 @@ const COMPARED: [&str; 25] = [
     "DEL page:1",
     "UNLINK page:1",
     "GETDEL page:1",
-    "EXPIRE page:1 0",
     "INVALIDATE page:",
-    "PERSIST page:1",
-    "SET page:1 x XX",
-    "SET page:1 y GET",
-    "APPEND page:1 z",
     "HLEN page:1",
-    "RENAME page:1 page:2|RENAME page:2 page:1",
-    "COPY page:1 page:2|DEL page:2",
-    "MOVE page:1 1|FLUSHALL",
 ];
 const DIRECT: usize = 7;
 
 /// The model is a node without rules, whose keys live longer by `STALE`.
 #[test]
-fn key_exists_for_all_commands_or_for_none() {
+fn key_exists_for_all_reads_and_deletions_or_for_none() {
     for seed in 0..4 {
         let (mut random, stale_ms) = (fastrand::Rng::with_seed(seed), seed % 2 * 2000);
         let mut nodes = [shielded(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::unjittered()];
@@ -552,10 +544,6 @@ fn key_exists_for_all_commands_or_for_none() {
                     let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
                     assert_eq!(seen, wanted, "{line}, seed {seed}");
                 }
-                if COMPARED[index].starts_with("SET") {
-                    // The new value may be in doubt, which the model does not know.
-                    break;
-                }
                 let pause_ms = random.u64(..u64::from(SHOWN_MS));
                 nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
                 for (read, may_load) in [("GET page:1", index >= DIRECT), ("MGET page:1", false)] {
@@ -567,9 +555,26 @@ fn key_exists_for_all_commands_or_for_none() {
     }
 }
 
+/// The model is a node without the key, which is also what a replica has.
+#[test]
+fn no_write_builds_on_a_stale_value() {
+    let writes = "INCR K|INCRBYFLOAT K 1|APPEND K x|SETRANGE K 1 x|SETBIT K 1 1|BITFIELD K INCRBY u8 0 1|PFADD K a|\
+                  SET K v KEEPTTL|SET K v NX|SET K v XX|GETSET K v|EXPIRE K 9|PERSIST K|RENAME K b|COPY K b|MOVE K 1|\
+                  BITOP NOT b K|LPUSH K a|EVAL return(redis.call('INCR',KEYS[1])) 1 K";
+    for write in writes.split('|').map(|write| format!("{write} ").replace(" K ", " page:1 ")) {
+        let mut nodes = [with_stale_value(), Harness::unjittered()];
+        nodes[0].effects();
+        for line in [write.trim(), "STRLEN page:1", "TTL page:1", "DBSIZE"] {
+            let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
+            assert_eq!(seen, wanted, "{line} after {write}");
+        }
+        assert!(nodes[0].effects().contains(&"DEL page:1".to_owned()), "{write}");
+    }
+}
+
 #[test]
 fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
-    for (question, yes) in [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|"), ("SETNX page:1 v", ":0|")] {
+    for (question, yes) in [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|")] {
         let mut harness = with_stale_value();
         for _ in 0..=3 {
             assert_eq!([harness.run(question), harness.run("GET page:1")], [yes, "$3|old|"]);

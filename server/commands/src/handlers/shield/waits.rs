@@ -2,7 +2,7 @@
 
 use rondache_protocol::{
     bus::forward::Patience,
-    command::{Flags, Group, keys_of},
+    command::{Flags, Group, KeyAccess, for_each_key, keys_of},
 };
 use rondache_request::{
     args::Args,
@@ -52,6 +52,26 @@ impl Ctx<'_, '_> {
             until: None,
         });
         Ok(())
+    }
+
+    /// Called before a write. Nothing is built on a stale value: a counter or a lock would outlive its TTL, and a replica,
+    /// for which the key has expired, would get another result. Deletions count the key, and a failed load leaves it.
+    #[inline(never)]
+    pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
+        if matches!(self.spec.name, "fill" | "release" | "getdel") {
+            return;
+        }
+        // The handler reports keys that cannot be found.
+        let _ = for_each_key(
+            self.spec,
+            args.len(),
+            |index| args.get(index),
+            |found| {
+                if !found.access.contains(KeyAccess::RM) {
+                    self.ks.expire_if_stale(&self.key(args, found.index));
+                }
+            },
+        );
     }
 
     /// Called after each command. A client that has found a key missing may load it, and a write of a
