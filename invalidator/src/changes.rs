@@ -130,8 +130,14 @@ impl<'a> Changes<'a> {
             await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
             tables = self.tables_of(oid).await?;
         }
-        if tables.is_empty() && !self.catalog.holds(&format!("{oid} IN (SELECT oid FROM pg_class)")).await? {
-            tracing::warn!("{name} has been dropped, so its last changes invalidate all prefixes");
+        // The catalog is newer than the log, so the relation may have been one of the tables.
+        let is_unchanged = format!(
+            "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
+            escape_literal(name),
+            self.config.postgres.publication
+        );
+        if tables.is_empty() && !self.catalog.holds(&is_unchanged).await? {
+            tracing::warn!("{name} has been dropped, renamed or detached, so its last changes invalidate all prefixes");
             return Ok(Relation { prefixes: self.config.prefixes().collect(), is_opaque: true, ..relation });
         }
         let index_of = |column| identity.iter().find(|(name, _)| *name == column).map(|found| found.1).ok_or(column);

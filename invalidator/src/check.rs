@@ -17,6 +17,10 @@ pub(crate) struct Findings {
     pub(crate) has_gap: bool,
     /// A table is unfit, and no statement of the script mends it.
     has_wrong_table: bool,
+    /// The configured tables as SQL writes them, and their OIDs.
+    pub(crate) tables: Vec<[String; 2]>,
+    /// Their descendants.
+    parts: Vec<String>,
 }
 
 impl Findings {
@@ -24,8 +28,13 @@ impl Findings {
         if self.script.is_empty() { Ok(()) } else { Err(Error::NotReady(self.script)) }
     }
 
+    /// Any user of the database can choose names, and a superuser runs the script. No name may end the comment.
+    fn comment(&mut self, text: &str) {
+        self.script.push(format!("-- {}", text.replace(char::is_control, " ")));
+    }
+
     fn wrong_table(&mut self, problem: String) {
-        self.script.push(format!("-- {problem}"));
+        self.comment(&problem);
         self.has_wrong_table = true;
     }
 }
@@ -73,10 +82,21 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
     let found =
         primary.query(&format!("SELECT {is_complete} FROM pg_publication WHERE pubname = '{publication}'")).await?;
     findings.has_gap |= found != [["t"]];
+    if findings.has_gap {
+        let sql = format!(
+            "SELECT relid::regclass FROM pg_publication, pg_get_publication_tables(pubname) WHERE pubname = '{publication}'"
+        );
+        let is_ours = |name: &String| findings.parts.contains(name) || findings.tables.iter().any(|[it, _]| it == name);
+        if let Some([other]) = primary.query(&sql).await?.iter().find(|[name]| !is_ours(name)) {
+            findings.wrong_table(format!(
+                "The publication lacks changes, and has {other} for another reader. Drop it, or change `publication`."
+            ));
+        }
+    }
     // This comes last, because UPDATE fails on a published table without a replica identity.
     if findings.has_gap && !findings.has_wrong_table {
-        let tables = Vec::from_iter(config.tables.keys().map(String::as_str)).join(", ");
-        findings.script.push("-- The publication must have all changes of the tables.".to_owned());
+        let tables = Vec::from_iter(findings.tables.iter().map(|[name, _]| name.as_str())).join(", ");
+        findings.comment("The publication must have all changes of the tables.");
         findings.script.extend(found.first().map(|_| format!("DROP PUBLICATION \"{publication}\";")));
         findings.script.push(format!("CREATE PUBLICATION \"{publication}\" FOR TABLE {tables};"));
     }
@@ -106,6 +126,16 @@ async fn check_table(
             .wrong_table(format!("The log has no column {name}.{column}. Its `keys` can use: {}.", logged.join(", ")));
         return Ok(());
     }
+    let sql = format!(
+        "SELECT oid::regclass, oid, relkind = 'p' AND oid NOT IN (SELECT indrelid FROM pg_index WHERE indisprimary)
+         FROM pg_class WHERE oid = to_regclass({literal})"
+    );
+    let [quoted, oid, lacks_key] = primary.row(&sql).await?;
+    findings.tables.push([quoted, oid]);
+    if lacks_key == "t" {
+        findings
+            .wrong_table(format!("Give {name} a primary key. Once published, its new partitions would refuse UPDATE."));
+    }
     let sql = include_str!("tables.sql")
         .replace("$publication", &escape_literal(publication))
         .replace("$table", &literal)
@@ -116,10 +146,12 @@ async fn check_table(
             continue;
         }
         if has_identity != "t" {
-            let problem = format!("-- The log lacks old values that the keys of {part} need.");
-            findings.script.push(format!("{problem}\nALTER TABLE {part} REPLICA IDENTITY FULL;"));
+            findings.comment(&format!("The log lacks old values that the keys of {part} need."));
+            // All queries of the table queue behind an ALTER that waits.
+            findings.script.push(format!("SET lock_timeout = '1s'; ALTER TABLE {part} REPLICA IDENTITY FULL;"));
         }
         findings.has_gap |= is_published != "t";
+        findings.parts.push(part);
     }
     Ok(())
 }

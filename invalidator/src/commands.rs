@@ -16,8 +16,9 @@ use crate::{
 
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_TABLE_CHECK: usize = 5;
-/// The SQLSTATE of a stream that has reached a part of the log in which the publication did not exist.
-const UNDEFINED_OBJECT: &str = "42704";
+/// The SQLSTATEs of a stream that cannot pass a part of the log: the publication did not exist then, or a row has a byte
+/// that is invalid, or has no form in UTF-8.
+const IMPASSABLE: [&str; 3] = ["42704", "22021", "22P05"];
 
 fn print(line: &str) -> Result<()> {
     writeln!(io::stdout(), "{line}").map_err(|error| Error::System("print", error))
@@ -123,7 +124,7 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
     *has_started = true;
     tokio::select! {
         Err(error) = passes::run(config, &cache, stream) => {
-            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if code == UNDEFINED_OBJECT);
+            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if IMPASSABLE.contains(&code.as_str()));
             Err(error)
         }
         error = watch(&mut primary, config, is_slot_broken) => error,
@@ -135,6 +136,7 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
 async fn watch(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
     // A frozen instance must lose its lock.
     primary.query::<0>("SET idle_session_timeout = '20s'").await?;
+    let tables = check::all(primary, config).await?.tables;
     loop {
         for _ in 0..TICKS_PER_TABLE_CHECK {
             check::server(primary, &config.postgres).await?.into_result()?;
@@ -142,7 +144,13 @@ async fn watch(primary: &mut Connection, config: &Config, has_gap: &mut bool) ->
             sleep(TICK).await;
         }
         let findings = check::all(primary, config).await?;
-        *has_gap |= findings.has_gap;
+        let is_replaced = findings.tables.len() == tables.len() && findings.tables != tables;
+        *has_gap |= findings.has_gap || is_replaced;
         findings.into_result()?;
+        if is_replaced {
+            return Err(Error::NotReady(vec![
+                "-- A table was replaced, so all prefixes will be invalidated.".to_owned(),
+            ]));
+        }
     }
 }

@@ -79,7 +79,12 @@ fn in_file(path: &Path, problem: impl ToString) -> Error {
 impl Config {
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let text = fs::read_to_string(path).map_err(|error| in_file(path, error))?;
-        let config: Self = toml::from_str(&text).map_err(|error| in_file(path, error))?;
+        let config: Self = toml::from_str(&text).map_err(|error| {
+            // The error's own text quotes the line, which may hold a password.
+            let line =
+                text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
+            in_file(path, format_args!("line {}: {}", line + 1, error.message()))
+        })?;
         config.mistake().map_or(Ok(config), |mistake| Err(in_file(path, mistake)))
     }
 
@@ -93,6 +98,9 @@ impl Config {
         if !(1..=40).contains(&name.len()) || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
         {
             return Some("`publication` must have 1 to 40 of a-z, 0-9 and _".to_owned());
+        }
+        if self.postgres.standbys.iter().chain([&self.postgres.host]).any(|host| host.contains(['/', '@', '='])) {
+            return Some("write `host` and `standbys` as host:port, and put the password into PGPASSWORD".to_owned());
         }
         if self.cache.nodes.iter().any(|node| node.contains('/')) {
             return Some("write `nodes` as host:port, and use `user`, `db` and `ca-file`".to_owned());

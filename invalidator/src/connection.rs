@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than `statement_timeout`, so that a living server ends its own work.
 const SILENCE_MAX: Duration = Duration::from_secs(70);
 const READ_BYTES: usize = 64 << 10;
-const SETTINGS: [(&str, &str); 10] = [
+const SETTINGS: [(&str, &str); 13] = [
     ("application_name", APPLICATION_NAME),
     ("statement_timeout", "60s"),
     ("idle_session_timeout", "0"),
@@ -39,6 +39,9 @@ const SETTINGS: [(&str, &str); 10] = [
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
     ("TimeZone", "UTC"),
+    ("IntervalStyle", "postgres"),
+    ("bytea_output", "hex"),
+    ("extra_float_digits", "1"),
     // An instance whose machine has died must release its slot and its lock.
     ("wal_sender_timeout", "20s"),
     ("tcp_keepalives_idle", "10"),

@@ -52,8 +52,8 @@ class Case(unittest.TestCase):
         wait_for("the slot is dropped", lambda: self.stack.call("drop-slot").stdout == "Dropped rondache_t1.\n")
 
     def test_dry_run_prints_old_and_new_keys_of_partitions_and_toasted_values(self):
-        self.sql("CREATE TABLE pages (id int, path text) PARTITION BY LIST (id)",
-                 "CREATE TABLE reversed (path text, id int)", "ALTER TABLE reversed ALTER path SET STORAGE EXTERNAL",
+        self.sql("CREATE TABLE pages (id int PRIMARY KEY, path text) PARTITION BY LIST (id)",
+                 "CREATE TABLE reversed (path text, id int NOT NULL)", "ALTER TABLE reversed ALTER path SET STORAGE EXTERNAL",
                  "ALTER TABLE pages ATTACH PARTITION reversed FOR VALUES IN (1, 2)",
                  f"INSERT INTO pages VALUES (1, '{(long := 'x' * 5000)}')")
         dry = Invalidator(self.prepare(TABLES | {"pages": ["page:{id}:{path}"]}), "dry-run").says("reading the log")
@@ -91,6 +91,27 @@ class Case(unittest.TestCase):
         for remedy in ("ALTER ROLE", "CREATE PUBLICATION", "allow-unbounded-log", "Commits could wait"):
             self.assert_refused(remedy)
         self.assertIsNone(self.sql("TABLE pg_replication_slots"))
+
+    def test_script_of_the_check_harms_nothing(self):
+        self.sql('CREATE TABLE "order" (id int, shop int) PARTITION BY LIST (id)', "CREATE PUBLICATION rondache FOR TABLE users",
+                 'CREATE TABLE "x\nDROP TABLE users; --" PARTITION OF "order" DEFAULT')
+        self.stack.configure({"order": ["order:{shop}"]})
+        for remedy, statement in [("a primary key", 'ALTER TABLE "order" ADD PRIMARY KEY (id)'), ("another reader", "DROP PUBLICATION rondache")]:
+            self.assert_refused(remedy)
+            self.assertNotIn("PUBLICATION", self.stack.call("check").stdout)
+            self.sql(statement)
+        self.assertEqual(self.sql(self.stack.call("check").stdout, "SELECT name FROM users"), "Ann")
+        self.assertEqual(self.stack.call("check").returncode, 0)
+
+    def test_table_that_is_replaced_by_renaming_leaves_no_old_key(self):
+        self.prepare()
+        self.sql("CREATE TABLE other (LIKE users INCLUDING ALL)", "ALTER PUBLICATION rondache ADD TABLE other")
+        swap = "ALTER TABLE users RENAME TO old; ALTER TABLE other RENAME TO users; ALTER TABLE old RENAME TO other"
+        self.stack.start().kill()
+        self.sql("DELETE FROM users", swap)
+        self.assert_deletes("user:7", self.stack.start)
+        self.sql.await_confirmation()
+        self.assert_deletes("user:7", self.sql, swap)
 
     def test_tls_verifies_the_server(self):
         for name in ("server", "other"):
