@@ -16,7 +16,7 @@ async function rush(key, value) {
 (async () => {
   await rush("page:1", "a");
   await client.pexpire("page:1", 1);
-  while (await client.exists("page:1"));
+  while ((await client.pexpiretime("page:1")) > Date.now());
   await rush("page:1", "down");
   await rush("page:2", null);
   client.disconnect();

@@ -23,7 +23,7 @@ async def main():
 
     await rush("page:1", b"a")
     await client.pexpire("page:1", 1)
-    while await client.exists("page:1"):
+    while await client.pexpiretime("page:1") > time.time() * 1000:
         pass
     await rush("page:1", b"down")
     await rush("page:2", None)

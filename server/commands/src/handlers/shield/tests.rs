@@ -564,7 +564,7 @@ fn no_write_builds_on_a_stale_value() {
     for write in writes.split('|').map(|write| format!("{write} ").replace(" K ", " page:1 ")) {
         let mut nodes = [with_stale_value(), Harness::unjittered()];
         nodes[0].effects();
-        for line in [write.trim(), "STRLEN page:1", "TTL page:1", "DBSIZE"] {
+        for line in [write.trim(), "STRLEN page:1", "TTL page:1", "EXISTS b"] {
             let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
             assert_eq!(seen, wanted, "{line} after {write}");
         }

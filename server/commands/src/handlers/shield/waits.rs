@@ -58,7 +58,7 @@ impl Ctx<'_, '_> {
     /// for which the key has expired, would get another result. Deletions count the key, and a failed load leaves it.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
-        if matches!(self.spec.name, "fill" | "release" | "getdel") {
+        if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {
             return;
         }
         // The handler reports keys that cannot be found.
