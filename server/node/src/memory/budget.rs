@@ -34,8 +34,10 @@ pub const MEDIUM_BYTES_MAX: usize = 2 * 1024 * 1024;
 const BUDGET_SHARE: u64 = 8;
 /// … and at least this many bytes. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
-/// In a container, requests are admitted up to this part of its limit.
-const CONTAINER_SHARE: u64 = 32;
+/// In a container, requests are admitted up to this part of its limit. The requests of all entry nodes can meet at one owner.
+const CONTAINER_SHARE: u64 = 64;
+/// A single request may always have this part.
+const REQUEST_SHARE: u64 = 32;
 
 /// The memory that a process needs beside its keys and its budget.
 pub const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
@@ -188,7 +190,7 @@ impl Memory {
     fn len_with_copies(&self, copies: u64) -> usize {
         let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return usize::MAX };
         let room = container.saturating_sub(PROCESS_BYTES + self.meters.sum().by_keys());
-        (room / copies).max(container / CONTAINER_SHARE) as usize
+        (room / copies).max(container / REQUEST_SHARE) as usize
     }
 }
 

@@ -64,6 +64,20 @@ impl Memory {
         }
     }
 
+    /// Called when a buffer has changed its size. Each large one leaves free pages behind, which the next cannot always
+    /// use. Near the ceiling they must go at once.
+    #[inline]
+    pub(super) fn note_resized(&self, before: usize, now: usize) {
+        if before.abs_diff(now) as u64 >= STEP_BYTES
+            && let Some((allocator, (ceiling, reserve))) =
+                self.allocator.get().zip(self.ceiling.bytes_and_reserve.get())
+            && os::private_bytes().is_some_and(|resident| resident > ceiling - reserve)
+        {
+            os::allow_huge_pages(false);
+            allocator.return_free_pages(true);
+        }
+    }
+
     /// Whether replicas must not grow, because the kernel would soon kill the process.
     #[inline]
     pub fn is_breached(&self) -> bool {

@@ -279,6 +279,7 @@ impl Memory {
         }
         let place = self.meters.own_place().unwrap_or(&self.meters.shared);
         place.clients.fetch_add(now as i64 - before as i64, Relaxed);
+        self.note_resized(before, now);
     }
 
     /// The memory of the replication streams' queues. No keys are evicted for it.
@@ -292,6 +293,7 @@ impl Memory {
         self.meters.passing_bytes.fetch_add(now.saturating_sub(before), Relaxed);
         self.publish();
         self.meters.passing_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
+        self.note_resized(before, now);
     }
 
     /// Records the size of the buffer for replies that this worker's clients share.
