@@ -105,14 +105,14 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     if settings.process.is_daemon && detach(&settings)? {
         return Ok(());
     }
+    // With a huge page for each arena, an empty node would need 11 MB more.
+    let starts_small = os::allow_huge_pages(false);
     thread::Builder::new().name("log".to_owned()).spawn(logging::install(&settings)?)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
     settings.cluster.is_saved = true;
     limits::fit_memory(&mut settings);
-    // With a huge page for each arena, an empty node would need 11 MB more.
-    let starts_small = os::allow_huge_pages(false);
     let running = RunningNode::start(settings.clone())?;
     let node = running.node().clone();
     node.memory.own_process(starts_small, &allocator::Jemalloc);

@@ -83,7 +83,7 @@ const fn build(commands: &[CommandSpec]) -> [Bucket; PLACES] {
 }
 
 /// The index of the command with this name, in any case.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn lookup(name: &[u8]) -> Option<u16> {
     let fingerprint = Fingerprint::of(name);

@@ -132,8 +132,11 @@ impl<'e> EntryNode<'e> {
         let routing = &node.cluster.routing;
         let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         loop {
-            self.worker.links.pause_pending(key, now, patience);
             let Some(remote) = self.worker.links.remote(key) else { return Progress::Through };
+            if remote.schedule.pause.is_some() {
+                self.worker.links.pause_pending(key, now, patience);
+                continue;
+            }
             if let Some(reads) = remote.reads() {
                 let wait = &mut self.session.read_wait;
                 wait.is_over |= reads.is_over;

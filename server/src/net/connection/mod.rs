@@ -452,7 +452,20 @@ impl Connection {
     }
 
     /// Updates the sizes of the buffers for CLIENT LIST and the limits.
+    #[inline]
     fn note_buffers(&mut self) {
+        self.session.client.mailbox.set_unsent(self.unsent.len());
+        // A long argument leaves the head of its request in `pending`.
+        if self.counted_bytes > 0
+            || self.pending.capacity() > 0
+            || !self.unsent.is_empty()
+            || self.session.transaction.is_some()
+        {
+            self.note_used_buffers();
+        }
+    }
+
+    fn note_used_buffers(&mut self) {
         let bytes = self.unsent.memory_usage()
             + self.pending.capacity()
             + self.incoming.as_ref().map_or(0, |arg| arg.string.memory_usage())
@@ -461,7 +474,6 @@ impl Connection {
         if bytes < self.counted_bytes {
             evict_in_steps(&self.node, self.counted_bytes - bytes);
         }
-        self.session.client.mailbox.set_unsent(self.unsent.len());
         self.count_buffers(bytes);
         let client = &self.session.client;
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received());

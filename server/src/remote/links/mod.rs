@@ -483,7 +483,7 @@ impl Links {
         // Read before the routes, so that a change in between counts as not seen.
         remote.schedule.seen_changes = routing.changes();
         self.decided.clear();
-        let mut frames: Vec<OpenFrame> = Vec::new();
+        let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
         // The slots of the items that follow other reads.
         let mut following = SmallVec::<[u16; 4]>::new();
@@ -607,7 +607,7 @@ impl Links {
         remote: &mut RemoteBatch,
         index: usize,
         peer: PeerIndex,
-        frames: &mut Vec<OpenFrame>,
+        frames: &mut SmallVec<[OpenFrame; 2]>,
         now: Instant,
     ) {
         let at = match frames.iter().position(|frame| frame.peer == peer) {
@@ -670,7 +670,7 @@ impl Links {
         OpenFrame { peer, number, begun, encoder, next, id, len: 0 }
     }
 
-    fn finish_frames(&mut self, remote: &mut RemoteBatch, frames: Vec<OpenFrame>) {
+    fn finish_frames(&mut self, remote: &mut RemoteBatch, frames: SmallVec<[OpenFrame; 2]>) {
         for OpenFrame { peer, number, begun, encoder, id, .. } in frames {
             let link = self.link(peer);
             encoder.finish(&mut link.out);

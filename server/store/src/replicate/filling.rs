@@ -3,7 +3,7 @@
 //! The slot's keys are sent in small chunks, between the commands of clients: database by database, and within a
 //! database in hash order. For keys before the cursor the replica gets all effects. Keys after the cursor need no
 //! effects, because they will be sent with their latest value. A node that comes back with data is sent only the keys
-//! that it lacks, and gets the effects on all others. Large collections come last, in [pieces](super::pieces).
+//! that it lacks, and gets the effects on all others. Large collections come last, in pieces (`pieces.rs`).
 //!
 //! A shard's table mixes the keys of 16 slots, and reading a key is the main cost. So the fills of one shard that go to
 //! the same replica and have the same cursor share their chunks.

@@ -30,9 +30,11 @@ impl Late {
     /// Moves the waiting frames to `out`, and registers the task to be woken for more.
     pub fn take(&self, cx: &Context<'_>, out: &mut Vec<u8>) {
         let mut queue = self.0.lock();
-        out.append(&mut queue.frames);
-        out.append(&mut queue.invalidations);
-        queue.invalidations.shrink_to(INVALIDATIONS_BYTES_MAX / 64);
+        if !queue.frames.is_empty() || !queue.invalidations.is_empty() {
+            out.append(&mut queue.frames);
+            out.append(&mut queue.invalidations);
+            queue.invalidations.shrink_to(INVALIDATIONS_BYTES_MAX / 64);
+        }
         match &mut queue.waker {
             Some(waker) => waker.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
