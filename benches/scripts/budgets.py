@@ -34,7 +34,7 @@ GET = "GET page:{{a}}{}"
 SET = "SET page:{{a}}{} " + "v" * 64
 # Name, preparation, request. These are counted in pipelines at a single node, in this order.
 FEATURES = [
-    ("LPUSH", [], "LPUSH list {}"),
+    ("LPUSH", [], "LPUSH list:{} element"),
     ("HSET", [], "HSET hash:{} field value"),
     ("EVAL", [], "EVAL return(redis.call('GET',KEYS[1])) 1 page:{{a}}{}"),
     ("SET with a TTL", [], SET + " EX 9999"),
