@@ -37,7 +37,7 @@ impl Batch<'_> {
     }
 }
 
-/// What a change of one table or partition deletes.
+/// The keys and prefixes that depend on one table or partition.
 #[derive(Default)]
 struct Relation<'a> {
     /// Each with the indexes of its columns.

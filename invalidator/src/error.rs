@@ -50,7 +50,7 @@ fn remedy(sqlstate: &str) -> &'static str {
 }
 
 impl Error {
-    /// Whether a later attempt may succeed although nobody has changed a configuration.
+    /// Whether a retry may succeed with the same configuration.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(..) | Self::Connection(_) | Self::SlotInUse | Self::SlowReplicas => true,
