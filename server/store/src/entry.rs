@@ -493,6 +493,7 @@ impl<'a> EntryRef<'a> {
         unsafe { AtomicU32::from_ptr(self.block.as_ptr().cast()) }
     }
 
+    #[inline]
     fn flags(self) -> u32 {
         self.header().load(Relaxed) & 0xff
     }

@@ -54,6 +54,7 @@ use self::{
     databases::Flushed,
     key::Key,
     shard::{ShardCell, ShardGuard},
+    table::TableHint,
 };
 
 /// Shards of a store. A power of two that divides the number of slots.
@@ -72,6 +73,8 @@ const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// All keys of a node.
 pub struct Store {
     shards: Box<[ShardCell]>,
+    /// One for each shard. Apart from the locks they are rarely written, and stay in the caches of all cores.
+    hints: Box<[TableHint; SHARDS]>,
     /// Changes only while the store is empty and no command is running: see [`Store::reseed`].
     seed: AtomicU64,
     /// The bits of [`WholeDatabases`]. They change together with the seed.
@@ -102,6 +105,7 @@ impl Store {
         let shards = (0..SHARDS as u32).map(|index| ShardCell::new(seed, index)).collect();
         Self {
             shards,
+            hints: Box::new(std::array::from_fn(|_| TableHint::default())),
             seed: AtomicU64::new(seed),
             whole: AtomicU16::new(WholeDatabases::default().bits()),
             disposer: OnceLock::new(),
@@ -152,7 +156,7 @@ impl Store {
     /// Keys whose hash was computed before must not be looked up afterwards. To guarantee that, the caller parks every
     /// slot first.
     pub fn reseed(&self, seed: u64, whole: WholeDatabases) -> bool {
-        let mut guards: Vec<ShardGuard<'_>> = self.shards.iter().map(ShardCell::lock).collect();
+        let mut guards: Vec<ShardGuard<'_>> = (0..SHARDS).map(|shard| self.lock(shard)).collect();
         let mut replaced = Vec::new();
         if guards.iter().any(|shard| shard.len() > 0) {
             return false;
@@ -167,22 +171,25 @@ impl Store {
         true
     }
 
-    /// Starts to load the bucket of `key`, before a command looks it up.
+    /// Starts to load the shard and the bucket of `key`, before a command looks it up.
     #[inline]
     pub fn prefetch_bucket(&self, key: &Key<'_>) {
-        self.shards[key.shard()].prefetch_bucket(key);
+        self.shards[key.shard()].prefetch();
+        self.hints[key.shard()].prefetch_bucket(key.hash);
     }
 
     /// Starts to load the replication state of a slot, before a command writes to it.
     #[inline]
     pub fn prefetch_slot(&self, slot: u16) {
-        self.shards[usize::from(slot) % SHARDS].prefetch_slot(slot);
+        if self.records_effects() {
+            self.shards[usize::from(slot) % SHARDS].slots_hint.prefetch(slot);
+        }
     }
 
     /// Starts to load the entry of a key. Its bucket must have been prefetched before.
     #[inline]
     pub fn prefetch_entry(&self, hash: u64, shard: usize, pinned: &crossbeam_epoch::Guard) {
-        self.shards[shard].prefetch_entry(hash, pinned);
+        self.hints[shard].prefetch_entry(hash, pinned);
     }
 
     /// Turns the recording of effects on or off.
@@ -190,6 +197,7 @@ impl Store {
         self.records_effects.store(on, Ordering::Release);
     }
 
+    #[inline]
     pub(crate) fn records_effects(&self) -> bool {
         self.records_effects.load(Ordering::Relaxed)
     }
@@ -233,17 +241,18 @@ impl Store {
 
     /// Locks a shard. `None` if it is still locked at `deadline`.
     pub fn lock_until(&self, shard: usize, deadline: std::time::Instant) -> Option<ShardGuard<'_>> {
-        self.shards[shard].lock_until(deadline)
+        self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock_until(deadline))
     }
 
     /// Locks a shard. `None` if it is still locked after `patience`.
     pub(crate) fn lock_for(&self, shard: usize, patience: std::time::Duration) -> Option<ShardGuard<'_>> {
-        self.shards[shard].lock_for(patience)
+        self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock_for(patience))
     }
 
     /// Locks a shard. `None` if it is locked.
+    #[inline]
     pub(crate) fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
-        self.shards[shard].try_lock()
+        self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock())
     }
 
     /// Locks a shard.

@@ -12,8 +12,8 @@ use super::{
     SLOTS_PER_SHARD,
     entry::{EntryBox, EntryRef, Value},
     evict::Evictor,
-    key::Key,
     object::Object,
+    prefetch::prefetch_read,
     replicate::{ShardSlots, Slots, SlotsHint},
     shield::records::Records,
     snapshot::Unsaved,
@@ -192,16 +192,16 @@ pub(crate) struct Hand {
 pub(crate) type Watchers = KeyedMap<(usize, Box<[u8]>), Vec<WatchFlag>>;
 
 /// The content of a shard, which its lock guards. The order of the fields matters: everything that each command reads,
-/// up to the main table's array, shares a cache line with the lock.
+/// up to the main table's array, is in the two cache lines that `ShardCell::prefetch` loads.
 #[repr(C)]
 pub struct Shard {
     /// Clients that WATCH a key. Their flags are raised when it changes.
     pub watchers: Option<Box<Watchers>>,
     /// Clients blocked on a key.
     pub waiters: Option<Box<Waiters>>,
-    main: Db,
     /// The replication state of the slots, if the node was ever in a cluster.
     pub(crate) slots: Option<Box<Slots>>,
+    main: Db,
     /// Databases from 1 on. Each is created at its first write.
     others: Vec<Option<Box<Db>>>,
     seed: u64,
@@ -215,6 +215,7 @@ pub struct Shard {
 }
 
 impl Shard {
+    #[inline]
     pub fn db(&self, db: usize) -> Option<&Db> {
         if db == 0 { Some(&self.main) } else { self.others.get(db - 1)?.as_deref() }
     }
@@ -250,10 +251,12 @@ impl Shard {
     }
 
     /// The database, for changes. Creates it if it does not exist.
+    #[inline]
     pub(crate) fn db_mut(&mut self, db: usize) -> &mut Db {
-        if db == 0 {
-            return &mut self.main;
-        }
+        if db == 0 { &mut self.main } else { self.other_db_mut(db) }
+    }
+
+    fn other_db_mut(&mut self, db: usize) -> &mut Db {
         if self.others.len() < db {
             self.others.resize_with(db, || None);
         }
@@ -296,7 +299,6 @@ impl Shard {
 /// A shard with its lock, on cache lines of its own.
 #[repr(C, align(128))]
 pub(crate) struct ShardCell {
-    hint: TableHint,
     pub(crate) slots_hint: SlotsHint,
     /// Here, because each command has loaded this cache line for the lock.
     pub(crate) latest_miss: LatestMiss,
@@ -306,8 +308,7 @@ pub(crate) struct ShardCell {
 
 impl ShardCell {
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
-        let cell = Self {
-            hint: TableHint::default(),
+        Self {
             slots_hint: SlotsHint::default(),
             latest_miss: LatestMiss::default(),
             shard: Mutex::new(Shard {
@@ -322,46 +323,25 @@ impl ShardCell {
                 loads: None,
                 unsaved: None,
             }),
-        };
-        drop(cell.lock());
-        cell
+        }
     }
 
+    /// Locks the shard by one of its mutex's methods. `hint` must be this shard's.
     #[inline]
-    pub(crate) fn lock(&self) -> ShardGuard<'_> {
-        self.guard(self.shard.lock())
+    pub(crate) fn lock<'s>(
+        &'s self,
+        hint: &'s TableHint,
+        lock: impl FnOnce(&'s Mutex<Shard>) -> Option<MutexGuard<'s, Shard>>,
+    ) -> Option<ShardGuard<'s>> {
+        lock(&self.shard).map(|shard| ShardGuard { hint, slots_hint: &self.slots_hint, shard })
     }
 
-    pub(crate) fn lock_until(&self, deadline: std::time::Instant) -> Option<ShardGuard<'_>> {
-        self.shard.try_lock_until(deadline).map(|shard| self.guard(shard))
-    }
-
-    pub(crate) fn lock_for(&self, patience: std::time::Duration) -> Option<ShardGuard<'_>> {
-        self.shard.try_lock_for(patience).map(|shard| self.guard(shard))
-    }
-
-    pub(crate) fn try_lock(&self) -> Option<ShardGuard<'_>> {
-        self.shard.try_lock().map(|shard| self.guard(shard))
-    }
-
+    /// Starts to load the lock, and the fields that every command reads.
     #[inline]
-    fn guard<'s>(&'s self, shard: MutexGuard<'s, Shard>) -> ShardGuard<'s> {
-        ShardGuard { hint: &self.hint, slots_hint: &self.slots_hint, shard }
-    }
-
-    #[inline]
-    pub(crate) fn prefetch_bucket(&self, key: &Key<'_>) {
-        self.hint.prefetch_bucket(key.hash);
-    }
-
-    #[inline]
-    pub(crate) fn prefetch_slot(&self, slot: u16) {
-        self.slots_hint.prefetch(slot);
-    }
-
-    #[inline]
-    pub(crate) fn prefetch_entry(&self, hash: u64, pinned: &crossbeam_epoch::Guard) {
-        self.hint.prefetch_entry(hash, pinned);
+    pub(crate) fn prefetch(&self) {
+        let address = std::ptr::from_ref(self).addr();
+        prefetch_read(address);
+        prefetch_read(address + 64);
     }
 }
 
@@ -375,6 +355,7 @@ pub struct ShardGuard<'s> {
 impl ShardGuard<'_> {
     /// Publishes the present address of the main table. Must be called before a former main table is changed or freed
     /// while the shard stays locked.
+    #[inline]
     pub(crate) fn publish(&mut self) {
         self.shard.main.table.publish(self.hint);
     }

@@ -18,6 +18,14 @@ enum Held<'s> {
     Many(Vec<(usize, ShardGuard<'s>)>),
 }
 
+/// Not inlined, so that the search does not lengthen the code of commands on one key.
+#[inline(never)]
+fn index_among(guards: &[(usize, ShardGuard<'_>)], shard: usize) -> usize {
+    guards
+        .binary_search_by_key(&shard, |(held, _)| *held)
+        .expect("a command touches only keys that its table entry names")
+}
+
 /// The locks of a keyspace.
 #[derive(Default)]
 pub(super) struct Locks<'s> {
@@ -172,9 +180,13 @@ impl<'s> Keyspace<'s> {
     pub fn release(&mut self) {
         // Effects that do not belong to a command: evictions and expiries.
         self.flush_effects(None);
-        if let Held::Many(mut guards) = std::mem::replace(&mut self.locks.held, Held::None) {
-            guards.clear();
-            self.locks.buffer = guards;
+        match std::mem::replace(&mut self.locks.held, Held::None) {
+            Held::None => {}
+            Held::One(_, guard) => drop(guard),
+            Held::Many(mut guards) => {
+                guards.clear();
+                self.locks.buffer = guards;
+            }
         }
         if !self.locks.garbage.is_empty() {
             self.locks.garbage.clear();
@@ -228,10 +240,7 @@ impl<'s> Keyspace<'s> {
     pub(crate) fn shard(&self, shard: usize) -> &Shard {
         match &self.locks.held {
             Held::One(held, guard) if *held == shard => guard,
-            Held::Many(guards) => match guards.binary_search_by_key(&shard, |(held, _)| *held) {
-                Ok(at) => &guards[at].1,
-                Err(_) => unreachable!("a command touched a key that its table entry does not name"),
-            },
+            Held::Many(guards) => &guards[index_among(guards, shard)].1,
             _ => unreachable!("a command touched a key that its table entry does not name"),
         }
     }
@@ -246,10 +255,10 @@ impl<'s> Keyspace<'s> {
     pub(crate) fn guard_mut(&mut self, shard: usize) -> &mut ShardGuard<'s> {
         match &mut self.locks.held {
             Held::One(held, guard) if *held == shard => guard,
-            Held::Many(guards) => match guards.binary_search_by_key(&shard, |(held, _)| *held) {
-                Ok(at) => &mut guards[at].1,
-                Err(_) => unreachable!("a command touched a key that its table entry does not name"),
-            },
+            Held::Many(guards) => {
+                let at = index_among(guards, shard);
+                &mut guards[at].1
+            }
             _ => unreachable!("a command touched a key that its table entry does not name"),
         }
     }

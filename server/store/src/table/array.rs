@@ -121,6 +121,8 @@ impl Array {
             let bucket = &self.buckets[at];
             for lane in bucket.matches(tag) {
                 let place = Location { bucket: at, lane };
+                // The value usually reaches into the next cache line.
+                prefetch_read(bucket.address(lane) + 64);
                 if self.entry(place).key() == key {
                     return Some(place);
                 }
@@ -177,6 +179,7 @@ impl Array {
     }
 
     /// The entry at an occupied position, for changes in place.
+    #[inline]
     pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
         // SAFETY: the guard borrows the table mutably, so the entry is reached by nothing else; it never drops it.
         let entry = std::mem::ManuallyDrop::new(unsafe { EntryBox::from_raw(self.block(place)) });
@@ -307,6 +310,7 @@ impl Array {
         if at + 1 == self.buckets.len() { 0 } else { at + 1 }
     }
 
+    #[inline]
     fn block(&self, place: Location) -> NonNull<u8> {
         let address = self.buckets[place.bucket].address(place.lane);
         NonNull::new(ptr::with_exposed_provenance_mut(address)).expect("an occupied lane")
