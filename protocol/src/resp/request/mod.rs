@@ -264,7 +264,7 @@ impl RequestParser {
         self.resume(buf, from, args)
     }
 
-    /// The fast path: takes arguments that are complete and have headers of one or two digits, which is nearly all of
+    /// The fast path: takes arguments that are complete and have headers of up to four digits, which is nearly all of
     /// them. Adds `base` to their offsets.
     #[inline]
     fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Cursor, args: &mut Vec<ArgRange>) {
@@ -441,7 +441,7 @@ impl RequestParser {
     }
 }
 
-/// Reads a header of one or two digits, `*3\r\n` or `$16\r\n`, and returns its number and its length. `None` means that
+/// Reads a header of up to four digits, `*3\r\n` or `$16\r\n`, and returns its number and its length. `None` means that
 /// the general path must parse it, not that it is malformed. Reading five bytes is safe, because no whole request is
 /// shorter.
 #[inline(always)]
@@ -455,10 +455,19 @@ fn short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
         return (*c == b'\n').then_some((usize::from(high), 4));
     }
     let low = b.wrapping_sub(b'0');
-    if low > 9 || *c != b'\r' || *d != b'\n' || high == 0 {
+    if low > 9 || high == 0 {
         return None;
     }
-    Some((usize::from(high) * 10 + usize::from(low), 5))
+    let number = usize::from(high) * 10 + usize::from(low);
+    if *c == b'\r' {
+        return (*d == b'\n').then_some((number, 5));
+    }
+    let append = |number: usize, digit: u8| number * 10 + usize::from(digit - b'0');
+    match *rest.get(3..)? {
+        [b'0'..=b'9', b'\r', b'\n', ..] => Some((append(number, *c), 6)),
+        [b'0'..=b'9', b'0'..=b'9', b'\r', b'\n', ..] => Some((append(append(number, *c), *d), 7)),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

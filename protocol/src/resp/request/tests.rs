@@ -65,6 +65,22 @@ fn pipelined_requests_come_out_one_by_one() {
 }
 
 #[test]
+fn fast_and_general_path_agree_on_headers_of_any_length() {
+    for len in [9, 10, 99, 100, 987, 1000, 9876, 10_000] {
+        let whole = format!("*1\r\n${len}\r\n{}\r\n", "v".repeat(len)).into_bytes();
+        for (at, byte) in (4..13).flat_map(|at| b"$0/:\r\n".map(|byte| (at, byte))) {
+            let mut stream = whole.clone();
+            stream[at] = byte;
+            assert_eq!(
+                parse(&stream),
+                parse_in_pieces(&stream, &[5], &RequestLimits::default()),
+                "{len}, {at}, {byte}"
+            );
+        }
+    }
+}
+
+#[test]
 fn empty_requests_are_skipped() {
     let (requests, error) = parse(b"\r\n\n*0\r\n*-1\r\n*-10\r\n   \r\nPING\n");
     assert_eq!((requests, error), (vec![vec![b"PING".to_vec()]], None));
