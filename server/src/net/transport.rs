@@ -84,6 +84,18 @@ impl Transport {
         Ok(len)
     }
 
+    /// As [`Transport::try_read`], by a direct system call. The kernel evicts the node's code from the processor's cache,
+    /// so a single request pays for each layer of the runtime and of libc.
+    #[inline]
+    pub(super) fn try_read_into(&self, mut buf: &mut [u8]) -> io::Result<usize> {
+        let Self::Tcp(stream) = self else { return self.try_read(&mut buf) };
+        let read = recv(stream, &mut *buf, RecvFlags::empty()).map(|(len, _)| len);
+        if read.map_or_else(|error| error == Errno::AGAIN, |len| (1..buf.len()).contains(&len)) {
+            note_drained(stream, Interest::READABLE);
+        }
+        Ok(read?)
+    }
+
     /// Reads once: first into the string, then into `behind` what follows it. Returns the number of bytes.
     pub(super) fn try_receive(&self, string: &mut IncomingString, mut behind: &mut [u8]) -> io::Result<usize> {
         let mut receive = |socket: &SockRef<'_>| string.receive(socket, behind);
@@ -102,9 +114,10 @@ impl Transport {
     }
 
     /// Writes what the client accepts at once. The next call must begin with the first byte that was not written.
+    #[inline]
     pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let len = match self {
-            Self::Tcp(stream) => stream.try_write(bytes)?,
+            Self::Tcp(stream) => stream.try_io(Interest::WRITABLE, || Ok(send(stream, bytes, os::SEND_AT_ONCE)?))?,
             Self::Unix(stream) => stream.try_write(bytes)?,
             Self::Tls(stream) => return stream.try_write(&[IoSlice::new(bytes)]),
         };

@@ -4,8 +4,6 @@
 //! flag FAST), take less time than reading the clock twice. So they share the rest of their batch's time evenly. If the
 //! slow log has a threshold below 1 ms, or the latency monitor is on, every command is measured.
 
-use std::time::Instant;
-
 use rondache_config::settings::Settings;
 use rondache_node::{Node, report::stats::WorkerStats, session::Session};
 use rondache_protocol::command::{CommandSpec, Flags, Group};
@@ -20,7 +18,7 @@ pub(crate) type SharedRuns = Vec<(u16, u32)>;
 
 /// Measures one batch.
 pub(crate) struct BatchTimer<'w> {
-    started: Instant,
+    started_ns: u64,
     /// The part of the time since then that `lap_ms` has already returned.
     told_ms: u64,
     is_precise: bool,
@@ -35,7 +33,7 @@ impl<'w> BatchTimer<'w> {
     pub(crate) fn start(settings: &Settings, shared: &'w mut SharedRuns) -> Self {
         shared.clear();
         Self {
-            started: Instant::now(),
+            started_ns: clock::monotonic_ns(),
             told_ms: 0,
             is_precise: is_precise(settings),
             is_tracking: settings.latency_tracking,
@@ -46,14 +44,14 @@ impl<'w> BatchTimer<'w> {
 
     /// The whole ms since the batch started, or since the last call.
     pub(crate) fn lap_ms(&mut self) -> u64 {
-        let elapsed_ms = self.started.elapsed().as_millis() as u64;
+        let elapsed_ms = (clock::monotonic_ns() - self.started_ns) / 1_000_000;
         elapsed_ms - std::mem::replace(&mut self.told_ms, elapsed_ms)
     }
 
-    /// Called before a command. Returns the present time if the command is measured individually.
+    /// Called before a command. Returns the present time in ns if the command is measured individually.
     #[inline]
-    pub(crate) fn begin(&self, spec: &CommandSpec) -> Option<Instant> {
-        (self.is_precise || !is_quick(spec)).then(Instant::now)
+    pub(crate) fn begin(&self, spec: &CommandSpec) -> Option<u64> {
+        (self.is_precise || !is_quick(spec)).then(clock::monotonic_ns)
     }
 
     /// Called after a command that is not measured individually.
@@ -66,8 +64,8 @@ impl<'w> BatchTimer<'w> {
     }
 
     /// Called after a command that is measured individually. Returns its duration in ns.
-    pub(crate) fn end(&mut self, stats: &WorkerStats, slot: u16, began: Instant) -> u64 {
-        let ns = began.elapsed().as_nanos() as u64;
+    pub(crate) fn end(&mut self, stats: &WorkerStats, slot: u16, began_ns: u64) -> u64 {
+        let ns = clock::monotonic_ns() - began_ns;
         self.single_ns += ns;
         stats.add_time(slot, ns, 1, self.is_tracking);
         ns
@@ -79,7 +77,7 @@ impl<'w> BatchTimer<'w> {
         if count == 0 {
             return;
         }
-        let each_ns = (self.started.elapsed().as_nanos() as u64).saturating_sub(self.single_ns) / count;
+        let each_ns = (clock::monotonic_ns() - self.started_ns).saturating_sub(self.single_ns) / count;
         for (slot, count) in self.shared.iter() {
             stats.add_time(*slot, each_ns, u64::from(*count), self.is_tracking);
         }

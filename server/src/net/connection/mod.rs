@@ -298,10 +298,10 @@ impl Connection {
         Client::add(&self.session.client.bytes_in, len as u64);
     }
 
-    fn poll_read_into(&mut self, cx: &mut Context<'_>, mut buf: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read_into(&mut self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
             std::task::ready!(self.transport.poll_readable(cx))?;
-            match self.transport.try_read(&mut buf) {
+            match self.transport.try_read_into(buf) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 read => return Poll::Ready(read),
             }
@@ -359,7 +359,6 @@ impl Connection {
         worker.runner.settings.refresh(&self.node.settings);
         self.session.follow(&worker.runner.settings.users);
         standin::catch_up(&self.node, &mut self.session);
-        self.session.client.active_ms.store(clock::unix_ms(), Ordering::Relaxed);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
         let end = if !self.node.cluster.routing.is_clustered() {
             let input = Input { parser: &mut self.parser, buf, from };
