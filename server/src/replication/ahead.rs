@@ -36,13 +36,17 @@ pub(super) struct Planned<'f> {
 }
 
 /// The next records, and their words.
-#[derive(Default)]
 pub(super) struct Window<'f> {
     pub(super) records: Vec<Ahead<'f>>,
     pub(super) words: Vec<ArgRange>,
 }
 
 impl<'f> Window<'f> {
+    /// Has room for a window of SETs, because growing would cost more than a small frame's effects.
+    pub(super) fn new() -> Self {
+        Self { records: Vec::with_capacity(AHEAD_MAX), words: Vec::with_capacity(5 * AHEAD_MAX) }
+    }
+
     /// Prepares the next records. Returns `false` if there are none.
     ///
     /// # Errors

@@ -80,6 +80,8 @@ struct Scratch {
     refused: Vec<u16>,
     /// The effects of the current frame that are evictions.
     deleted: usize,
+    /// All effects of the current frame.
+    applied: u64,
     arriving: Arriving,
     /// Whether the current frame has copies of keys.
     has_copies: bool,
@@ -226,6 +228,7 @@ impl Applier {
         let applied = frame.apply_all(Records::new(records), Some(&mut parts));
         self.charge.set_if_large(parts.capacity());
         frame.inbound.parts = parts;
+        self.replication.stats.applied.fetch_add(std::mem::take(&mut self.scratch.applied), Relaxed);
         applied?;
         if self.scratch.out.capacity() > OUT_KEPT_MAX {
             self.scratch.out = Vec::new();
@@ -245,7 +248,7 @@ impl Frame<'_, '_, '_> {
     /// Applies records. `parts` contains the beginning of a record that is sent in parts. `None`: the records are
     /// themselves such a record, in which parts are not allowed.
     fn apply_all(&mut self, mut coming: Records<'_>, mut parts: Option<&mut Vec<u8>>) -> Result<(), ReplicateError> {
-        let mut window = Window::default();
+        let mut window = Window::new();
         while window.fill(&mut coming, &self.replication.node.store)? {
             for ahead in window.records.drain(..) {
                 match (ahead, &mut parts) {
@@ -435,7 +438,7 @@ impl Frame<'_, '_, '_> {
         let out = &mut self.scratch.out;
         out.clear();
         let (result, _) = self.executor.call(self.session, command, args, planned.hashed(), Waiting::Never, out);
-        self.replication.stats.applied.fetch_add(1, Relaxed);
+        self.scratch.applied += 1;
         result.map_err(|error| {
             tracing::debug!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
             Refusal::Diverged

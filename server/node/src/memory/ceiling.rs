@@ -55,7 +55,7 @@ impl Memory {
         let ceiling = &self.ceiling;
         let has_grown = || {
             ceiling.bytes_and_reserve.get().is_some()
-                && self.held().by_keys() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES
+                && self.key_bytes() >= ceiling.measured_at_bytes.load(Relaxed) + STEP_BYTES
         };
         if self.is_limited() && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= STEP_BYTES || has_grown()) {
             self.limit.lock().repay_bonus(ceiling.written_bytes.swap(0, Relaxed) / 2);

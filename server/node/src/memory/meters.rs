@@ -28,6 +28,10 @@ use super::Memory;
 /// nested levels.
 const STACK_LEN: usize = 8 * 1024 * 1024;
 
+/// Within a batch, a thread publishes its count only when it has changed by this much. Every write reads the counts of all threads,
+/// and each publication takes a cache line away from them.
+const DRIFT_BYTES_MAX: u64 = 4096;
+
 /// The number of threads with their own counters. Further threads share one.
 const PLACES: usize = 256;
 
@@ -141,12 +145,17 @@ impl Meters {
 
     /// The bytes that this thread has allocated, and not freed, since it last published its count.
     pub(super) fn unpublished(&self) -> u64 {
-        let grown = match METER.get() {
+        self.drift().max(0) as u64
+    }
+
+    /// As [`Meters::unpublished`], but negative if the thread has freed more than it has allocated.
+    #[inline]
+    fn drift(&self) -> i64 {
+        match METER.get() {
             Some(Meter::Own { place, counters }) => counters.net() - self.places[place].held.load(Relaxed),
             Some(Meter::Shared { counters }) => counters.net() - SHARED_SEEN.get(),
             None => 0,
-        };
-        grown.max(0) as u64
+        }
     }
 
     fn own_place(&self) -> Option<&MeterCell> {
@@ -248,7 +257,8 @@ impl Memory {
     /// counted yet, and other threads would evict keys for it. It is published with the next count, write or pause.
     #[inline]
     pub fn publish_unless_large(&self) {
-        if !self.is_limited() || self.meters.unpublished() <= super::budget::SMALL_BYTES_MAX as u64 {
+        let drift = self.meters.drift();
+        if drift != 0 && (!self.is_limited() || drift <= super::budget::SMALL_BYTES_MAX as i64) {
             self.publish();
         }
     }
@@ -269,6 +279,17 @@ impl Memory {
     pub(super) fn held(&self) -> Held {
         self.publish();
         self.meters.sum()
+    }
+
+    /// The memory that `maxmemory` limits, as each write asks for it. See [`DRIFT_BYTES_MAX`].
+    #[inline]
+    pub(super) fn key_bytes(&self) -> u64 {
+        match self.meters.drift() {
+            drift if drift.unsigned_abs() <= DRIFT_BYTES_MAX => {
+                self.meters.sum().by_keys().saturating_add_signed(drift)
+            }
+            _ => self.held().by_keys(),
+        }
     }
 
     /// Records that the size of a client's buffers has changed.

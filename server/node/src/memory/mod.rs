@@ -175,7 +175,7 @@ impl Memory {
     #[must_use]
     pub fn has_room(&self) -> bool {
         let limit_bytes = self.limit_bytes.load(Relaxed);
-        limit_bytes == 0 || self.held().by_keys() <= limit_bytes
+        limit_bytes == 0 || self.key_bytes() <= limit_bytes
     }
 
     /// Whether the keys use more than the limit and a part of it: with 8, an eighth more.
@@ -235,7 +235,7 @@ impl Memory {
         if self.has_room() {
             return true;
         }
-        self.note_written(self.held().by_keys().saturating_sub(self.limit_bytes.load(Relaxed)));
+        self.note_written(self.key_bytes().saturating_sub(self.limit_bytes.load(Relaxed)));
         for count in (1_u64..).take_while(|_| !self.has_room()) {
             if count.is_multiple_of(LONG_EVICTION_KEYS) {
                 self.long_evictions.fetch_add(1, Relaxed);

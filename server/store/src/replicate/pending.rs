@@ -5,6 +5,9 @@ use rondache_protocol::bus::replicate::{put_word, put_words_count};
 /// The capacity of the words' buffer that is kept between commands.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
+/// Each batch begins without a buffer. With this room it need not grow for each word of the first effect.
+const RESERVED_BYTES: usize = 512;
+
 /// One effect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
@@ -38,6 +41,7 @@ impl PendingEffects {
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
         let from = self.words.len();
+        self.words.reserve(RESERVED_BYTES);
         put_words_count(&mut self.words, words.len());
         words.for_each(|word| put_word(&mut self.words, word));
         self.items.push(Pending { slot, db: db as u8, now_ms, from, to: self.words.len() });
