@@ -4,7 +4,7 @@
 //! owner                                    replica
 //!       ◄── Acks: its last position ─────
 //!       ── Records ─────────────────────►        one write per wake-up, with all that has gathered
-//!       ◄── Acks ───────────────────────         one per read
+//!       ◄── Acks ───────────────────────         one per read, unless the frames allow a delay
 //! ```
 
 use std::{future::poll_fn, io, sync::Arc, time::Duration};
@@ -26,6 +26,10 @@ use super::{Replication, apply::Applier, shedding::ShedRequests};
 pub(crate) const KIND_RECORDS: u8 = frame::KINDS_FROM;
 /// The kind of frames with acknowledgements and refusals.
 pub(crate) const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
+
+/// A flag of frames with records: the acknowledgement may wait for [`ACK_DELAY`]. A replica may ignore it, as 0.1 does.
+const MAY_DELAY_ACK: u8 = 1;
+const ACK_DELAY: Duration = Duration::from_millis(50);
 
 /// The longest payload of a frame. A frame is closed once it is full, and may exceed its limit by one record.
 const PAYLOAD_LEN_MAX: usize = 4 * PART_LEN_MAX + FRAME_HEAD_LEN;
@@ -101,8 +105,12 @@ pub(crate) async fn send(
         loop {
             poll_fn(|cx| outgoing.poll_work(cx)).await;
             let gathering = gathering_time(replication.node.store.owners());
+            let mut is_busy = false;
             if !gathering.is_zero() {
-                if sent_at.elapsed() < gathering {
+                let pause = sent_at.elapsed();
+                // A delay saves nothing unless further frames follow.
+                is_busy = pause < ACK_DELAY / 2;
+                if pause < gathering {
                     let _ = timeout_at(sent_at + gathering, poll_fn(|cx| outgoing.poll_urgent(cx))).await;
                 }
                 sent_at = Instant::now();
@@ -111,9 +119,9 @@ pub(crate) async fn send(
             if outgoing.is_closed() {
                 return Ok(());
             }
-            outgoing.take_frames(&mut frames, WRITE_LEN_MAX);
+            let flags = if outgoing.take_frames_with(&mut frames, WRITE_LEN_MAX, is_busy) { MAY_DELAY_ACK } else { 0 };
             for taken in frames.drain(..) {
-                frame::encode(&mut out, KIND_RECORDS, 0, &taken.bytes, PAYLOAD_LEN_MAX)?;
+                frame::encode(&mut out, KIND_RECORDS, flags, &taken.bytes, PAYLOAD_LEN_MAX)?;
             }
             charge.set(out.capacity());
             timeout(SILENCE_MAX, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
@@ -161,12 +169,17 @@ pub(crate) async fn receive(
     let mut deadline = Instant::now() + SILENCE_MAX;
     let mut turn_left = TURN_MIN;
     applier.put_refusals(&mut payload);
+    // Set while the acknowledgement is delayed.
+    let mut ack_at: Option<Instant> = None;
     loop {
-        put_ack(&mut payload, &Ack::Applied { position: applier.applied() });
-        frame::encode(&mut out, KIND_ACKS, 0, &payload, PAYLOAD_LEN_MAX)?;
-        payload.clear();
-        timeout(SILENCE_MAX, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
-        out.clear();
+        if ack_at.is_none() || !payload.is_empty() {
+            ack_at = None;
+            put_ack(&mut payload, &Ack::Applied { position: applier.applied() });
+            frame::encode(&mut out, KIND_ACKS, 0, &payload, PAYLOAD_LEN_MAX)?;
+            payload.clear();
+            timeout(SILENCE_MAX, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
+            out.clear();
+        }
         if turn_left.is_zero() {
             // While a large slot is copied, there is always more to read. The next turn is as long as the others have
             // taken, so that busy clients do not make the replica fall behind.
@@ -176,13 +189,18 @@ pub(crate) async fn receive(
         }
         tokio::select! {
             biased;
-            read = timeout_at(deadline, records.read(&mut connection)) => {
-                read.map_err(|_| LinkError::Silent)??;
+            read = timeout_at(ack_at.unwrap_or(deadline), records.read(&mut connection)) => {
+                match read {
+                    Ok(read) => read?,
+                    Err(_) if ack_at.take().is_some() => continue,
+                    Err(_) => return Err(LinkError::Silent),
+                }
                 charge.set(records.buf.capacity());
                 let began = Instant::now();
-                records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
+                let flags = records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
                 let now = Instant::now();
                 (turn_left, deadline) = (turn_left.saturating_sub(now - began), now + SILENCE_MAX);
+                ack_at = Some(ack_at.unwrap_or(now + ACK_DELAY)).filter(|at| flags & MAY_DELAY_ACK != 0 && *at > now);
             }
             () = requests.due() => {}
         }
@@ -218,22 +236,23 @@ impl FrameReader {
         if len == 0 { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
     }
 
-    /// Calls `visit` with the payload of each complete frame, and keeps the rest.
+    /// Calls `visit` with the payload of each complete frame, and keeps the rest. Returns the flags that all of them have.
     fn for_each(
         &mut self,
         kind: u8,
         mut visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>,
-    ) -> Result<(), LinkError> {
-        let mut from = 0;
+    ) -> Result<u8, LinkError> {
+        let (mut from, mut flags) = (0, None);
         while let Some((frame, len)) = frame::decode(&self.buf[from..], PAYLOAD_LEN_MAX)? {
             if frame.kind != kind {
                 return Err(LinkError::Kind(frame.kind));
             }
             visit(frame.payload)?;
             from += len;
+            *flags.get_or_insert(frame.flags) &= frame.flags;
         }
         self.buf.drain(..from);
-        Ok(())
+        Ok(flags.unwrap_or(0))
     }
 }
 

@@ -8,6 +8,9 @@
 //! an idle stream sends at once, and a busy one sends few large frames, as with Nagle's algorithm (RFC 896). One
 //! million SETs over 50 connections with 16 commands in flight take about 4,000 writes to the socket.
 //!
+//! Where the sender gathers records by time, acknowledgements need not pace it. It then lets the replica delay them, as
+//! long as nothing waits for one. If a client begins to wait, the next frame asks for the acknowledgement.
+//!
 //! Bound: [`UNACKED_BYTES_MAX`], and the [`Backlog`] of all streams. Beyond it all waiting records are discarded. Every replica that the stream feeds is
 //! lost then, and is made again.
 
@@ -35,6 +38,9 @@ const FRAME_LEN_MAX: usize = 128 * 1024;
 /// The largest number of unacknowledged bytes per stream. One more record may always be added, so that any value can be
 /// replicated.
 pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// With more unacknowledged bytes, the replica must acknowledge at once.
+const DELAYED_BYTES_MAX: usize = 16 * 1024;
 
 /// The number of frame buffers that are kept for reuse.
 const SPARE_MAX: usize = 8;
@@ -175,6 +181,8 @@ struct Buffer {
     is_asleep: bool,
     /// Whether a client has begun to wait for an acknowledgement since frames were last taken.
     is_hurried: bool,
+    /// Whether the last sent frame is unacknowledged, and the replica may delay its acknowledgement.
+    is_ack_delayed: bool,
     is_closed: bool,
     has_overflowed: bool,
     spare: VecDeque<Vec<u8>>,
@@ -212,6 +220,7 @@ impl Outgoing {
             sender: None,
             is_asleep: false,
             is_hurried: false,
+            is_ack_delayed: false,
             is_closed: false,
             has_overflowed: false,
             spare: VecDeque::new(),
@@ -270,6 +279,7 @@ impl Outgoing {
         } else {
             let at = buffer.marks.partition_point(|(of, _)| *of <= position);
             buffer.marks.insert(at, (position, event));
+            buffer.wake_gathering();
         }
     }
 
@@ -366,8 +376,7 @@ impl Outgoing {
     /// Ready if the sender must not wait for more records: a frame is full, or something waits for an acknowledgement.
     pub fn poll_urgent(&self, cx: &Context<'_>) -> Poll<()> {
         let mut buffer = self.buffer.lock();
-        let is_awaited = buffer.is_hurried || !buffer.waiting.is_empty() || !buffer.marks.is_empty();
-        if is_awaited || buffer.has_unsent_frame() || !buffer.events.is_empty() || buffer.is_closed {
+        if buffer.is_awaited() || buffer.has_unsent_frame() || !buffer.events.is_empty() || buffer.is_closed {
             return Poll::Ready(());
         }
         buffer.sender = Some(cx.waker().clone());
@@ -383,27 +392,28 @@ impl Outgoing {
 
     /// Takes frames to send, the oldest first: at least one if there is any, and up to about `bytes_max` bytes.
     pub fn take_frames(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize) {
+        self.take_frames_with(frames, bytes_max, false);
+    }
+
+    /// As [`Outgoing::take_frames`]. Returns whether the replica may delay their acknowledgement, which `may_delay` allows.
+    pub fn take_frames_with(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize, may_delay: bool) -> bool {
         let mut buffer = self.buffer.lock();
+        let is_awaited = buffer.is_awaited();
         buffer.is_hurried = false;
+        if is_awaited && buffer.is_ack_delayed {
+            let now_ms = buffer.open_began_ms;
+            buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
+        }
         let mut bytes = 0;
-        while bytes < bytes_max {
-            let Some(front) = buffer.frames.front().map(|frame| frame.position) else {
-                if !buffer.close() {
-                    return;
-                }
-                continue;
-            };
-            let at = (buffer.sent + 1).saturating_sub(front) as usize;
-            let Some(frame) = buffer.frames.get(at).cloned() else {
-                if !buffer.close() {
-                    return;
-                }
-                continue;
-            };
+        while bytes < bytes_max && (buffer.has_unsent_frame() || buffer.close()) {
+            let at = (buffer.sent + 1).saturating_sub(buffer.frames[0].position) as usize;
+            let frame = buffer.frames[at].clone();
             bytes += frame.bytes.len();
             buffer.sent = frame.position;
+            buffer.is_ack_delayed = may_delay && !is_awaited && buffer.unacked_bytes <= DELAYED_BYTES_MAX;
             frames.push(frame);
         }
+        buffer.is_ack_delayed
     }
 
     /// Takes the events to report.
@@ -433,6 +443,7 @@ impl Outgoing {
             while buffer.frames.front().is_some_and(|frame| frame.position <= position) {
                 buffer.drop_front();
             }
+            buffer.is_ack_delayed &= position < buffer.sent;
             self.acked.fetch_max(position, Ordering::AcqRel);
             while let Some((_, event)) = buffer.marks.pop_front_if(|(of, _)| *of <= position) {
                 buffer.events.push(event);
@@ -598,16 +609,23 @@ impl Buffer {
     /// Whether there is something to send now: full frames, or a partial one if nothing else is on its way.
     fn is_due(&self) -> bool {
         let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
-        self.has_unsent_frame() || (self.open.len() > FRAME_HEAD_LEN && !is_under_way)
+        let has_records = self.open.len() > FRAME_HEAD_LEN;
+        self.has_unsent_frame()
+            || if self.is_ack_delayed { has_records || self.is_awaited() } else { has_records && !is_under_way }
+    }
+
+    /// Whether a client or a slot waits for an acknowledgement.
+    fn is_awaited(&self) -> bool {
+        self.is_hurried || !self.waiting.is_empty() || !self.marks.is_empty()
     }
 
     fn has_unsent_frame(&self) -> bool {
         self.frames.back().is_some_and(|last| last.position > self.sent)
     }
 
-    /// Wakes the sender if it is in [`Outgoing::poll_urgent`].
+    /// Wakes the sender if it is in [`Outgoing::poll_urgent`], or has to ask for a delayed acknowledgement.
     fn wake_gathering(&mut self) {
-        if let Some(sender) = self.sender.take_if(|_| !self.is_asleep) {
+        if let Some(sender) = self.sender.take_if(|_| !self.is_asleep || self.is_ack_delayed) {
             sender.wake();
         }
     }
@@ -630,7 +648,7 @@ impl Buffer {
 
     fn overflow(&mut self) {
         self.generation += 1;
-        self.has_overflowed = true;
+        (self.has_overflowed, self.is_ack_delayed) = (true, false);
         self.open = Vec::new();
         self.frames.clear();
         self.unacked_bytes = 0;

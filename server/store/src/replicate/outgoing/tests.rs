@@ -49,6 +49,49 @@ fn heartbeats_are_sent_only_if_nothing_else_waits() {
 }
 
 #[test]
+fn client_never_waits_for_a_delayed_acknowledgement() {
+    struct Sender(AtomicBool);
+    impl std::task::Wake for Sender {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (stream, sender, mut rng) = (stream(1 << 20), Arc::new(Sender(true.into())), fastrand::Rng::with_seed(1));
+    let waker = Waker::from(sender.clone());
+    let (mut last, mut awaited, mut requested, mut delayed) = (0, 0, 0, 0);
+    for step in 0..10_000 {
+        match rng.u8(..10) {
+            0 => {
+                awaited = last;
+                stream.hurry();
+            }
+            1 => {
+                awaited = last;
+                let _ = stream.poll_acked(last, &Context::from_waker(Waker::noop()));
+            }
+            2..5 => stream.acknowledge(requested),
+            _ => {
+                let appended = beat(&stream, step).unwrap();
+                last = appended.position;
+                if appended.owes_wake {
+                    stream.wake();
+                }
+            }
+        }
+        let is_woken = sender.0.swap(false, Ordering::Relaxed);
+        while is_woken && stream.poll_work(&Context::from_waker(&waker)).is_ready() {
+            let mut frames = Vec::new();
+            match stream.take_frames_with(&mut frames, usize::MAX, rng.u8(..4) > 0) {
+                true => delayed += 1,
+                false => requested = frames.last().unwrap().position,
+            }
+        }
+        assert!(awaited <= stream.acked() || requested > stream.acked(), "step {step}");
+    }
+    assert!(delayed > 100, "{delayed}");
+}
+
+#[test]
 fn records_of_a_batch_share_a_frame() {
     let stream = stream(1 << 20);
     assert_eq!(beat(&stream, 5).unwrap().position, 1);
