@@ -195,9 +195,10 @@ def strings(size, keys, requests_by_depth, ttl=0):
         for depth, requests in requests_by_depth.items():
             for command in "GET", "SET":
                 times = {server: [] for server in servers}
-                for turn in range(rounds(5)):
+                # The speed of a virtual machine changes within a second, so the rounds are shorter than that.
+                for _ in range(rounds(51)):
                     chosen = random.choices(range(keys), k=scaled(requests))
-                    for server in reversed(servers) if turn % 2 else servers:
+                    for server in random.sample(servers, len(servers)):
                         times[server].append(server.load(command, chosen, value, depth))
                 yield "time", [label(command, size, depth), *with_ratio([statistics.median(each) for each in times.values()])]
 
@@ -266,10 +267,10 @@ def change(title, scenario):
 def plan():
     """Each measurement by its title. It runs when its rows are read."""
     return {
-        "four servers, 64 B": strings(64, 1_000_000, {1: 20_000, 16: 160_000}),
+        "four servers, 64 B": strings(64, 1_000_000, {1: 3000, 16: 24_000}),
         "four servers, 64 B with a TTL": strings(64, 1_000_000, {}, ttl=100_000),
-        "four servers, 1 KB": strings(1000, 200_000, {1: 20_000, 16: 80_000}),
-        "four servers, 100 KB": strings(100_000, 2000, {1: 3000}),
+        "four servers, 1 KB": strings(1000, 200_000, {1: 2000, 16: 8000}),
+        "four servers, 100 KB": strings(100_000, 2000, {1: 300}),
         "one connection": compare("get:1", 64, 100_000, 10_000, connections=1),
         "small values": compare("get:1,set:1", 64, 1_000_000, 40_000),
         "small values in pipelines": compare("get:16,set:16", 64, 1_000_000, 300_000),

@@ -52,6 +52,9 @@ pub struct ScaleArgs {
     /// Requests a round
     #[arg(long, default_value_t = 300_000)]
     requests: usize,
+    /// Send one pipeline at a time, to each owner in turn. Replication can then combine the fewest writes
+    #[arg(long)]
+    in_turn: bool,
     /// Rounds in which all cases take their turn
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -113,7 +116,7 @@ pub fn run(args: &ScaleArgs) -> Result<()> {
         for _ in 0..args.rounds {
             for (cluster, load, times) in &mut cases {
                 let mut done = 0;
-                let spent = cluster.spent_ns(|| load.run(args.requests).map(|count| done = count))?;
+                let spent = cluster.spent_ns(|| load.run(args.requests, args.in_turn).map(|count| done = count))?;
                 times.push(spent.iter().sum::<u64>() as f64 / 1000.0 / done as f64);
             }
         }
@@ -144,7 +147,7 @@ fn hot_key(args: &ScaleArgs) -> Result<Table> {
     let title = format!("{percent} % of the reads on one key, {clients} plain clients at {count} nodes");
     let mut table = Table::new(title, &["pipeline", "owner, µs a request", "each other node", "ratio"]);
     let (cluster, mut rng) = (rondache(args, count)?, fastrand::Rng::with_seed(1));
-    Load::routed(&cluster.owners, true)?.run(KEYS)?;
+    Load::routed(&cluster.owners, true)?.run(KEYS, false)?;
     cluster.servers[0].client()?.call_ok(&["SET", "hot", &"v".repeat(1000)])?;
     let port = cluster.owners[usize::from(slot_of(b"hot"))].port().to_string();
     let is_owner = |server: &Server| redirect_addr(server).is_ok_and(|addr| addr.port().to_string() == port);
@@ -154,7 +157,7 @@ fn hot_key(args: &ScaleArgs) -> Result<Table> {
         let connect = |server: &Server| Ok((server.client()?, batches(depth, false, &mut key)));
         let connections = cluster.servers.iter().cycle().take(clients).map(connect).collect::<Result<_>>()?;
         let (mut load, mut done) = (Load { connections, depth }, 0);
-        let spent = cluster.spent_ns(|| load.run(args.requests * depth.isqrt()).map(|count| done = count))?;
+        let spent = cluster.spent_ns(|| load.run(args.requests * depth.isqrt(), false).map(|count| done = count))?;
         let own = spent[owner] as f64 / 1000.0 / done as f64;
         let other = (spent.iter().sum::<u64>() - spent[owner]) as f64 / 1000.0 / done as f64 / (count - 1) as f64;
         table.row(vec![
@@ -198,17 +201,21 @@ impl Load {
         Ok(Self { connections: connections.collect::<Result<_>>()?, depth: PIPELINE })
     }
 
-    /// Each connection sends its next pipeline when it has the replies to the last. Returns the number of requests.
-    fn run(&mut self, requests: usize) -> Result<usize> {
+    /// Each connection sends its next pipeline when it has the replies to the last. With `in_turn`, it also waits for
+    /// those of all other connections. Returns the number of requests.
+    fn run(&mut self, requests: usize, in_turn: bool) -> Result<usize> {
         let (turns, mut error) = (requests.div_ceil(self.depth * self.connections.len()), None);
-        for turn in 0..=turns {
+        for turn in usize::from(in_turn)..=turns {
             for (client, batches) in &mut self.connections {
+                if in_turn {
+                    client.send(&batches[turn % BATCHES])?;
+                }
                 client.receive(if turn > 0 { self.depth } else { 0 }, |reply| {
                     if let Reply::Error(line) = reply {
                         error = Some(String::from_utf8_lossy(line).into_owned());
                     }
                 })?;
-                if turn < turns {
+                if !in_turn && turn < turns {
                     client.send(&batches[turn % BATCHES])?;
                 }
             }

@@ -33,8 +33,6 @@ pub enum Cell {
         /// Whether every key has a TTL.
         with_ttl: bool,
     },
-    /// One worker thread against two.
-    Threads,
 }
 
 impl FromStr for Cell {
@@ -44,7 +42,6 @@ impl FromStr for Cell {
         match text {
             "memory" => return Ok(Self::Memory { with_ttl: false }),
             "memory-ttl" => return Ok(Self::Memory { with_ttl: true }),
-            "threads" => return Ok(Self::Threads),
             _ => {}
         }
         if let Some(size) = text.strip_prefix("value:") {
@@ -80,7 +77,6 @@ impl std::fmt::Display for Cell {
             Cell::Value(size) => write!(f, "value:{size}"),
             Cell::Memory { with_ttl: false } => f.write_str("memory"),
             Cell::Memory { with_ttl: true } => f.write_str("memory-ttl"),
-            Cell::Threads => f.write_str("threads"),
         }
     }
 }
@@ -157,7 +153,7 @@ mod tests {
 
     #[test]
     fn cell_names_parse_back_to_the_same_cell() {
-        for name in ["get:16", "mget10:1", "memory", "memory-ttl", "threads", "set:1@5000", "value:500"] {
+        for name in ["get:16", "mget10:1", "memory", "memory-ttl", "set:1@5000", "value:500"] {
             assert_eq!(name.parse::<Cell>().expect("known").to_string(), name);
         }
         assert_eq!("value:16kb".parse(), Ok(Cell::Value(16 << 10)));

@@ -52,8 +52,6 @@ pub(crate) struct Results {
     pub(crate) loads: Vec<LoadResult>,
     pub(crate) memory: Vec<MemoryResult>,
     pub(crate) values: Vec<ValueResult>,
-    /// CPU nanoseconds per request by number of worker threads.
-    pub(crate) threads: Vec<(usize, Vec<Sample>)>,
 }
 
 /// Measures one run of `plan` on a running server.

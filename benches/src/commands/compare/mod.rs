@@ -7,7 +7,6 @@ pub mod cell;
 mod measure;
 mod memory;
 mod report;
-mod scaling;
 mod values;
 
 use clap::Args;
@@ -37,7 +36,7 @@ pub struct CompareArgs {
     #[arg(long, value_enum, default_value_t)]
     suite: cell::Suite,
     /// Cells instead of a suite, separated by commas: OPERATION:PIPELINE, OPERATION:PIPELINE@CONNECTIONS, value:SIZE,
-    /// memory, memory-ttl, threads
+    /// memory, memory-ttl
     #[arg(long, value_delimiter = ',')]
     cells: Vec<Cell>,
     /// Requests of a round in every cell (default: by pipeline depth)
@@ -48,9 +47,6 @@ pub struct CompareArgs {
     connections: usize,
     #[command(flatten)]
     data: DataArgs,
-    /// Also measure this project's server with one and two worker threads
-    #[arg(long)]
-    threads_scaling: bool,
     /// Report format
     #[arg(long, value_enum, default_value_t)]
     output: Format,
@@ -69,10 +65,7 @@ struct Setting<'a> {
 /// A server that does not start, a load that fails, or cells that make no sense.
 pub fn run(args: &CompareArgs) -> Result<()> {
     let setting = Setting { servers: args.servers.choose()?, placement: args.servers.placement()?, args };
-    let mut cells = if args.cells.is_empty() { args.suite.cells() } else { args.cells.clone() };
-    if args.threads_scaling && !cells.contains(&Cell::Threads) {
-        cells.push(Cell::Threads);
-    }
+    let cells = if args.cells.is_empty() { args.suite.cells() } else { args.cells.clone() };
     note(&format!(
         "servers {} on cores {:?}, generator on cores {:?}, {} rounds",
         setting.servers.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", "),
@@ -86,7 +79,6 @@ pub fn run(args: &CompareArgs) -> Result<()> {
         let measured = match cell {
             Cell::Memory { with_ttl } => memory::measure(&setting, *with_ttl, &mut results),
             Cell::Value(size) => values::measure(&setting, *size, &mut results),
-            Cell::Threads => scaling::measure(&setting, &mut results),
             Cell::Load { .. } => Ok(()),
         };
         if let Err(error) = measured {

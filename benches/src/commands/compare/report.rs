@@ -18,9 +18,6 @@ pub(crate) fn tables(results: &Results, baseline: &str, args: &CompareArgs) -> V
     if !results.values.is_empty() {
         tables.push(values::table(&results.values, baseline, args));
     }
-    if !results.threads.is_empty() {
-        tables.push(threads(results));
-    }
     tables
 }
 
@@ -106,26 +103,6 @@ fn memory(results: &[MemoryResult], baseline: &str) -> Table {
             ratio(rss, base.map(|base| median(&base.rss))),
             used.map_or(Shown::Empty, |used| Shown::Number(used, 1)),
             used.map_or(Shown::Empty, |used| ratio(used, base.and_then(used_of))),
-        ]);
-    }
-    table
-}
-
-fn threads(results: &Results) -> Table {
-    let mut table = Table::new(
-        "worker threads, GET and SET in equal parts, 16 deep; ratios against one thread",
-        &["threads", "requests/s", "×", "CPU ns/request", "CPU ×"],
-    );
-    let base = results.threads.first().map(|(_, samples)| samples);
-    for (threads, samples) in &results.threads {
-        let throughput = median_of(samples, |sample| sample.throughput);
-        let cpu = median_of(samples, |sample| sample.cpu_ns_per_request);
-        table.row(vec![
-            (*threads as u64).into(),
-            Shown::Number(throughput, 0),
-            ratio(throughput, base.map(|base| median_of(base, |sample| sample.throughput))),
-            Shown::Number(cpu, 0),
-            ratio(cpu, base.map(|base| median_of(base, |sample| sample.cpu_ns_per_request))),
         ]);
     }
     table
