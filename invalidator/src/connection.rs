@@ -1,4 +1,7 @@
 //! A connection to PostgreSQL, for simple queries or for replication. `postgres-protocol` has the messages and SCRAM.
+//!
+//! The crates `pgwire-replication` and `pg_walstream` are not used, because their TLS would add aws-lc to the
+//! workspace's rustls.
 
 use std::{env, io, str::FromStr, time::Duration};
 

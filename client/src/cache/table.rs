@@ -1,4 +1,8 @@
 //! A table, and the part of a read that runs in the caller's task.
+//!
+//! After a miss the caller joins the key's *flight*, the load that all callers of the process share. The caller accepts
+//! the flight's value only if the load or a successful FILL began after the call. Otherwise it reads again, because the
+//! key may have been invalidated in between.
 
 use std::{
     borrow::Borrow,

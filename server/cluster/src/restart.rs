@@ -6,6 +6,9 @@
 //! 3. Each node computes the same [`Sources`] from the offers, loads its slots, and claims them.
 //!
 //! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
+//!
+//! All slots wait for the missing members: any of these may know of later writes. A node records in a file that it is
+//! about to serve, so even after a crash its offer shows that older snapshots are outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 

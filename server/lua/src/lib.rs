@@ -5,5 +5,7 @@
 //! result. This crate has no Rust interface: its users name it (`use rondache_lua as _`), so that it is linked.
 //!
 //! A new interpreter has a global table `sandbox`, which must be hidden from scripts. `c/sandbox.c` describes it.
+//!
+//! Read-only tables, a hook that a script cannot evade, and a hash of whole strings all need changes in Lua's C code.
 
 use mlua_sys as _;

@@ -11,6 +11,8 @@
 //! | `tracker` | follows a server that does not allow that |
 //! | `export` | writes an RDB file |
 //! | `report` | progress, and the summary |
+//!
+//! This is not part of a node, so that following a Redis cannot interfere with the ownership of slots.
 
 mod copier;
 mod export;

@@ -1,4 +1,7 @@
 //! A slot that another node owns: its rows, a handoff to this node, and the failover when the owner is dead.
+//!
+//! With more replicas than `write-acks`, the only surviving replica may lack an acknowledged write. It cannot know
+//! that, so it serves what it has.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,7 @@
 //! An own slot: its replicas, the confirmation of its claim, and its handoff.
+//!
+//! A lost replica stays in the slot's row until a quorum agrees. Otherwise an owner that is cut off for a moment, and
+//! then dies, would have disqualified the only other node with the data.
 
 use std::sync::Arc;
 

@@ -8,6 +8,8 @@
 //! a stop ────── which members have parked ────┼─► prove ───┼─► Wait:  requests wait, and the caller asks again
 //! a restart ─── the files of the members ─────┘            └─► Flush: the data is dropped, and the loss is reported
 //! ```
+//!
+//! A node that was only cut off needs no proof. Of two separated nodes, only a frozen one can know that it is behind.
 
 #[cfg(test)]
 mod model;

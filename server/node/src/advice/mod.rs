@@ -2,6 +2,9 @@
 //!
 //! The miniatures of [`rondache_store::sample`] give the *change* of the misses at another size. It is added to the misses
 //! that were really counted, because the sample's own hit ratio depends on which hot keys it happens to contain.
+//!
+//! The change is a difference, not a ratio. With a ratio, one hot key that is always missing would promise gains that
+//! no size brings.
 
 mod sentences;
 #[cfg(test)]

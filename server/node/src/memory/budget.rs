@@ -11,6 +11,9 @@
 //!
 //! The budget counts allocated bytes, so a length that is only announced takes nothing from it. With the overdraft one
 //! request can always be completed, even if half-read ones have used up the budget.
+//!
+//! A value is copied several times on its way to an owner and a replica, and no node may wait for another node's
+//! budget. So in a container the entry node refuses a value whose copies would not fit.
 
 use std::sync::{
     Arc,

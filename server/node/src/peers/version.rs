@@ -3,6 +3,9 @@
 //! Each release speaks a range of versions. The cluster has one, in its catalog, and every member's range contains it. It
 //! rises when all members have been there and able to speak a higher one for `upgrade-delay`. Until then
 //! a member uses nothing of the higher version, so any of them can go back to the release before.
+//!
+//! A version for each connection would not be enough: a new node could still write a file, or store the result of an
+//! effect, that the release before cannot read.
 
 use rondache_cluster::member::View;
 use rondache_protocol::bus::identity::Identity;

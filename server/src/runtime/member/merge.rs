@@ -5,6 +5,9 @@
 //! 1. stops serving,
 //! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
 //! 3. saves the other cluster as its own, and starts again, empty.
+//!
+//! The protocol for partitions cannot join the two clusters, because they share no history and no hash seed. Starting
+//! again costs one cluster its keys, but adds no state to the ownership of slots.
 
 use std::{
     fs, io,

@@ -1,4 +1,7 @@
 //! A node from its start until every slot has an owner. [`rondache_cluster::restart`] has the rules.
+//!
+//! A node that is stopped while it loads finishes first, and saves anew. Holding all nodes back until the last has
+//! loaded would not avoid that: a node that has loaded cannot know whether another has begun to serve since.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

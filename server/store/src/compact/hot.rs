@@ -3,6 +3,8 @@
 //! Readers report a sample of their reads of compressed strings. A key that is reported several times within a second
 //! becomes plain for a minute. Reads of plain strings are not watched, so they cost nothing more. If the key is still
 //! in use after that minute, it is found again within a few dozen reads.
+//!
+//! Compressing only the cold strings would not work: a fresh value looks as much in use as a hot one.
 
 use std::collections::VecDeque;
 

@@ -14,6 +14,9 @@
 //! A page is free only when all of its blocks have left it. In the order of hashes that would happen at the very end of
 //! a round, and the process would grow until then. So a *round* has [`STRIPES`] *passes*, and each pass takes only the
 //! entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even loaded.
+//!
+//! Links between nodes carry plain values, so nodes need not agree on dictionaries. A receiver that has to compress
+//! asks its senders to pause.
 
 mod families;
 pub(crate) mod hot;

@@ -7,6 +7,9 @@
 //! ```
 //! The walk holds one shard for a few buckets at a time. A large collection takes several steps. A flush leaves
 //! its keys to the snapshot. Keys that expire or are evicted before the walk reaches them are missing.
+//!
+//! A fork could double the node's memory, and would stop all threads while it copies the page tables. All shards are
+//! saved as of the same moment, so a job that a script moves between two lists is in exactly one of them.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -3,6 +3,9 @@
 //! A node learns only seconds later that it was cut off, so owners and replicas list every change. While the cluster is
 //! calm, they keep only the last moments. A list that does not fit its limit loses its older half, and an entry
 //! [`Kind::Flush`] stands for what was lost.
+//!
+//! Expiry and eviction are listed, too, although they make no value wrong. Otherwise the loser of a partition would
+//! keep keys that the winner no longer has.
 
 use std::{
     collections::BTreeMap,

@@ -9,6 +9,9 @@
 //!
 //! A write can move the elements of a collection. After a write to the one that is on its way, all of its pieces are
 //! sent anew and at once. A key that is written all the time would otherwise never arrive.
+//!
+//! Writes do not wait for the last piece instead, because a busy node copies slowly and they would miss their
+//! deadlines.
 
 use std::collections::BTreeSet;
 

@@ -10,6 +10,9 @@
 //!
 //! Both samples shrink when the traffic grows. A command never waits for them: while their lock is taken, it records
 //! nothing. [`Store::take_census`] repairs what that leaves out, and finds the keys that come and go with their slots.
+//!
+//! The command's own thread runs the miniatures. A queue to another thread would need more memory than the whole
+//! sample.
 
 mod families;
 mod hot;

@@ -17,6 +17,9 @@
 //! [`load`] is the state of one key, with all decisions. [`records`] has the states of a shard's keys, [`tally`] the
 //! leases and counters of a rule. `keyspace::shielded` connects them with the keys, and `keyspace::invalidation`
 //! deletes the keys of a prefix.
+//!
+//! EXISTS never hides a due key, and delays its lease instead. Otherwise a client that deletes only what exists would
+//! leave the old value in the cache.
 
 pub mod load;
 pub(crate) mod prefixes;

@@ -1,4 +1,7 @@
 //! A rule's loads and counters on this node.
+//!
+//! `LEASE auto` follows a percentile of the load times. With their maximum, one late SET would keep all values in doubt
+//! for minutes.
 
 use std::{
     collections::VecDeque,

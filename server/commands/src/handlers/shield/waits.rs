@@ -1,4 +1,9 @@
 //! What all commands have in common with the shield: how a read waits, and what the shield learns from other commands.
+//!
+//! Only a single read is blocked. The keys of an MGET or a pipeline may be at several nodes. One node may give the
+//! client a lease, and the client must then not wait for its other keys. So such a read is *pending*: it is not
+//! executed, and its entry node runs it again after a pause. INVALIDATE uses the same outcome to work in steps, without
+//! a task of its own.
 
 use rondache_protocol::{
     bus::forward::Patience,
