@@ -36,7 +36,7 @@ class Case(unittest.TestCase):
         self.assertNotEqual(ended.returncode, 0)
 
     def test_example_of_the_guide(self):
-        self.assertIn(self.stack.call("check").stdout, (ROOT / "docs/invalidator.md").read_text())
+        self.assertIn(self.stack.call("check").stdout, (ROOT / "docs/postgresql.md").read_text())
         self.assertEqual(self.prepare().call("check").returncode, 0)
         invalidator = self.stack.start()
         self.cache("SET", "user:8", "unchanged")
