@@ -17,6 +17,7 @@
 //! | [`storage`] | the interface between coordinator and the storage |
 
 pub mod coordinator;
+mod interned;
 pub mod member;
 pub mod membership;
 pub mod ownership;

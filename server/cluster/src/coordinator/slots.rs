@@ -9,6 +9,7 @@ use super::{
     message::{CHANGES_PER_BATCH_MAX, CoordinatorMessage},
 };
 use crate::{
+    interned::Interned,
     member::Standing,
     ownership::{Context, Input, Message, Output, Slot, step},
     storage::Order,
@@ -21,7 +22,7 @@ const CHECKED_PER_TICK: u16 = 64;
 /// The states of all slots, and what they want sent.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
-    states: Box<[Slot]>,
+    states: Interned<Slot>,
     /// The slots' timers by the time when they are due, each with its duration.
     timers: BTreeMap<(u64, u16), u32>,
     /// When the timer of a slot is due.
@@ -41,11 +42,11 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn new(slots: u16) -> Self {
-        Self { states: vec![Slot::default(); slots.into()].into(), ..Self::default() }
+        Self { states: Interned::new(slots), ..Self::default() }
     }
 
     pub(super) fn get(&self, slot: u16) -> &Slot {
-        &self.states[usize::from(slot)]
+        self.states.get(slot)
     }
 
     /// The slots that wait for other nodes.
@@ -58,7 +59,9 @@ impl Coordinator {
     /// Becomes the first owner of a slot.
     pub(super) fn found_slot(&mut self, io: &mut Io<'_>, row: &Row) {
         self.table.merge(row);
-        io.storage.order(row.slot, self.slots.states[usize::from(row.slot)].found(row));
+        let mut state = self.slots.get(row.slot).clone();
+        io.storage.order(row.slot, state.found(row));
+        self.slots.states.set(row.slot, state);
         self.slots.owned += 1;
         if !self.members.others.is_empty() {
             self.slots.changed.insert(row.slot);
@@ -95,11 +98,11 @@ impl Coordinator {
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.held(slot),
         };
-        let (mut row, state) = (before.clone(), &mut self.slots.states[usize::from(slot)]);
+        let (mut row, mut state) = (before.clone(), self.slots.get(slot).clone());
         let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
         self.slots.unproven -= usize::from(state.lacks_proof());
         let (was_filling, was_settled) = (state.filling().to_vec(), state.is_settled(&before));
-        let outputs = step(state, &mut row, input, &context);
+        let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.lacks_proof());
         self.reconcile.count_fills(&was_filling, state.filling());
         // A claim that stays provisional is confirmed without a change of its row.
@@ -111,7 +114,8 @@ impl Coordinator {
         self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);
         self.slots.handoffs = self.slots.handoffs + usize::from(state.is_handing_off()) - usize::from(was_handing_off);
         self.failovers.lost += u64::from(was_owner && !state.is_owner() && row.version > 0);
-        if !was_owner && state.is_owner() {
+        self.slots.states.set(slot, state);
+        if !was_owner && self.owns(slot) {
             self.pause_former_owner(io.now_ms, &row);
         }
         self.slots.is_urgent |= row.owner != before.owner;

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use self::exchange::{Digests, RANGES, RowBatch};
+use crate::interned::Interned;
 
 /// The largest number of nodes in a row. While a slot moves, the row names the planned replicas and those that they
 /// will replace.
@@ -136,7 +137,7 @@ pub enum Merged {
 #[derive(Debug)]
 pub struct SlotTable {
     nodes: Nodes,
-    rows: Box<[Option<Packed>]>,
+    rows: Interned<Option<Packed>>,
     digests: Digests,
     known: usize,
 }
@@ -145,12 +146,7 @@ impl SlotTable {
     /// A table of `slots` slots without any rows.
     #[must_use]
     pub fn new(slots: u16) -> Self {
-        Self {
-            nodes: Nodes::default(),
-            rows: vec![None; usize::from(slots)].into_boxed_slice(),
-            digests: Digests::default(),
-            known: 0,
-        }
+        Self { nodes: Nodes::default(), rows: Interned::new(slots), digests: Digests::default(), known: 0 }
     }
 
     /// The number of slots.
@@ -213,8 +209,7 @@ impl SlotTable {
 
     /// Stores the row if it wins over the present one.
     pub fn merge(&mut self, row: &Row) -> Merged {
-        let at = usize::from(row.slot);
-        if at >= self.rows.len() || !row.is_sound() {
+        if row.slot >= self.slots() || !row.is_sound() {
             return Merged::Stale;
         }
         let before = self.row(row.slot);
@@ -231,7 +226,7 @@ impl SlotTable {
             None => self.known += 1,
         }
         self.digests.toggle(self.slots(), row);
-        self.rows[at] = Some(packed);
+        self.rows.set(row.slot, Some(packed));
         Merged::Newer
     }
 
@@ -260,7 +255,7 @@ impl SlotTable {
     }
 
     fn packed(&self, slot: u16) -> Option<&Packed> {
-        self.rows.get(usize::from(slot))?.as_ref()
+        (slot < self.slots()).then(|| self.rows.get(slot))?.as_ref()
     }
 
     /// Packs the row. If all node numbers are used up, first frees those of nodes that no row names any more.
@@ -271,7 +266,7 @@ impl SlotTable {
         let rows: Vec<Row> = (0..self.slots()).filter_map(|slot| self.row(slot)).collect();
         let mut nodes = Nodes::default();
         for kept in &rows {
-            self.rows[usize::from(kept.slot)] = nodes.pack(kept);
+            self.rows.set(kept.slot, nodes.pack(kept));
         }
         self.nodes = nodes;
         self.nodes.pack(row)
@@ -297,7 +292,7 @@ pub fn supersedes(row: &Row, other: &Row) -> bool {
 const NOBODY: u16 = u16::MAX;
 
 /// A row without its slot. Nodes are replaced by their numbers in [`Nodes`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Packed {
     epoch: u64,
     claim: Claim,
