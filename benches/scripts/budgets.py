@@ -30,6 +30,8 @@ KEYS = 2048
 ROUNDS = 3
 STORED_KEYS = 100_000
 IDLE_S = 3
+# A node is idle some seconds after its last work.
+UNTIL_IDLE_S = 11
 GET = "GET page:{{a}}{}"
 SET = "SET page:{{a}}{} " + "v" * 64
 # Name, preparation, request. These are counted in pipelines at a single node, in this order.
@@ -171,6 +173,8 @@ class Meter:
         self.nodes, self.taken_at = nodes, time.monotonic()
         for node in nodes:
             node.begin()
+            # The timers of an idle node are slower.
+            node.call("PING")
         # The workers' timers run for longer on a slow or busy machine, so their share is subtracted.
         self.idle_per_s = statistics.median(count / took_s for count, took_s in self.rounds(lambda: time.sleep(0.5)))
 
@@ -237,8 +241,10 @@ def wake_ups(node):
 
 def of_wake_ups():
     with Node() as node:
+        time.sleep(UNTIL_IDLE_S)
         yield "single node", min(wake_ups(node) for _ in range(2))
     with pair(Node) as nodes:
+        time.sleep(UNTIL_IDLE_S)
         yield "one of two members", statistics.mean(map(wake_ups, nodes))
 
 

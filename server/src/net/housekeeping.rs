@@ -26,19 +26,18 @@ const TICKS_PER_SWEEP: u32 = 5;
 
 /// Runs until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(TICK);
     let mut count = 0_u32;
     loop {
         tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return,
-            _ = ticks.tick() => {}
+            () = ticks.tick() => {}
         }
         enforce(&node, None);
         node.hub.tracking.tidy();
         count = count.wrapping_add(1);
-        if count.is_multiple_of(TICKS_PER_SWEEP) {
+        if count.is_multiple_of(TICKS_PER_SWEEP) || node.activity.is_idle() {
             sweep(&node, clock::unix_ms());
         }
     }

@@ -20,7 +20,7 @@ use rondache_node::{
     Node,
     clients::mailbox::CloseReason,
     peers::{bus::stream::DetachedStream, routing::guard::BEAT_INTERVAL_MS},
-    state::progress,
+    state::{activity::ROUND_MS, progress},
 };
 use rondache_system::clock;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -94,12 +94,16 @@ impl Queue {
         self.sender.capacity() == self.sender.max_capacity()
     }
 
-    fn is_held_up(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.beat_ms.load(Ordering::Relaxed)) > HELD_UP_AFTER_MS
+    fn silent_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.beat_ms.load(Ordering::Relaxed))
     }
 
-    fn is_busy(&self, now_ms: u64) -> bool {
-        self.is_held_up(now_ms)
+    fn is_held_up(&self, node: &Node, now_ms: u64) -> bool {
+        self.silent_ms(now_ms).min(node.activity.awake_ms(now_ms)) > HELD_UP_AFTER_MS
+    }
+
+    fn is_busy(&self, node: &Node, now_ms: u64) -> bool {
+        self.is_held_up(node, now_ms)
             || !self.is_empty() && now_ms.saturating_sub(self.waiting_since_ms.load(Ordering::Relaxed)) > BUSY_AFTER_MS
     }
 
@@ -159,27 +163,31 @@ impl Workers {
     /// A worker that is not busy. If a script holds up all of them, a reserve worker.
     fn free(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
         let now_ms = clock::boot_ms();
-        if let Some(free) = self.in_turn(&self.next_client).find(|queue| !queue.is_busy(now_ms)) {
+        if let Some(free) = self.in_turn(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
             return Some(free.clone());
         }
-        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_held_up(now_ms)) {
+        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_held_up(node, now_ms)) {
             return None;
         }
         let mut reserve = self.reserve.lock();
-        if reserve.len() < RESERVE_MAX && reserve.iter().all(|(queue, _)| queue.is_held_up(now_ms)) {
+        if reserve.len() < RESERVE_MAX && reserve.iter().all(|(queue, _)| queue.is_held_up(node, now_ms)) {
             let started = Queue::start(node, self.queues.len() + reserve.len());
             reserve.extend(started.inspect_err(|error| tracing::error!(%error, "cannot start a reserve worker")));
         }
-        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_held_up(now_ms)).cloned()
+        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_held_up(node, now_ms)).cloned()
     }
 
     /// Moves connections that wait for a worker which is held up to another one. Runs until the node shuts down.
     pub(crate) async fn reassign(self, node: Arc<Node>) {
-        let mut ticks = tokio::time::interval(Duration::from_millis(BEAT_INTERVAL_MS));
+        let mut ticks = node.activity.ticks(Duration::from_millis(BEAT_INTERVAL_MS));
         while node.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
             let reserve: Vec<_> = self.reserve.lock().iter().map(|(queue, _)| queue.clone()).collect();
             for queue in self.queues.iter().chain(&reserve) {
-                while queue.is_held_up(clock::boot_ms())
+                // A long command is activity, too.
+                if queue.silent_ms(clock::boot_ms()) > 2 * ROUND_MS {
+                    node.stay_awake();
+                }
+                while queue.is_held_up(&node, clock::boot_ms())
                     && let Some(free) = (!queue.is_empty()).then(|| self.free(&node)).flatten()
                     && let Ok(room) = free.sender.try_reserve()
                     && let Ok(incoming) = { queue.receiver.lock().try_recv() }

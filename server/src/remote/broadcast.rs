@@ -136,11 +136,12 @@ async fn send(
 pub(crate) async fn run(node: Arc<Node>) {
     let (broadcasts, tracking) = (&node.hub.broadcasts, &node.hub.tracking);
     let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, Outlet>::new());
+    let mut ticks = node.activity.ticks(LOOK_INTERVAL);
     loop {
         tokio::select! {
             () = broadcasts.wait_filled() => {}
             () = tracking.wait_begun() => {}
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = ticks.tick() => {}
         }
         broadcasts.set_on(node.cluster.routing.is_clustered());
         let (messages, tracks, peers) = (broadcasts.take(), tracking.clients() > 0, node.cluster.routing.peers());

@@ -267,6 +267,7 @@ pub(crate) fn take_frames(bytes: &[u8], mut each: impl FnMut(Frame<'_>) -> io::R
 async fn run_timer(node: Arc<Node>) {
     let routing = &node.cluster.routing;
     let earlier_tick = with_worker(|worker| worker.links.earlier_tick());
+    let mut ticks = node.activity.ticks(super::links::TICK_IDLE);
     loop {
         let seen = routing.changes();
         let next_tick = with_worker(|worker| {
@@ -276,10 +277,12 @@ async fn run_timer(node: Arc<Node>) {
             start_tasks(&node, worker);
             worker.links.next_tick()
         });
+        let is_idle = node.activity.is_idle() && with_worker(|worker| worker.links.waiting() == 0);
         tokio::select! {
             () = routing.wait_beyond(seen) => {}
             () = earlier_tick.notified() => {}
-            () = tokio::time::sleep_until(next_tick.into()) => {}
+            () = tokio::time::sleep_until(next_tick.into()), if !is_idle => {}
+            () = ticks.tick(), if is_idle => {}
         }
     }
 }

@@ -207,6 +207,10 @@ impl Applier {
         acks: &mut Vec<u8>,
     ) -> Result<(), ReplicateError> {
         let node: &Node = &self.replication.node;
+        let is_routine = |record| matches!(record, Ok(Record::Heartbeat { .. } | Record::Digest { .. }));
+        if node.activity.is_quiet() && !Records::new(records).all(is_routine) {
+            node.stay_awake();
+        }
         node.memory.note_written(records.len() as u64);
         let settings = node.settings.load();
         let retention = settings.cluster.retention(clock::boot_ms());

@@ -257,6 +257,7 @@ impl Replication {
         });
         let routing = &self.node.cluster.routing;
         for (slot, epoch) in abandoned {
+            self.node.stay_awake();
             self.node.store.control(slot, |control| {
                 if control.abandon_replica(epoch, false) {
                     routing.forget_replica(slot);

@@ -47,8 +47,12 @@ const ABANDONED_EVERY: u64 = 10;
 /// How many shards lose their discarded keys in each check. A round takes about three seconds.
 const SWEPT_SHARDS: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
-/// hour.
+/// hour, and longer on an idle or a large node.
 const COMPARED_SLOTS: u16 = 2;
+/// A comparison reads all keys of the slot's shard. For each so many of them, one check compares nothing.
+const KEYS_PER_SKIPPED_CHECK: usize = 2048;
+/// A shard with a whole database can be much larger than the others, and is read only in part.
+const SKIPPED_CHECKS_MAX: usize = 100;
 
 /// The result of a step of the mover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +80,8 @@ pub(crate) struct Mover {
     care_due_ms: u64,
     /// The next slot to be compared with its replicas.
     compared: u16,
+    /// The checks that pass before that.
+    checks_to_skip: usize,
 }
 
 impl Mover {
@@ -91,6 +97,7 @@ impl Mover {
             cares: 0,
             care_due_ms: 0,
             compared: 0,
+            checks_to_skip: 0,
         }
     }
 
@@ -114,14 +121,22 @@ impl Mover {
         }
         (self.care_due_ms, self.cares) = (boot_ms + CARE_MS, self.cares + 1);
         self.replication.forget_lost_replicas(slots);
-        if self.cares.is_multiple_of(ABANDONED_EVERY) {
+        if self.cares.is_multiple_of(ABANDONED_EVERY) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned();
         }
         let swept = (0..SWEPT_SHARDS).map(|at| ((self.cares * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
         swept
             .filter(|slot| *slot < slots)
             .for_each(|slot| self.replication.node.store.control(slot, |control| control.sweep()));
+        if self.checks_to_skip > 0 {
+            self.checks_to_skip -= 1;
+            return;
+        }
         let first = self.compared;
+        let shard = self.replication.node.store.lock(usize::from(first) % SHARDS);
+        let keys: usize = (0..shard.db_count()).filter_map(|db| shard.db(db)).map(|db| db.table.len()).sum();
+        drop(shard);
+        self.checks_to_skip = (keys / KEYS_PER_SKIPPED_CHECK).min(SKIPPED_CHECKS_MAX);
         self.replication.compare((first..slots).take(usize::from(COMPARED_SLOTS)), now_ms);
         self.compared = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
     }
@@ -244,12 +259,16 @@ impl Mover {
                 let began = Instant::now();
                 let step = mover.work_from(began);
                 replication.node.memory.publish();
+                if step != Step::Idle {
+                    replication.node.stay_awake();
+                }
                 match step {
                     Step::Sent => {
                         let commands_per_s = replication.node.rates.commands.load(Relaxed);
                         thread::sleep(rest_after(began.elapsed(), commands_per_s));
                     }
                     Step::Wait(ms) => thread::sleep(Duration::from_millis(ms)),
+                    Step::Idle if replication.node.activity.park_if_idle() => {}
                     Step::Idle => replication.await_fills(Duration::from_millis(CARE_MS)),
                 }
             }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rondache_cluster::storage::{Data, Event, Held, Order, Start, Storage};
-use rondache_node::peers::routing::Route;
+use rondache_node::{peers::routing::Route, state::activity::ROUND_MS};
 use rondache_protocol::bus::{
     changes::{ALL_DATABASES, ChangeList, EVERY_KEY},
     codec,
@@ -202,8 +202,9 @@ impl NodeStorage {
     /// Sets the clock and the limits of the change lists. Call it with every tick.
     pub(crate) fn tend_changes(&mut self, is_calm: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
+        let pause_ms = if node.activity.is_idle() { ROUND_MS } else { 0 };
         // After a freeze the view is old, and seems calm.
-        if !is_calm || now_ms > self.tended_ms + CHANGES_KEPT_MS {
+        if !is_calm || now_ms > self.tended_ms + pause_ms + CHANGES_KEPT_MS {
             self.calm_since_ms = now_ms;
         }
         self.tended_ms = now_ms;
@@ -233,6 +234,7 @@ impl NodeStorage {
 impl Storage for NodeStorage {
     fn order(&mut self, slot: u16, order: Order) {
         let node = &self.replication.node;
+        node.stay_awake();
         if node.cluster.routing.is_clustered() {
             node.store.record_effects(true);
             node.memory.prolong_bonus();

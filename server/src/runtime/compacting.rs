@@ -61,6 +61,11 @@ fn run(node: &Node) {
             rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
             rest => rest,
         };
+        if rest != Duration::MAX {
+            node.stay_awake();
+        } else if node.activity.park_if_idle() {
+            continue;
+        }
         if !rest.is_zero() {
             thread::park_timeout(rest.min(IDLE_INTERVAL));
             continue;

@@ -12,10 +12,12 @@ use std::{
 use rondache_commands::executor::blocking::with_keyspace;
 use rondache_node::Node;
 use rondache_system::clock;
-use tokio::time::MissedTickBehavior;
 
 /// How often the node measures its memory.
 const TICK: Duration = Duration::from_millis(100);
+
+/// An idle node measures once in this many ticks, because a measurement wakes the allocator's threads.
+const IDLE_TICKS: u64 = 10;
 
 /// The pause between two steps, in which clients are served.
 const REST: Duration = Duration::from_millis(1);
@@ -25,15 +27,19 @@ const KEPT_STEPS: u64 = 256;
 
 /// Evicts until the node shuts down.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    let mut ticks = node.activity.ticks(TICK);
+    for count in 0_u64.. {
         tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return,
-            _ = ticks.tick() => {}
+            () = ticks.tick() => {}
         }
-        node.memory.tick();
+        if !node.activity.is_idle() || count.is_multiple_of(IDLE_TICKS) {
+            node.memory.tick();
+        }
+        if node.memory.is_limit_moving() {
+            node.stay_awake();
+        }
         node.memory.measure_kept(&node.store, &node.settings.load(), KEPT_STEPS);
         let began = Instant::now();
         while began.elapsed() < TICK && !node.pause.holds_writes(clock::unix_ms()) && node.memory.lower_limit() {

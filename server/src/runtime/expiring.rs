@@ -18,7 +18,6 @@ use rondache_store::{
     keyspace::{Circumstances, Keyspace, Options},
 };
 use rondache_system::clock;
-use tokio::time::MissedTickBehavior;
 
 /// The interval between the starts of two rounds. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
@@ -36,13 +35,12 @@ const LONG_REST: Duration = Duration::from_millis(10);
 /// Runs the sweep until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return,
-            _ = ticks.tick() => {
+            () = ticks.tick() => {
                 if !node.housekeeping.is_paused.load(Relaxed) {
                     rounds.run(&node).await;
                 }
@@ -108,6 +106,9 @@ impl ExpiryRounds {
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
+            if swept.expires_soon {
+                node.stay_awake();
+            }
             slice.visited += swept.visited;
             slice.expired += swept.expired;
             slice.ends_round = swept.ends_round;
@@ -118,6 +119,10 @@ impl ExpiryRounds {
         }
         blocking::serve_removed(node, &mut ks);
         for rule in settings.shield.iter() {
+            // Leases become free by time, and clients may be waiting for one.
+            if rule.options.loads_max > 0 && !node.blocked.is_empty() {
+                node.stay_awake();
+            }
             ks.offer_leases_of(rule);
             blocking::serve_removed(node, &mut ks);
         }

@@ -18,8 +18,6 @@ use rondache_store::sample::{self, Conditions, Policy};
 use rondache_system::clock;
 use tokio::task::JoinSet;
 
-/// The time between two ticks of a node without traffic.
-const IDLE_TICK: Duration = Duration::from_millis(300);
 /// The time between two looks at the cluster's status.
 const LOOK: Duration = Duration::from_secs(1);
 /// The time between two points of the console's charts, and between two censuses.
@@ -41,15 +39,12 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
             ports
                 .spawn(async { served.await.inspect_err(|error| tracing::error!(%error, "the admin port is closed")) });
         }
-        let mut due = tokio::time::Instant::now();
+        let mut ticks = node.activity.ticks(sample::TICK);
         loop {
             tokio::select! {
                 biased;
                 () = node.shutdown.cancelled() => return,
-                () = tokio::time::sleep_until(due) => {
-                    let pause = if observer.tick(&node) { sample::TICK } else { IDLE_TICK };
-                    due = tokio::time::Instant::now() + pause;
-                }
+                () = ticks.tick() => observer.tick(&node),
                 Some(received) = inbox.recv() => node.on_survey(received),
             }
         }
@@ -93,8 +88,7 @@ impl Counters {
 }
 
 impl Observer {
-    /// Returns whether there is traffic.
-    fn tick(&mut self, node: &Node) -> bool {
+    fn tick(&mut self, node: &Node) {
         let (settings, shape, now_ms) = (node.settings.load(), node.shape(), clock::unix_ms());
         let limit_bytes = settings.maxmemory_bytes;
         let size = Some((limit_bytes, settings.maxmemory_policy, shape));
@@ -104,12 +98,11 @@ impl Observer {
         let empty_bytes = node.startup_bytes.get().copied().unwrap_or(0);
         let rooms = Size::ALL.map(|size| node.memory.room_at(size.memory(), empty_bytes) * shape.room_by_nodes(size));
         let policy = policy_of(settings.maxmemory_policy);
-        let is_busy = node.store.sampler().tick(&Conditions { limit_bytes, rooms, policy, now_ms });
+        node.store.sampler().tick(&Conditions { limit_bytes, rooms, policy, now_ms });
         if self.looked.elapsed() >= LOOK {
             self.looked = Instant::now();
             self.look(node, now_ms);
         }
-        is_busy
     }
 
     fn look(&mut self, node: &Node, now_ms: u64) {

@@ -6,15 +6,14 @@ use std::{
 };
 
 use rondache_node::Node;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 /// The time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the certificates' files until the node shuts down.
 pub(crate) async fn watch_certificates(node: Arc<Node>) {
-    let mut ticks = interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(CHECK_INTERVAL);
     while node.settings.load().needs_certificate() {
         ticks.tick().await;
         node.tls.refresh(|| node.settings.load());
@@ -29,8 +28,7 @@ const SAMPLES: usize = 16;
 
 /// Samples commands and bytes per second until the node shuts down. As in Redis, a rate is an average of samples.
 pub(super) async fn sample_rates(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(TICK);
     let mut before = (Instant::now(), [0; 3]);
     let mut samples = [[0; 3]; SAMPLES];
     let mut turn = 0;
@@ -38,7 +36,7 @@ pub(super) async fn sample_rates(node: Arc<Node>) {
         tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return,
-            _ = ticks.tick() => {}
+            () = ticks.tick() => {}
         }
         let now = Instant::now();
         let totals = [
@@ -46,6 +44,10 @@ pub(super) async fn sample_rates(node: Arc<Node>) {
             node.stats.sum(|worker| worker.bytes_in.get()),
             node.stats.sum(|worker| worker.bytes_out.get()),
         ];
+        // Published messages and long arguments fill buffers although no command runs.
+        if totals != before.1 {
+            node.stay_awake();
+        }
         let elapsed_us = now.duration_since(before.0).as_micros().max(1) as u64;
         // After a reset of the counters the difference would be negative. The rate is unknown then, and counts as 0.
         samples[turn % SAMPLES] =

@@ -421,7 +421,8 @@ fn start_listener(
             }
         });
     }
-    memory.spawn("listener", move || runtime.block_on(workers.reassign(node)))
+    runtime.spawn(workers.reassign(node.clone()));
+    memory.spawn("listener", move || runtime.block_on(node.run_rounds()))
 }
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
@@ -471,8 +472,9 @@ async fn apply_settings(node: Arc<Node>) {
 /// Applies changes of `cluster-secret-file`. If the file cannot be used, the secrets stay as they are.
 async fn watch_secret_file(node: Arc<Node>) {
     let mut seen = node.settings.load().cluster.secret_file.clone();
+    let mut ticks = node.activity.ticks(SECRET_CHECK_INTERVAL);
     while !seen.path().is_empty() {
-        tokio::time::sleep(SECRET_CHECK_INTERVAL).await;
+        ticks.tick().await;
         // A file that is missing or empty is probably being replaced.
         let Some(file) = seen.read_again().ok().filter(|file| file.secret() != seen.secret()) else { continue };
         seen = file.clone();

@@ -13,8 +13,7 @@ const EXTENSION_US: u32 = 60_000_000;
 
 /// Reports until the process ends. Returns at once if systemd has not started it.
 pub async fn report(node: Arc<Node>) {
-    let (mut was_ready, mut ticks) = (false, tokio::time::interval(INTERVAL));
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut was_ready, mut ticks) = (false, node.activity.ticks(INTERVAL));
     while env::var_os("NOTIFY_SOCKET").is_some() {
         ticks.tick().await;
         let _visit = node.memory.visit();

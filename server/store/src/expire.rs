@@ -32,6 +32,9 @@ const CHUNK_FIELDS: usize = 32;
 /// not keep the sweep from the other shards.
 const TURN_CHUNKS_MAX: usize = 2048;
 
+/// See [`Swept::expires_soon`].
+pub const SOON_MS: u64 = 2_500;
+
 /// The result of one chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
@@ -41,6 +44,8 @@ pub struct Swept {
     pub expired: usize,
     /// Whether this shard has more expired keys.
     pub has_more: bool,
+    /// Whether something in this shard may have expired, or may expire within [`SOON_MS`].
+    pub expires_soon: bool,
     /// Whether this completed the last shard of a round.
     pub ends_round: bool,
 }
@@ -87,7 +92,9 @@ impl Sweeper {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
-            if !ks.shard(self.shard).db(db).is_some_and(|db| db.has_due(now_ms)) {
+            let soon = ks.shard(self.shard).db(db).filter(|db| db.has_due(now_ms + SOON_MS));
+            swept.expires_soon |= soon.is_some();
+            if !soon.is_some_and(|db| db.has_due(now_ms)) {
                 continue;
             }
             if swept.visited > 0 {

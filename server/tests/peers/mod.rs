@@ -4,6 +4,7 @@
 mod basics;
 mod blocking;
 mod formed;
+mod idle;
 mod many;
 mod pubsub;
 mod replicas;

@@ -244,6 +244,12 @@ impl Coordinator {
         self.flush(io);
     }
 
+    /// Whether anything is under way. Otherwise one tick a second is enough, from some seconds after the last change on.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.slots.has_work() || self.reconcile.has_work() || !self.table.is_complete() || !self.is_calm()
+    }
+
     /// Whether [`Coordinator::flush`] should be called before the next tick, because requests may wait for it.
     #[must_use]
     pub fn has_urgent_news(&self) -> bool {

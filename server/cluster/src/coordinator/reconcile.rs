@@ -50,6 +50,10 @@ pub(super) struct Reconcile {
 }
 
 impl Reconcile {
+    pub(super) fn has_work(&self) -> bool {
+        !self.todo.is_empty()
+    }
+
     /// Compares the slot with the placement at the next tick.
     pub(super) fn consider(&mut self, slot: u16) {
         self.todo.insert(slot);

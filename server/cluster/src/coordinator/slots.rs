@@ -49,6 +49,10 @@ impl Slots {
         self.states.get(slot)
     }
 
+    pub(super) fn has_work(&self) -> bool {
+        !self.timers.is_empty() || !self.changed.is_empty() || !self.unsent.is_empty() || self.unproven > 0
+    }
+
     /// The slots that wait for other nodes.
     pub(super) fn open(&self) -> impl Iterator<Item = u16> {
         self.due_ms.keys().copied().filter(|slot| self.get(*slot).is_open())

@@ -43,7 +43,7 @@ use self::{
 };
 use crate::member::{Health, Member, MemberInfo, Standing, View};
 
-/// [`Membership::tick`] must be called at least this often (ms).
+/// [`Membership::tick`] must be called at least this often (ms), if there are other members.
 const TICK_MS: u64 = 100;
 /// If nothing was called for longer than this (ms), the node itself was frozen or starved of CPU. The other members are
 /// not late then.
@@ -202,7 +202,8 @@ impl Membership {
     /// When [`Membership::tick`] is to be called next.
     #[must_use]
     pub fn next_due_ms(&self) -> u64 {
-        let tick_ms = self.runtime.now_ms + TICK_MS;
+        let is_alone = self.states.all().len() == 0 && self.departure_ticks.is_none();
+        let tick_ms = self.runtime.now_ms + if is_alone { MAINTENANCE_MS } else { TICK_MS };
         self.runtime.next_due_ms().map_or(tick_ms, |due_ms| due_ms.min(tick_ms))
     }
 

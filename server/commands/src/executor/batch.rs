@@ -148,6 +148,7 @@ impl Batch {
         out: &mut Vec<u8>,
         mode: &mut BatchMode<'_>,
     ) -> BatchEnd {
+        executor.node.stay_awake();
         if !session.read_wait.continues {
             session.read_wait = ReadWait::default();
         }

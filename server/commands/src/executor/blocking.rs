@@ -220,6 +220,7 @@ pub fn with_keyspace<R>(
     if node.pause.holds_writes(now_ms) {
         return None;
     }
+    node.stay_awake();
     let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances::at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     serve_removed(node, &mut ks);

@@ -108,6 +108,11 @@ impl Limit {
         }
     }
 
+    /// Whether a bonus or a reserve ends after some more measurements.
+    pub(super) fn is_counting_looks(&self) -> bool {
+        self.bonus_looks > 0 || self.reserve_looks > 0
+    }
+
     /// Takes back the unused part of the bonus. Called with each measurement.
     pub(super) fn trim_bonus(&mut self, needed_bytes: u64) {
         self.bonus_looks = self.bonus_looks.saturating_sub(1);

@@ -300,7 +300,7 @@ impl Memory {
         self.allocator.get_or_init(|| allocator);
     }
 
-    /// Measures the used and the resident memory. Called every 100 ms.
+    /// Measures the used and the resident memory. Called every 100 ms, unless the node is idle.
     pub fn tick(&self) {
         let held = self.held();
         self.peak_bytes.fetch_max(held.total, Relaxed);
@@ -319,6 +319,12 @@ impl Memory {
         limit.look(held.by_keys() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
+    }
+
+    /// Whether further ticks are going to change the limit in force.
+    pub fn is_limit_moving(&self) -> bool {
+        let limit = self.limit.lock();
+        self.is_limited() && (limit.is_counting_looks() || self.limit_bytes.load(Relaxed) > limit.bytes())
     }
 
     /// Called for each change of a slot, so that the bonus lasts until the cluster has settled.

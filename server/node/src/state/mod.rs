@@ -1,6 +1,7 @@
 //! The state that all threads of a node share.
 
 mod access;
+pub mod activity;
 pub mod blocked;
 pub(crate) mod cluster_status;
 pub mod progress;
@@ -14,6 +15,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
+use crossbeam_utils::CachePadded;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_config::settings::{Settings, SettingsCell};
@@ -81,6 +83,8 @@ pub struct Node {
     pub memory: Arc<memory::Memory>,
     /// The state of saving and loading.
     pub snapshots: snapshots::Snapshots,
+    /// Whether the node is idle.
+    pub activity: CachePadded<activity::Activity>,
     /// Background work.
     pub housekeeping: Housekeeping,
     /// Whether the workers make progress.
@@ -151,6 +155,7 @@ impl Node {
             stats: stats::Stats::default(),
             memory: memory.clone(),
             snapshots: snapshots::Snapshots::default(),
+            activity: CachePadded::default(),
             housekeeping: Housekeeping::default(),
             progress: progress::Progress::default(),
             key_counts: Mutex::default(),
@@ -171,6 +176,7 @@ impl Node {
 
     /// Applies those settings that also exist in other places. The caller must not have locked any shard.
     pub fn apply_settings(&self) {
+        self.stay_awake();
         let settings = self.settings.load();
         self.memory.apply(&self.store, &settings);
         logging::set_level(settings.log_level);

@@ -19,7 +19,6 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::Node;
 use crate::{peers::routing::guard::BEAT_INTERVAL_MS, report::stats::WorkerStats};
@@ -57,8 +56,7 @@ impl Progress {
 /// Counts beats, which shows that a worker's runtime executes its tasks. Runs on that worker until it ends.
 pub async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
     node.progress.workers.lock().push(stats.clone());
-    let mut ticks = interval(Duration::from_millis(BEAT_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(Duration::from_millis(BEAT_INTERVAL_MS));
     loop {
         ticks.tick().await;
         stats.beats.add(1);
@@ -97,6 +95,10 @@ impl StallWatch {
 
     /// Blocks the calling thread, and everything that runs on it, while a worker is stalled.
     pub fn stand_still_while_stalled(&mut self, node: &Node) {
+        // Idle workers beat only once in a round. One that misses its beat wakes the node.
+        if node.activity.is_idle() {
+            return self.seen.clear();
+        }
         let settings = node.settings.load();
         let suspicion_ms = settings.cluster.suspicion_ms;
         // Workers that have ended have no more beats.

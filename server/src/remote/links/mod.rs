@@ -887,7 +887,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
 /// How often the timer task checks the deadlines while requests wait …
 const TICK_BUSY: Duration = Duration::from_millis(10);
 /// … and how often otherwise.
-const TICK_IDLE: Duration = Duration::from_millis(50);
+pub(super) const TICK_IDLE: Duration = Duration::from_millis(50);
 
 /// Sets the pause before the next attempt. Returns its end.
 fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {

@@ -10,7 +10,7 @@ use std::{
 use rondache_cluster::{
     coordinator::{
         Coordinator, Io,
-        message::{Outgoing, To},
+        message::{CoordinatorMessage, Outgoing, To},
         placement::Placer,
         settings::Settings,
     },
@@ -192,7 +192,18 @@ impl Coordination {
             // Requests wait for this message, so it is sent before the next tick.
             self.drive(Coordinator::flush);
         }
+        if self.node.activity.is_quiet() && self.has_work() {
+            self.node.stay_awake();
+        }
         std::mem::take(&mut self.outputs)
+    }
+
+    fn has_work(&self) -> bool {
+        self.coordinator.has_work()
+            || !self.storage.is_current()
+            || !self.restart.is_over()
+            || self.node.cluster.control.is_leaving()
+            || !self.node.cluster.catalog.read(Catalog::is_known)
     }
 
     /// Calls the coordinator, and sends the messages that it produces.
@@ -228,6 +239,7 @@ impl Coordination {
         if Arc::ptr_eq(&before, &view) {
             return;
         }
+        self.node.stay_awake();
         take_in(&view, &self.replication);
         self.node.cluster.catalog.see(&view);
         self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| Run::of(&me.info));
@@ -270,12 +282,18 @@ impl Coordination {
     }
 
     pub(crate) fn storage_event(&mut self, (slot, event): (u16, StorageEvent)) {
+        self.node.stay_awake();
         self.drive(|coordinator, io| coordinator.storage_event(io, slot, event));
     }
 
     pub(crate) fn message(&mut self, from: Identity, message: Control) {
         match message {
-            Control::Coordinator(message) => self.drive(|coordinator, io| coordinator.message(io, from, message)),
+            Control::Coordinator(message) => {
+                if !matches!(message, CoordinatorMessage::Digest(_)) {
+                    self.node.stay_awake();
+                }
+                self.drive(|coordinator, io| coordinator.message(io, from, message));
+            }
             Control::Catalog(message) => {
                 let before = self.node.settings.load();
                 let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
@@ -371,7 +389,8 @@ impl Coordination {
     }
 
     pub(crate) fn tick(&mut self) {
-        self.ticks += 1;
+        // An idle node has one tick a second, in which everything is due.
+        self.ticks = (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { BEAT_TICKS } else { 1 });
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
         let handoffs_max = (HANDOFFS_IDLE_MAX / (1 + commands_per_s / COMMANDS_PER_STEP)).max(HANDOFFS_BUSY_MAX);
         self.coordinator.set_handoffs_max(handoffs_max);

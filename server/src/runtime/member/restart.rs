@@ -111,6 +111,10 @@ impl Restart {
     pub(super) fn may_restore(&self) -> bool {
         self.remains.snapshot.is_some() || !self.remains.is_alone && self.remains.offer.served.is_some()
     }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.phase == Phase::Over && self.outdated.is_none()
+    }
 }
 
 impl Coordination {

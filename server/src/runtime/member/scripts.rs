@@ -9,10 +9,7 @@ use rondache_node::{
     peers::{bus::control::Control, thread::net::ClusterNet},
 };
 use rondache_protocol::bus::identity::Identity;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use tokio::{sync::mpsc, time::Instant};
 use tracing::field;
 
 /// How often a busy node says so.
@@ -29,8 +26,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
         net.links.send_all(others, &message);
     };
     let mut busy_until = HashMap::<Identity, Instant>::new();
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
             kills = node.cluster.control.take_kills() => kills.into_iter().map(Control::Kill).for_each(tell_others),
@@ -41,12 +37,15 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
                     tracing::warn!(address, "a member is busy running a script; SCRIPT KILL or FUNCTION KILL ends it");
                 },
             },
-            _ = ticks.tick() => {
+            () = ticks.tick() => {
                 if node.scripts.busy.is_busy() {
                     tell_others(Control::Busy);
                 }
                 busy_until.retain(|_, until| *until > Instant::now());
             }
+        }
+        if !busy_until.is_empty() {
+            node.stay_awake();
         }
         node.cluster.routing.set_busy(busy_until.keys());
     }

@@ -10,10 +10,7 @@ use rondache_node::{
 };
 use rondache_protocol::bus::identity::Identity;
 use rondache_system::clock;
-use tokio::{
-    sync::mpsc,
-    time::{MissedTickBehavior, interval, sleep},
-};
+use tokio::{sync::mpsc, time::sleep};
 
 use super::{
     coordination::{BEAT_TICKS, Coordination, Output, TICK},
@@ -43,8 +40,7 @@ impl Coordination {
             let Some(joined) = joined else { return };
             self.enter(joined, net.view());
         }
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = node.activity.ticks(TICK);
         loop {
             self.carry_out(&net).await;
             if node.shutdown.is_cancelled() {
@@ -71,7 +67,7 @@ impl Coordination {
                 }
                 () = node.cluster.control.changed() => self.handle_control_requests(),
                 () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
-                _ = tick.tick() => {
+                () = tick.tick() => {
                     self.tick();
                     self.publish(&mut statuses, &net);
                 }
@@ -119,9 +115,16 @@ async fn ordered_to_leave(node: &Node) {
 /// Shows the guard that the cluster's thread is running.
 pub(super) async fn beat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
+    let period = Duration::from_millis(BEAT_INTERVAL_MS);
+    let mut ticks = node.activity.ticks(period);
     loop {
         stalls.stand_still_while_stalled(&node);
-        node.cluster.guard.beat(clock::boot_ms());
-        sleep(Duration::from_millis(BEAT_INTERVAL_MS)).await;
+        node.beat_guard();
+        // The guard of a single node is off. A new member wakes the node before the guard is turned on.
+        if node.activity.is_idle() && !node.cluster.routing.is_clustered() {
+            ticks.tick().await;
+        } else {
+            sleep(period).await;
+        }
     }
 }

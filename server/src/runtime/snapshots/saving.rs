@@ -52,13 +52,17 @@ const MENTION_EVERY: Duration = Duration::from_secs(5);
 pub(crate) async fn run(node: Arc<Node>) {
     // A run that was killed may have left it.
     let _ = fs::remove_file(temporary_path(&node.settings.load()));
+    let mut ticks = node.activity.ticks(TICK);
     loop {
         if begins_now(&node) {
             let node = node.clone();
             // A panic has been logged.
             let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
         }
-        let _ = tokio::time::timeout(TICK, node.snapshots.is_wanted.notified()).await;
+        tokio::select! {
+            () = node.snapshots.is_wanted.notified() => {}
+            () = ticks.tick() => {}
+        }
     }
 }
 

@@ -31,6 +31,7 @@ use rondache_node::{
         },
     },
     session::Session,
+    state::activity::ROUND_MS,
 };
 use rondache_protocol::{
     bus::{
@@ -314,12 +315,17 @@ impl SimNode {
             self.outbox.push(Parcel::Join(Box::new(self.membership.me().clone())));
         }
         if age_ms.is_multiple_of(BEAT_INTERVAL_MS) {
-            self.node.cluster.guard.beat(clock::boot_ms());
+            self.node.beat_guard();
         }
+        let is_round = age_ms.is_multiple_of(ROUND_MS);
+        if is_round {
+            self.node.activity.begin_round();
+        }
+        let has_ticks = is_round || !self.node.activity.is_idle();
         if !self.is_coordinating() {
             return;
         }
-        if age_ms.is_multiple_of(TICK.as_millis() as u64) {
+        if has_ticks && age_ms.is_multiple_of(TICK.as_millis() as u64) {
             self.coordination.tick();
         }
         self.coordination.send_catalog(self.node.cluster.catalog.take_news());
@@ -330,7 +336,9 @@ impl SimNode {
             // There is no `maxmemory`, so each change of the settings turns this off.
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
-        self.mover.care(self.slots, clock::boot_ms(), clock::unix_ms());
+        if has_ticks {
+            self.mover.care(self.slots, clock::boot_ms(), clock::unix_ms());
+        }
         for _ in 0..random.u8(..4) {
             self.mover.step(0, clock::unix_ms());
         }

@@ -138,8 +138,8 @@ impl Sampler {
         f64::from(u32::MAX) / f64::from(self.threshold.load(Relaxed))
     }
 
-    /// Adapts the samples to the node and its traffic. Returns whether there was any since the last call.
-    pub fn tick(&self, conditions: &Conditions) -> bool {
+    /// Adapts the samples to the node and its traffic.
+    pub fn tick(&self, conditions: &Conditions) {
         let state = &mut *self.state.lock();
         let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
         let keys_max = match conditions.limit_bytes {
@@ -165,7 +165,6 @@ impl Sampler {
         }
         state.miniatures.configure(conditions.policy, &conditions.rooms);
         state.hot.advance(conditions.now_ms);
-        events + reads > 0
     }
 
     fn resize(&self, state: &mut State, threshold: u32, now_ms: u64) {

@@ -1,0 +1,177 @@
+//! Lets the threads of an idle node sleep.
+//!
+//! ```text
+//! requests, effects, work under way ── Node::stay_awake ──► Activity ── rounds ──► Ticks, parked threads
+//! ```
+//! Background work runs in ticks of 20 to 100 ms. A node is *idle* if nothing has called [`Node::stay_awake`] for six
+//! seconds. All ticks then follow one timer, which begins a *round* each second. The next call ends that at once.
+//!
+//! So work that cannot wait for a second must call it, at its start and as long as it lasts. Gossip and the heartbeat
+//! of the frozen-node guard keep their own timers.
+
+use std::{
+    sync::atomic::{
+        AtomicU8, AtomicU64,
+        Ordering::{AcqRel, Acquire, Relaxed},
+    },
+    thread::{self, Thread},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use rondache_system::clock;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Interval, MissedTickBehavior, interval, sleep},
+};
+
+use super::Node;
+
+/// The time between two rounds. With exactly a second, work that is due after a second would often miss its round.
+pub const ROUND_MS: u64 = 1_020;
+
+/// A node becomes idle with this round after its last activity. The coordinator and the mover have visited each slot by
+/// then.
+const IDLE_FROM_ROUND: u8 = 7;
+
+const _: () = assert!(rondache_store::expire::SOON_MS > 2 * ROUND_MS, "a round may skip a locked shard");
+
+/// Whether a node is idle.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// The rounds since the last activity, up to [`IDLE_FROM_ROUND`]. Requests write it once in a round.
+    quiet_rounds: AtomicU8,
+    /// When the node last ceased to be idle, by the boot clock.
+    woken_ms: AtomicU64,
+    /// A request wakes only [`Node::run_rounds`], and leaves the other threads to that task.
+    woken: Notify,
+    rounds: watch::Sender<()>,
+    /// Bound: one entry for each thread.
+    parked: Mutex<Vec<Thread>>,
+}
+
+impl Activity {
+    /// Whether ticks follow the rounds.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.quiet_rounds.load(Acquire) == IDLE_FROM_ROUND
+    }
+
+    /// Whether there was no activity in the present round.
+    #[inline]
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.quiet_rounds.load(Acquire) > 0
+    }
+
+    /// For how long ticks have had their own pace.
+    #[must_use]
+    pub fn awake_ms(&self, now_boot_ms: u64) -> u64 {
+        if self.is_idle() { 0 } else { now_boot_ms.saturating_sub(self.woken_ms.load(Relaxed)) }
+    }
+
+    /// A timer with this period while the node is awake.
+    #[must_use]
+    pub fn ticks(&self, period: Duration) -> Ticks<'_> {
+        let mut interval = interval(period);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ticks { activity: self, rounds: self.rounds.subscribe(), interval }
+    }
+
+    /// If the node is idle, parks the thread until the next round or activity, and returns `true`.
+    pub fn park_if_idle(&self) -> bool {
+        let (mut parked, me) = (self.parked.lock(), thread::current());
+        if !self.is_idle() {
+            return false;
+        }
+        parked.retain(|other| other.id() != me.id());
+        parked.push(me);
+        drop(parked);
+        thread::park();
+        true
+    }
+
+    /// Must be called every [`ROUND_MS`].
+    pub fn begin_round(&self) {
+        let count = |rounds: u8| (rounds < IDLE_FROM_ROUND).then_some(rounds + 1);
+        if self.quiet_rounds.fetch_update(AcqRel, Acquire, count).is_err() {
+            self.wake_all();
+        }
+    }
+
+    fn wake_all(&self) {
+        self.rounds.send_replace(());
+        self.parked.lock().drain(..).for_each(|thread| thread.unpark());
+    }
+}
+
+/// See [`Activity::ticks`].
+#[derive(Debug)]
+pub struct Ticks<'a> {
+    activity: &'a Activity,
+    rounds: watch::Receiver<()>,
+    interval: Interval,
+}
+
+impl Ticks<'_> {
+    /// Waits for the next tick. Cancelling it loses none.
+    pub async fn tick(&mut self) {
+        if !self.activity.is_idle() {
+            self.interval.tick().await;
+            return;
+        }
+        // The sender is borrowed, so it still exists.
+        let _ = self.rounds.changed().await;
+        // An unused timer would wake the thread, too.
+        if !self.activity.is_idle() {
+            self.interval.reset();
+        }
+    }
+}
+
+impl Node {
+    /// Records activity. Call it before a key is changed.
+    #[inline]
+    pub fn stay_awake(&self) {
+        if self.activity.is_quiet() {
+            self.end_quiet();
+        }
+    }
+
+    #[cold]
+    fn end_quiet(&self) {
+        let activity = &self.activity;
+        if activity.is_idle() {
+            // Changes get the time of the coordinator's last tick. It must be current before any thread sees the node
+            // awake, or a write could lose against an earlier one after a partition.
+            let now_ms = clock::boot_ms();
+            self.store.changes().tick(now_ms, 0);
+            activity.woken_ms.store(now_ms, Relaxed);
+        }
+        if activity.quiet_rounds.swap(0, AcqRel) == IDLE_FROM_ROUND {
+            activity.woken.notify_one();
+        }
+    }
+
+    /// Records a heartbeat for the frozen-node guard. After a freeze, requests wait for the coordinator's ticks.
+    pub fn beat_guard(&self) {
+        let now_ms = clock::boot_ms();
+        self.cluster.guard.beat(now_ms);
+        if !self.cluster.guard.may_run(now_ms) {
+            self.stay_awake();
+        }
+    }
+
+    /// Begins rounds until the node shuts down, and leaves the node awake. Its thread must never wait for a shard.
+    pub async fn run_rounds(&self) {
+        loop {
+            tokio::select! {
+                () = self.shutdown.cancelled() => break,
+                () = self.activity.woken.notified() => self.activity.wake_all(),
+                () = sleep(Duration::from_millis(ROUND_MS)) => self.activity.begin_round(),
+            }
+        }
+        self.stay_awake();
+        self.activity.wake_all();
+    }
+}
