@@ -178,6 +178,7 @@ async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings
 fn check(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     start::enter_dir(&settings)?;
     start::prepare(&mut settings)?;
+    settings.warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     Ok(writeln!(io::stdout(), "The settings have no mistake. Ports and other nodes were not tried.")?)
 }
 

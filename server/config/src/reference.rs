@@ -17,8 +17,9 @@ several at once: all of them or none. `CONFIG REWRITE` writes the current values
 Parameters that are live *for the whole cluster* have the same value on all nodes. `CONFIG SET` on one node changes them on all. A
 node that joins takes the cluster's values, and logs each one that differs from its own.
 
-Sizes are in bytes or have a unit: `100mb` is 100 × 1024 × 1024, `100m` is 100 × 1000 × 1000. Durations have a unit: `500ms`,
-`10s`, `5m`. A number without a unit is in milliseconds.
+Sizes are in bytes or have a unit: `100mb` is 100 × 1024 × 1024, `100m` is 100 × 1000 × 1000. Durations need a unit: `500ms`,
+`10s`, `5m`, `1h`, `2d`. A number without one is refused, except 0. Only in a file is it read as milliseconds, with a warning. Redis's own
+settings, such as `timeout`, are plain numbers in Redis's units.
 
 <!-- Made from the parameter table: UPDATE_DOCS=1 cargo test --workspace reference -->
 ";

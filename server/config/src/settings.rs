@@ -252,6 +252,8 @@ pub struct Settings {
     pub process: ProcessSettings,
     /// Set if the node was started in the place of a Redis.
     pub as_redis: Option<AsRedis>,
+    /// Values of the file that were accepted, but may not mean what their author thinks.
+    pub warnings: Vec<String>,
 }
 
 /// The settings of snapshots.
@@ -443,6 +445,7 @@ impl Default for Settings {
             },
             process: ProcessSettings::default(),
             as_redis: None,
+            warnings: Vec::new(),
         }
     }
 }

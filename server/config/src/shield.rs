@@ -88,8 +88,7 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
             return Ok(());
         }
         Unit::Count => value.parse().ok(),
-        // Without a unit, one reader means seconds and another milliseconds.
-        _ => sizes::parse_duration_ms(value).filter(|ms| *ms == 0 || !value.ends_with(|c: char| c.is_ascii_digit())),
+        _ => sizes::parse_duration_ms(value),
     };
     let parsed = parsed.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= field.max);
     let number = parsed.ok_or_else(|| match field.unit {

@@ -12,9 +12,8 @@ const SIZE_UNITS: [(&str, u64); 8] = [
     ("gb", 1 << 30),
 ];
 
-/// Units of durations in ms. A number without a unit is in ms.
-const DURATION_UNITS: [(&str, u64); 6] =
-    [("", 1), ("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+/// Units of durations in ms, from the shortest.
+const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// A size in bytes, such as `1048576`, `100mb` or `1g`; units are in any case.
 #[must_use]
@@ -22,10 +21,16 @@ pub(crate) fn parse_size(text: &str) -> Option<u64> {
     parse(text, &SIZE_UNITS)
 }
 
-/// A duration in ms, such as `500ms`, `10s` or `5m`; a bare number is ms.
+/// A duration in ms, such as `500ms`, `10s` or `5m`. Only 0 needs no unit, because `3600` could mean seconds or ms.
 #[must_use]
-pub(crate) fn parse_duration_ms(text: &str) -> Option<u64> {
-    parse(text, &DURATION_UNITS)
+pub fn parse_duration_ms(text: &str) -> Option<u64> {
+    if text == "0" { Some(0) } else { parse(text, &DURATION_UNITS) }
+}
+
+/// A duration in the longest unit that keeps it exact.
+pub(crate) fn show_duration(ms: u64) -> String {
+    let unit = DURATION_UNITS.iter().rfind(|(_, factor)| ms > 0 && ms.is_multiple_of(*factor));
+    unit.map_or_else(|| "0".to_owned(), |(name, factor)| format!("{}{name}", ms / factor))
 }
 
 fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
@@ -71,8 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn duration_without_a_unit_is_in_milliseconds() {
-        assert_eq!(parse_duration_ms("250"), Some(250));
+    fn duration_other_than_zero_needs_a_unit() {
+        assert_eq!(parse_duration_ms("250"), None);
+        assert_eq!(parse_duration_ms("0"), Some(0));
         assert_eq!(parse_duration_ms("10s"), Some(10_000));
         assert_eq!(parse_duration_ms("2m"), Some(120_000));
         assert_eq!(parse_duration_ms("10 s"), None);

@@ -170,8 +170,14 @@ impl Settings {
     fn apply(&mut self, mut given: Vec<Given>) -> Result<(), ConfigError> {
         // Apply the values in the table's order, so that `port` and `bind` change `listen` and not the other way round.
         given.sort_by_key(|given| parameters::all().position(|parameter| is_named(parameter, &given.name)));
-        for Given { name, value, origin } in given {
+        for Given { name, mut value, origin } in given {
             let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };
+            // CONFIG REWRITE of version 0.1 writes durations as numbers of ms.
+            if let (Origin::File { .. }, Some(duration)) = (&origin, parameter.with_unit(&value)) {
+                let at = At(&origin, &name);
+                self.warnings.push(format!("{at}: {value} has no unit, and is read as {duration}; add the unit"));
+                value = duration;
+            }
             if let Err(problem) = parameter.set(self, &value) {
                 let got = if parameter.is_secret { "(hidden)".to_owned() } else { value };
                 let expected = parameter.form.describe();

@@ -37,6 +37,7 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
         let (client, setting) = ("reload".to_owned(), parameter.name);
         node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: cut(&value) });
     }
+    after.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for parameter in fixed {
         tracing::warn!("'{}' has changed, but applies only after a restart", parameter.name);
     }

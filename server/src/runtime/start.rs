@@ -114,8 +114,8 @@ pub enum StartError {
     },
     /// The directory `dir` is not writable.
     #[error(
-        "cannot write to {dir}: {source}; let the user {user} write there (chown {user} {dir}, or fsGroup in Kubernetes), or \
-         set --dir (RONDACHE_DIR) to another directory"
+        "cannot write to {dir}: {source}; let the user {user} write there (chown {user} {dir}, or fsGroup in Kubernetes), \
+         run as the directory's owner (docker run --user), or set --dir (RONDACHE_DIR) to another directory"
     )]
     Dir {
         /// Its path.
@@ -538,6 +538,7 @@ fn log_differences_from_redis(settings: &Settings) {
              (RONDACHE_REQUIREPASS), or --protected-mode no"
         );
     }
+    settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let in_vain = parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).map(|it| it.name);
     let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
     logging::warn_without_effect(&Vec::from_iter(in_vain.chain(unknown)));

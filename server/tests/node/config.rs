@@ -1,7 +1,9 @@
 //! CONFIG, over real sockets.
 
+use std::process::Command;
+
 use redis::{Connection, ErrorKind, RedisResult};
-use rondache_test_kit::process::NodeProcess;
+use rondache_test_kit::process::{NodeProcess, binary};
 
 fn get(connection: &mut Connection, pattern: &str) -> Vec<(String, String)> {
     redis::cmd("CONFIG").arg("GET").arg(pattern).query(connection).unwrap()
@@ -32,6 +34,33 @@ fn alias_returns_the_same_setting() {
     let mut connection = node.connect();
     set(&mut connection, &["hash-max-ziplist-entries", "7"]).unwrap();
     assert_eq!(get(&mut connection, "hash-max-listpack-entries"), [("hash-max-listpack-entries".into(), "7".into())]);
+}
+
+#[test]
+fn own_durations_need_a_unit_and_those_of_redis_have_none() {
+    let node = NodeProcess::alone(&[]);
+    let mut connection = node.connect();
+    for name in ["restore-max-age", "forget-after", "upgrade-delay"] {
+        let checked = Command::new(binary()).args(["check", &format!("--{name}=3600")]).output().unwrap();
+        assert_eq!(checked.status.code(), Some(2), "{checked:?}");
+        assert!(refusal(&mut connection, &[name, "3600"]).contains("with a unit"));
+        set(&mut connection, &[name, "7200s"]).unwrap();
+        assert_eq!(get(&mut connection, name)[0].1, "2h");
+    }
+    for name in ["timeout", "busy-reply-threshold"] {
+        set(&mut connection, &[name, "3600"]).unwrap();
+        assert_eq!(get(&mut connection, name)[0].1, "3600");
+    }
+}
+
+#[test]
+fn duration_without_a_unit_in_a_file_is_in_milliseconds_until_a_rewrite_adds_the_unit() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "restore-max-age = \"7200000\"\n").unwrap();
+    let mut node = NodeProcess::alone(&["--config", file.path().to_str().unwrap()]);
+    node.wait_until("warns", |node| node.log().contains(":1: restore-max-age: 7200000 has no unit, and is read as 2h"));
+    redis::cmd("CONFIG").arg("REWRITE").exec(&mut node.connect()).unwrap();
+    assert!(std::fs::read_to_string(file.path()).unwrap().starts_with("restore-max-age = \"2h\"\n"));
 }
 
 #[test]

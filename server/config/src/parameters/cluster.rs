@@ -4,7 +4,6 @@ use super::{Form, Parameter, cluster_texts as texts};
 use crate::{
     cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
-    sizes::parse_duration_ms,
 };
 
 /// The largest number of replicas. A larger value is surely a mistake.
@@ -294,15 +293,11 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          address.",
     )
     .of_cluster(),
-    Parameter::text(
+    Parameter::number(
         "upgrade-delay",
-        Form::Text("a duration such as 1h, or never"),
-        |s| s.cluster.upgrade_delay_ms.map_or("never".to_owned(), |ms| ms.to_string()),
-        |s, text| {
-            let delay_ms = (!text.eq_ignore_ascii_case("never")).then(|| parse_duration_ms(text).ok_or("neither a duration nor never"));
-            s.cluster.upgrade_delay_ms = delay_ms.transpose()?;
-            Ok(())
-        },
+        Form::DurationOrNever,
+        |s| s.cluster.upgrade_delay_ms.map_or(-1, |ms| ms as i64),
+        |s, ms| s.cluster.upgrade_delay_ms = u64::try_from(ms).ok(),
         "The cluster version rises when all members have run a newer release for this long. Until then any of them can go back.",
     )
     .of_cluster(),

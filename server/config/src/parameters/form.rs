@@ -21,11 +21,13 @@ pub(crate) enum Form {
     },
     /// Bytes, or a percentage of `maxmemory`, such as `5%`, which is stored as a negative number.
     SizeOrPercent,
-    /// A duration, such as `10s`. A number without a unit is in ms.
+    /// A duration, such as `10s`. Stored in ms.
     Duration {
         /// The longest, in ms.
         max_ms: i64,
     },
+    /// A duration, or `never`, which is stored as -1.
+    DurationOrNever,
     /// One of these words. Stored as its index.
     Choice(&'static [&'static str]),
     /// A text, with a description of its format.
@@ -60,6 +62,10 @@ impl Form {
         Self::Duration { max_ms: i64::MAX }
     }
 
+    pub(super) fn is_duration(&self) -> bool {
+        matches!(self, Self::Duration { .. } | Self::DurationOrNever)
+    }
+
     /// Any size.
     pub(super) const fn size() -> Self {
         Self::Size { min: 0 }
@@ -81,11 +87,9 @@ impl Form {
                 within(i64::try_from(bytes).unwrap_or(i64::MAX), *min, i64::MAX)?
             }
             Self::SizeOrPercent => read_size_or_percent(text)?,
-            Self::Duration { max_ms } => {
-                let ms = sizes::parse_duration_ms(text)
-                    .ok_or("argument must be a duration, such as '500ms', '10s' or '5m'")?;
-                within(i64::try_from(ms).unwrap_or(i64::MAX), 0, *max_ms)?
-            }
+            Self::Duration { max_ms } => read_duration(text, *max_ms)?,
+            Self::DurationOrNever if text.eq_ignore_ascii_case("never") => -1,
+            Self::DurationOrNever => read_duration(text, i64::MAX)?,
             Self::Choice(words) => read_choice(text, words)?,
             Self::Text(_) | Self::Lines(_) => return Ok(Value::Text(text)),
         };
@@ -98,6 +102,8 @@ impl Form {
         match self {
             Self::Switch => if number != 0 { "yes" } else { "no" }.to_owned(),
             Self::SizeOrPercent if number < 0 => format!("{}%", number.unsigned_abs()),
+            Self::DurationOrNever if number < 0 => "never".to_owned(),
+            Self::Duration { .. } | Self::DurationOrNever => sizes::show_duration(number.unsigned_abs()),
             Self::Choice(words) => {
                 usize::try_from(number).ok().and_then(|index| words.get(index)).copied().unwrap_or_default().to_owned()
             }
@@ -119,6 +125,7 @@ impl Form {
             Self::SizeOrPercent => "a size such as 100mb, or a share of maxmemory such as 5%".to_owned(),
             Self::Duration { max_ms: i64::MAX } => "a duration such as 10s".to_owned(),
             Self::Duration { max_ms } => format!("a duration such as 10s, up to {}s", max_ms / 1000),
+            Self::DurationOrNever => "a duration such as 1h, or never".to_owned(),
             Self::Choice(words) => format!("one of {}", words.join(", ")),
             Self::Text(like) => (*like).to_owned(),
             Self::Lines(like) => format!("several times {like}"),
@@ -131,6 +138,12 @@ fn within(number: i64, min: i64, max: i64) -> Result<i64, String> {
         return Ok(number);
     }
     Err(format!("argument must be between {min} and {max} inclusive"))
+}
+
+fn read_duration(text: &str, max_ms: i64) -> Result<i64, String> {
+    let ms = sizes::parse_duration_ms(text).ok_or("argument must be a whole number with a unit: ms, s, m, h or d")?;
+    within(i64::try_from(ms).unwrap_or(i64::MAX), 0, max_ms)
+        .map_err(|_| format!("argument must be {} at most", sizes::show_duration(max_ms.unsigned_abs())))
 }
 
 fn read_switch(text: &str) -> Result<i64, String> {
@@ -174,7 +187,7 @@ mod tests {
             (Form::Switch, "maybe", "argument must be 'yes' or 'no'"),
             (Form::Integer { min: 0, max: 9 }, "10", "argument must be between 0 and 9 inclusive"),
             (Form::Integer { min: 0, max: 9 }, "1.5", "argument couldn't be parsed into an integer"),
-            (Form::Duration { max_ms: 60_000 }, "61s", "argument must be between 0 and 60000 inclusive"),
+            (Form::Duration { max_ms: 60_000 }, "61s", "argument must be 1m at most"),
             (Form::size(), "1x", "argument must be a memory value"),
             (Form::SizeOrPercent, "200%", "percentage argument must be less or equal to 100"),
             (Form::SizeOrPercent, "-1%", "argument must be a memory or percent value"),
@@ -191,7 +204,10 @@ mod tests {
             (Form::Switch, "YES", "yes"),
             (Form::size(), "1kb", "1024"),
             (Form::SizeOrPercent, "5%", "5%"),
-            (Form::duration(), "10s", "10000"),
+            (Form::duration(), "3600s", "1h"),
+            (Form::duration(), "1200ms", "1200ms"),
+            (Form::duration(), "0s", "0"),
+            (Form::DurationOrNever, "NEVER", "never"),
             (Form::Choice(&["a", "b"]), "B", "b"),
         ];
         for (form, text, shown) in cases {

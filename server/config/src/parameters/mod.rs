@@ -18,7 +18,7 @@ pub(crate) use form::{Form, Value};
 pub(crate) use texts::read_bind;
 
 pub use self::cluster_texts::show_databases;
-use crate::settings::Settings;
+use crate::{settings::Settings, sizes};
 
 /// One parameter.
 #[derive(Debug)]
@@ -166,6 +166,20 @@ impl Parameter {
                 settings.accepted.get(self.name).cloned().unwrap_or_else(|| (*default).to_owned())
             }
         }
+    }
+
+    /// The value in force, as the catalog has it: a duration is a number of ms. Nodes of all releases compare hashes
+    /// of this text, so its form must not change.
+    #[must_use]
+    pub fn get_for_catalog(&self, settings: &Settings) -> String {
+        let shown = self.get(settings);
+        sizes::parse_duration_ms(&shown).filter(|_| self.form.is_duration()).map_or(shown, |ms| ms.to_string())
+    }
+
+    /// Adds the unit to a duration that is a number of ms. `None`: the value lacks no unit.
+    #[must_use]
+    pub fn with_unit(&self, value: &str) -> Option<String> {
+        value.parse().ok().filter(|_| self.form.is_duration() && value != "0").map(sizes::show_duration)
     }
 
     /// Parses a value and puts it into force.

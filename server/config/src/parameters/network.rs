@@ -163,8 +163,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
             s.admin_hosts = text.split_ascii_whitespace().map(str::to_owned).collect();
             Ok(())
         },
-        "Host names with a dot that HTTP clients may use for the admin port, besides that of `advertise`. Others are \
-         rejected, because a malicious web page could use them. IP addresses and names without a dot need no entry.",
+        "Public host names under which the console and `/cluster` are served without TLS, besides that of `advertise`. \
+         Others are rejected, because a malicious web page could use them. IP addresses, names without a dot, and names \
+         that end in `.svc`, `.cluster.local`, `.internal` or `.localhost` need no entry.",
     ),
     Parameter::number(
         "proto-max-bulk-len",

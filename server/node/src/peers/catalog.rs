@@ -136,7 +136,8 @@ impl fmt::Debug for Catalog {
 /// The items that are part of the settings, with their values.
 fn items_of(settings: &Settings) -> BTreeMap<Item, String> {
     let shared = parameters::all().filter(|parameter| parameter.is_of_cluster && parameter.name != SHIELD_RULES);
-    let shared = shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get(settings)));
+    let shared =
+        shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get_for_catalog(settings)));
     let users = settings.users.iter().map(|user| ((Kind::User, user.name().to_string()), rules::describe(user)));
     let rules = shield::each_rule(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), options));
     shared.chain(users).chain(rules).collect()
@@ -306,7 +307,7 @@ impl Catalog {
     pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
         let value_of = |(kind, name): &Item| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
-            _ => parameters::lookup(name).map(|parameter| parameter.get(settings)),
+            _ => parameters::lookup(name).map(|parameter| parameter.get_for_catalog(settings)),
         };
         let (rules, items): (Vec<&Item>, Vec<&Item>) =
             items.iter().partition(|item| item.0 == Kind::Setting && item.1 == SHIELD_RULES);
@@ -506,10 +507,11 @@ impl Catalog {
                 }
                 (Kind::Setting, Some(value)) => {
                     match parameters::lookup(name).filter(|parameter| parameter.is_of_cluster) {
-                        Some(parameter) if parameter.get(settings) != value => {
-                            let shown = if parameter.is_secret { "(hidden)" } else { value };
+                        Some(parameter) if parameter.get_for_catalog(settings) != value => {
+                            let value = parameter.with_unit(value).unwrap_or_else(|| value.to_owned());
+                            let shown = if parameter.is_secret { "(hidden)" } else { &value };
                             tracing::info!("the cluster's '{name}' is '{shown}'");
-                            parameter.set(settings, value)
+                            parameter.set(settings, &value)
                         }
                         _ => Ok(()),
                     }
@@ -608,6 +610,14 @@ mod tests {
         joiner.learn(&founder);
         assert_eq!((items_of(&joiner.1), joiner.0.digest()), (items_of(&founder.1), founder.0.digest()));
         assert_eq!(joiner.0.pending().count(), 3);
+    }
+
+    #[test]
+    fn durations_are_shared_as_numbers_of_milliseconds() {
+        let (founder, mut joiner) = (Member::founder(&[("forget-after", "2m")]), Member::new(2, &[]));
+        assert_eq!(founder.0.get(&(Kind::Setting, "forget-after".to_owned())), Some("120000"));
+        joiner.learn(&founder);
+        assert_eq!(joiner.1.cluster.forget_after_ms, 120_000);
     }
 
     #[test]
