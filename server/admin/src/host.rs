@@ -1,4 +1,4 @@
-//! Checks the `Host` header, so that web pages cannot read the admin port.
+//! Checks the `Host` header, so that web pages cannot read the names of keys or the members' addresses, or try passwords.
 //!
 //! A web page can only read responses from its own host. But its owner can change that host's DNS entry to this node's
 //! address after the page was loaded (DNS rebinding). Such a request still contains the name of the page's host.
@@ -15,10 +15,11 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_store::util::glob;
 
+/// Nobody can register a public name with one of these ends.
+const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".internal"];
+
 /// Accepts requests that cannot come from a foreign web page.
 pub(crate) async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    // Otherwise one connection's pipelined requests would all run before `/livez`.
-    tokio::task::yield_now().await;
     // Browsers always send the header, so a client without it is not a browser.
     let is_known =
         request.headers().get(header::HOST).is_none_or(|host| is_known(host.as_bytes(), &node.settings.load()));
@@ -35,12 +36,13 @@ fn is_known(host: &[u8], settings: &Settings) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();
     // Public names contain a dot. A name without one, such as `localhost`, belongs to this machine or its own network.
-    let is_local = !name.contains('.') || name.ends_with(".localhost");
+    let is_local = !name.contains('.') || PRIVATE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
     let is_address = || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_advertised = || name.eq_ignore_ascii_case(&settings.cluster.advertise);
     let is_listed =
         || settings.admin_hosts.iter().any(|listed| glob::matches(listed.as_bytes(), name.as_bytes(), true));
-    is_local || is_address() || is_advertised() || is_listed()
+    // With TLS the browser has checked that the node's certificate has the name.
+    settings.tls.is_for_admin || is_local || is_address() || is_advertised() || is_listed()
 }
 
 fn without_port(host: &str) -> &str {
@@ -62,6 +64,13 @@ mod tests {
         {
             assert!(is_known(host.as_bytes(), &settings), "{host}");
         }
+    }
+
+    #[test]
+    fn any_name_is_accepted_with_tls() {
+        let mut settings = Settings::default();
+        settings.tls.is_for_admin = true;
+        assert!(is_known(b"cache.example.com", &settings));
     }
 
     #[test]

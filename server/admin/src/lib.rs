@@ -16,7 +16,7 @@ use std::{
 
 use axum::{
     Extension, Json, Router,
-    extract::State,
+    extract::{Request, State},
     http::{StatusCode, header},
     middleware,
     response::{IntoResponse, Response},
@@ -118,16 +118,23 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
 }
 
 fn router(node: Arc<Node>, history: Arc<History>) -> Router {
+    let guarded = console::router(node.clone(), history)
+        .route("/cluster", get(cluster).with_state(node.clone()))
+        .route_layer(middleware::from_fn_with_state(node.clone(), host::check));
+    // Otherwise one connection's pipelined requests would all run before `/livez`.
+    let take_turns = async |request: Request| {
+        tokio::task::yield_now().await;
+        request
+    };
     Router::new()
         .route("/metrics", get(scrape))
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/healthz", get(healthy))
-        .route("/cluster", get(cluster))
-        .with_state(node.clone())
-        .merge(console::router(node.clone(), history))
+        .with_state(node)
+        .merge(guarded)
         .fallback(|| async { (StatusCode::NOT_FOUND, "try /, /metrics, /livez, /readyz, /healthz or /cluster\n") })
-        .layer(middleware::from_fn_with_state(node, host::check))
+        .layer(middleware::map_request(take_turns))
 }
 
 async fn scrape(State(node): State<Arc<Node>>) -> Response {

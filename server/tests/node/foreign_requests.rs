@@ -67,21 +67,28 @@ fn commands_before_a_foreign_request_get_their_replies() {
 }
 
 #[test]
-fn admin_port_refuses_foreign_web_pages() {
-    let node = NodeProcess::alone(&[]);
+fn foreign_web_pages_get_only_metrics_and_probes() {
+    let mut node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     let (_, admin): (String, String) = call(&mut connection, "CONFIG GET admin-listen");
     let port = admin.rsplit_once(':').unwrap().1.parse().unwrap();
-    let get = |host: &str| {
+    let get = |path: &str, host: &str| {
         let reply =
-            send_raw(port, format!("GET /cluster HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes());
+            send_raw(port, format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes());
         String::from_utf8_lossy(&reply).into_owned()
     };
-    let refused = get("page.example.com");
-    assert!(refused.starts_with("HTTP/1.1 403") && refused.contains("admin-hosts"), "{refused}");
-    assert!(get(&admin).starts_with("HTTP/1.1 200"));
+    for path in ["/cluster", "/", "/api/keys", "/api/session"] {
+        let refused = get(path, "page.svc.example.com");
+        assert!(refused.starts_with("HTTP/1.1 403") && refused.contains("admin-hosts"), "{refused}");
+    }
+    for path in ["/metrics", "/livez", "/readyz", "/healthz"] {
+        node.wait_until(path, |_| get(path, "page.example.com").starts_with("HTTP/1.1 200"));
+    }
+    for host in [admin.as_str(), "a.b.svc:8379", "a.b.svc.cluster.local.", "host.docker.internal"] {
+        assert!(get("/cluster", host).starts_with("HTTP/1.1 200"), "{host}");
+    }
     call::<()>(&mut connection, "CONFIG SET admin-hosts *.example.com");
-    assert!(get("page.example.com").starts_with("HTTP/1.1 200"));
+    assert!(get("/cluster", "page.example.com").starts_with("HTTP/1.1 200"));
 }
 
 #[test]
