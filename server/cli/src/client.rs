@@ -97,6 +97,12 @@ pub enum ClientError {
         /// The difference.
         problem: String,
     },
+    /// The node is still looking for its cluster.
+    #[error("this node is not in a cluster yet; its log says what it has found at its seeds")]
+    NoCluster,
+    /// A tool has waited in vain. The text is the state that has lasted.
+    #[error("--timeout has passed: {0}")]
+    TimedOut(String),
 }
 
 impl ClientError {
@@ -104,6 +110,11 @@ impl ClientError {
     #[must_use]
     pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
+    }
+
+    /// Whether the node has neither replied nor closed the connection.
+    pub(crate) fn is_silence(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::TimedOut)
     }
 
     /// Whether another attempt may succeed.

@@ -11,11 +11,11 @@ pub mod secret;
 pub mod status;
 pub mod transfer;
 
-use std::{ffi::OsString, path::PathBuf};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind, parser::ValueSource, value_parser};
 use clap_complete::Shell;
-use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings};
+use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings, sizes};
 use rondache_request::REDIS_VERSION;
 
 use self::{orders::Order, status::StatusOptions};
@@ -122,13 +122,13 @@ pub fn parse(
         Some(("status", matches)) => Invocation::Status(StatusOptions {
             target: target(matches)?,
             watches: matches.get_flag("watch"),
-            waits: matches.get_flag("wait"),
+            wait: matches.get_flag("wait").then(|| timeout(matches)),
             is_json: matches.get_flag("json"),
         }),
         Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
         Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
-        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?)),
-        Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?)),
+        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?, timeout(matches))),
+        Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?, timeout(matches))),
         Some((name @ ("import" | "export"), matches)) => {
             let transfer = transfer::grammar::parse(name == "export", target(matches)?, matches);
             Invocation::Transfer(Box::new(
@@ -158,6 +158,10 @@ pub fn parse(
         Some((serve_cli::CHECK, _)) => Invocation::Check(Box::new(Settings::from_sources(args, environment)?)),
         _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
     })
+}
+
+fn timeout(matches: &ArgMatches) -> Duration {
+    Duration::from_millis(matches.get_one("timeout").copied().unwrap_or_default())
 }
 
 fn target(matches: &ArgMatches) -> Result<Target, ConfigError> {
@@ -207,6 +211,12 @@ fn grammar() -> Command {
                 .value_parser(value_parser!(u16).range(1..=i64::from(DEMO_PORT_MAX)))
                 .help(format!("The first node's port; the others follow it [default: {}]", DEMO_PORT)),
         );
+    let timeout = Arg::new("timeout")
+        .long("timeout")
+        .value_name("DURATION")
+        .default_value("10m")
+        .value_parser(|text: &str| sizes::parse_duration_ms(text).ok_or("expected a duration such as 30s or 2h"))
+        .help("Stop waiting after this time, with exit code 1");
     let watch = Arg::new("watch").long("watch").action(ArgAction::SetTrue).help("Show it again every second");
     let status = Command::new("status")
         .about("Show a cluster: members, shares, hit ratio, what moves")
@@ -218,14 +228,18 @@ fn grammar() -> Command {
                 .long("wait")
                 .action(ArgAction::SetTrue)
                 .help("First wait until every slot has its owner and its replicas"),
-        );
+        )
+        .arg(timeout.clone().requires("wait"));
     let doctor =
         Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
     let advise = Command::new("advise")
         .about("Show what more memory or one more node would bring")
         .args(target_args())
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON"));
-    let leave = Command::new("leave").about("Let a node give its keys to the others, and then end").args(target_args());
+    let leave = Command::new("leave")
+        .about("Let a node give its keys to the others, and then end")
+        .args(target_args())
+        .arg(&timeout);
     let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
     let forget = Command::new("forget")
         .about("Stop waiting for dead members that will not come back")
@@ -245,7 +259,8 @@ fn grammar() -> Command {
     let stop = Command::new("stop")
         .about("Stop all nodes; those with --dir save their keys")
         .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
-        .args(target_args());
+        .args(target_args())
+        .arg(timeout);
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
     let tools =
         [demo, status, doctor, advise, leave, stop, forget, weight, import, export, secret, completions, manual];
@@ -319,7 +334,7 @@ mod tests {
     fn tools_read_node_and_password() {
         let Ok(Invocation::Status(options)) = parsed(&["status", "--node", "h:1", "--watch"]) else { panic!() };
         assert_eq!((options.target.node.as_str(), options.watches), ("h:1", true));
-        let Ok(Invocation::Order(Order::Leave(target))) = parsed(&["leave", "--node", "h:1"]) else { panic!() };
+        let Ok(Invocation::Order(Order::Leave(target, _))) = parsed(&["leave", "--node", "h:1"]) else { panic!() };
         assert_eq!(target.node, "h:1");
         let Ok(Invocation::Order(Order::Weight(_, weight))) = parsed(&["weight", "2.5"]) else { panic!() };
         assert_eq!(weight.as_deref(), Some("2.5"));

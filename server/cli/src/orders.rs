@@ -20,10 +20,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// A command for a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Hand all slots over, then exit.
-    Leave(Target),
-    /// Stop all members.
-    Stop(Target),
+    /// Hand all slots over, then exit. The tool waits for this long at most.
+    Leave(Target, Duration),
+    /// Stop all members. The tool waits for this long at most.
+    Stop(Target, Duration),
     /// Stop counting these dead members.
     Forget {
         /// The node that is asked.
@@ -40,11 +40,11 @@ pub enum Order {
 /// Sends the command and prints the result.
 ///
 /// # Errors
-/// The node cannot be reached, or refuses.
+/// The node cannot be reached, refuses, or does not end in time.
 pub fn run(order: &Order) -> Result<(), ClientError> {
     match order {
-        Order::Leave(target) => leave(target),
-        Order::Stop(target) => stop(target),
+        Order::Leave(target, timeout) => leave(target, *timeout),
+        Order::Stop(target, timeout) => stop(target, *timeout),
         Order::Forget { target, members, is_forced } => {
             let words: Vec<&str> = ["RONDACHE", "FORGET"]
                 .into_iter()
@@ -69,13 +69,17 @@ pub fn run(order: &Order) -> Result<(), ClientError> {
 }
 
 /// Tells the node to leave, and waits until it has exited.
-fn leave(target: &Target) -> Result<(), ClientError> {
+fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
     client.ask(&["RONDACHE", "LEAVE"])?;
-    let mut told = None;
+    let (began, mut told) = (Instant::now(), None);
     loop {
+        if began.elapsed() >= timeout {
+            return Err(ClientError::TimedOut(format!("{} is still leaving", target.node)));
+        }
         let left = match client.status() {
             Ok(status) => status.me().map_or(0, |me| me.slots_owned + me.slots_copied),
+            Err(error) if error.is_silence() => continue,
             // The node has exited, as intended.
             Err(error) if error.is_unreachable() => break,
             Err(error) => return Err(error),
@@ -91,7 +95,7 @@ fn leave(target: &Target) -> Result<(), ClientError> {
 }
 
 /// Tells all members to stop, and waits until they have exited. A node closes its admin port last.
-fn stop(target: &Target) -> Result<(), ClientError> {
+fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
     let mut running = client.status()?.members;
     running.retain(|member| !member.state.is_gone());
@@ -102,11 +106,15 @@ fn stop(target: &Target) -> Result<(), ClientError> {
         .ask(&["RONDACHE", "STOP"])
         .map(drop)
         .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
-    let mut told: Option<Instant> = None;
+    let (began, mut told) = (Instant::now(), None::<Instant>);
     while !running.is_empty() {
+        let names = Vec::from_iter(running.iter().map(|member| member.name.as_str())).join(", ");
+        if began.elapsed() >= timeout {
+            return Err(ClientError::TimedOut(format!("still stopping: {names}")));
+        }
         if told.is_none_or(|at| at.elapsed() >= 10 * INTERVAL) {
             told = Some(Instant::now());
-            say(&format!("stopping: {}", Vec::from_iter(running.iter().map(|member| member.name.as_str())).join(", ")));
+            say(&format!("stopping: {names}"));
         }
         thread::sleep(INTERVAL);
         running.retain(is_running);

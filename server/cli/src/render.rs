@@ -7,6 +7,8 @@ use rondache_config::sizes::human_size;
 use rondache_node::peers::status::{ClusterStatus, MemberState, MemberStatus, Rebalancing};
 use rondache_protocol::slot::SLOTS;
 
+use crate::client::ClientError;
+
 /// Characters of a bar.
 const BAR_LEN: usize = 20;
 
@@ -14,7 +16,7 @@ const BAR_LEN: usize = 20;
 #[must_use]
 pub fn status(status: &ClusterStatus) -> String {
     if status.is_searching() {
-        return "this node is not in a cluster yet; its log says what it has found at its seeds\n".to_owned();
+        return format!("{}\n", ClientError::NoCluster);
     }
     let mut text = headline(status);
     text.push_str(&members(status));
@@ -37,7 +39,7 @@ pub fn status(status: &ClusterStatus) -> String {
             None => writeln!(text, "cluster version: {version}; 'upgrade-delay never' holds it below {common}"),
             Some(delay_ms) => writeln!(
                 text,
-                "cluster version: {version}; it rises to {common} when all members have been there for {} s \
+                "cluster version: {version}; it rises to {common} when all members have been there for {} s\n  \
                  (upgrade-delay), and then no node can go back",
                 delay_ms / 1000
             ),
@@ -73,7 +75,8 @@ pub fn status(status: &ClusterStatus) -> String {
     }
     if waiting > 0 || !status.has_majority {
         let names = Vec::from_iter(BTreeSet::from_iter(dead.map(|member| status.unique_name(member)))).join(" ");
-        let _ = writeln!(text, "only if these have ended for good, and are not just cut off: rondache forget {names}");
+        let _ =
+            writeln!(text, "only if these have ended for good, and are not just cut off:\n  rondache forget {names}");
     }
     text
 }
@@ -89,12 +92,14 @@ fn headline(status: &ClusterStatus) -> String {
     format!("cluster {}{id}: {count}{quorum}, {} {replicas} of each slot\n\n", status.cluster_name, status.replicas)
 }
 
+/// Two tables, because one would not fit into 80 columns.
 fn members(status: &ClusterStatus) -> String {
-    let heads = [
-        "", "MEMBER", "ADDRESS", "STATE", "WEIGHT", "ZONE", "SLOTS", "SHARE", "REPLICAS", "KEYS", "MEMORY", "LAG",
-        "VERSION",
-    ];
-    columns(heads, status.known_members().map(|(place, member)| row(member, place == status.myself)))
+    let mark = |place| if place == status.myself { "*" } else { "" };
+    let has_weights = status.known_members().any(|(_, member)| member.weight != WEIGHT_ONE);
+    let identities = status.known_members().map(|(place, member)| identity_row(member, mark(place), has_weights));
+    let contents = status.known_members().map(|(place, member)| content_row(member, mark(place)));
+    columns(["", "MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "SHARE", "VERSION"], identities)
+        + &columns(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
 }
 
 /// A table, and an empty line.
@@ -116,31 +121,37 @@ pub(crate) fn columns<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<
     text
 }
 
-fn row(member: &MemberStatus, is_me: bool) -> [String; 13] {
-    let share = f64::from(member.slots_owned) / f64::from(SLOTS);
+fn identity_row(member: &MemberStatus, mark: &str, shows_weight: bool) -> [String; 8] {
+    [
+        mark.to_owned(),
+        member.name.clone(),
+        member.addrs.client.to_string(),
+        member.state.name().to_owned(),
+        member.zone.clone(),
+        if shows_weight { (f64::from(member.weight) / f64::from(WEIGHT_ONE)).to_string() } else { String::new() },
+        format!("{:.1} %", f64::from(member.slots_owned) / f64::from(SLOTS) * 100.0),
+        member.release.clone(),
+    ]
+}
+
+fn content_row(member: &MemberStatus, mark: &str) -> [String; 7] {
     let planned = if member.slots_planned == member.slots_owned {
         member.slots_owned.to_string()
     } else {
         format!("{} → {}", member.slots_owned, member.slots_planned)
     };
     let memory = member.memory_bytes.map(|used| match member.memory_bytes_max {
-        Some(limit) if limit > 0 => format!("{} of {}", human_size(used), human_size(limit)),
+        Some(limit) if limit > 0 => format!("{}/{}", human_size(used), human_size(limit)),
         _ => human_size(used),
     });
     [
-        if is_me { "*" } else { "" }.to_owned(),
+        mark.to_owned(),
         member.name.clone(),
-        member.addrs.client.to_string(),
-        member.state.name().to_owned(),
-        (f64::from(member.weight) / f64::from(WEIGHT_ONE)).to_string(),
-        member.zone.clone(),
         planned,
-        format!("{} {:>5.1} %", bar(share), share * 100.0),
         member.slots_copied.to_string(),
         member.keys.map_or_else(String::new, |keys| keys.to_string()),
         memory.unwrap_or_default(),
         member.lag_ms.map_or_else(String::new, |ms| format!("{ms} ms")),
-        member.release.clone(),
     ]
 }
 
@@ -160,7 +171,7 @@ pub(crate) fn progress(moving: &Rebalancing) -> Option<String> {
     let left =
         moving.seconds_left().map_or_else(|| "time left unknown".to_owned(), |s| format!("{} left", duration(s)));
     Some(format!(
-        "moving {}: {} {:.0} %, {} slots to go, {} right now, {}/s, {left}\n",
+        "moving {}: {} {:.0} %, {left}\n  {} slots to go, {} right now, {}/s\n",
         human_size(moving.bytes_done + moving.bytes_left),
         bar(share),
         share * 100.0,
@@ -189,13 +200,25 @@ mod tests {
         let text = status(&three_nodes());
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "cluster test: 3 members, 0 replicas of each slot");
-        assert_eq!(
-            lines[2],
-            "   MEMBER  ADDRESS         STATE   WEIGHT  SLOTS  SHARE                         REPLICAS  VERSION"
-        );
-        let row = "*  a       127.0.0.1:7001  active  1       5462   ███████░░░░░░░░░░░░░  33.3 %  5462      ";
-        assert_eq!(lines[3], format!("{row}{}", env!("CARGO_PKG_VERSION")));
+        assert_eq!(lines[2], "   MEMBER  ADDRESS         STATE   SHARE   VERSION");
+        assert_eq!(lines[3], concat!("*  a       127.0.0.1:7001  active  33.3 %  ", env!("CARGO_PKG_VERSION")));
+        assert_eq!(lines[7..9], ["   MEMBER  SLOTS  REPLICAS", "*  a       5462   5462"]);
         assert!(!text.contains("moving") && !text.contains("NO QUORUM"), "{text}");
+    }
+
+    #[test]
+    fn status_of_pods_fits_into_80_columns() {
+        let mut pods = three_nodes();
+        for pod in &mut pods.members {
+            (pod.name, pod.zone) = ("cache-rondache-10".to_owned(), "eu-west-1a".to_owned());
+            pod.addrs.client = "10.244.100.100:6379".parse().unwrap();
+            (pod.slots_planned, pod.keys, pod.lag_ms) = (4096, Some(10_000_000), Some(10));
+            (pod.memory_bytes, pod.memory_bytes_max) = (Some(700 << 20), Some(768 << 20));
+        }
+        pods.members[2].state = MemberState::Dead;
+        (pods.rebalancing.slots_left, pods.cluster_version, pods.upgrade_delay_ms) = (10_000, 1, Some(3_600_000));
+        let text = status(&pods);
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     }
 
     #[test]
@@ -213,7 +236,7 @@ mod tests {
         let text = status(&moving);
         assert!(text.contains("5462 → 4096"), "{text}");
         assert!(
-            text.contains("█████░░░░░░░░░░░░░░░ 25 %, 300 slots to go, 4 right now, 1.00M/s, 3 s left\n"),
+            text.contains("█████░░░░░░░░░░░░░░░ 25 %, 3 s left\n  300 slots to go, 4 right now, 1.00M/s\n"),
             "{text}"
         );
     }

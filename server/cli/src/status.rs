@@ -3,7 +3,7 @@
 use std::{
     io::{self, IsTerminal, Write},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -22,8 +22,8 @@ pub struct StatusOptions {
     pub target: Target,
     /// Whether to update until interrupted.
     pub(crate) watches: bool,
-    /// Whether to wait until every slot has its owner and its replicas.
-    pub waits: bool,
+    /// How long to wait until every slot has its owner and its replicas. `None`: any state is shown at once.
+    pub(crate) wait: Option<Duration>,
     /// Whether to print JSON.
     pub(crate) is_json: bool,
 }
@@ -31,23 +31,24 @@ pub struct StatusOptions {
 /// Prints the cluster's status.
 ///
 /// # Errors
-/// The node cannot be reached.
+/// The node cannot be reached or is in no cluster, or the wait was in vain.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
-    if options.waits {
-        wait_until_healthy(&options.target)?;
+    if let Some(timeout) = options.wait {
+        wait_until_healthy(&options.target, timeout)?;
     }
     let (mut client, _) = Client::find(&options.target)?;
     loop {
         let status = client.status()?;
         let text = match options.is_json {
             true => serde_json::to_string(&status).unwrap_or_default() + "\n",
+            false if status.is_searching() && !options.watches => return Err(ClientError::NoCluster),
             false => render::status(&status),
         };
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-        // The output was closed: stop without an error.
+        // A closed output is no error.
         if write!(out, "{begin}{text}").and_then(|()| out.flush()).is_err() || !options.watches {
-            return Ok(());
+            return if status.is_searching() { Err(ClientError::NoCluster) } else { Ok(()) };
         }
         drop(out);
         thread::sleep(INTERVAL);
@@ -55,13 +56,16 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
 }
 
 /// Also waits for a node that has just been started, and does not listen yet or is loading.
-fn wait_until_healthy(target: &Target) -> Result<(), ClientError> {
+fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let trouble = || match Client::find(target).and_then(|(mut client, _)| client.status()) {
         Err(error) if error.is_passing() => Ok(Some(error.to_string())),
         asked => asked.map(|status| status.trouble()),
     };
-    let mut told = String::new();
+    let (began, mut told) = (Instant::now(), String::new());
     while let Some(trouble) = trouble()? {
+        if began.elapsed() >= timeout {
+            return Err(ClientError::TimedOut(trouble));
+        }
         if trouble != told {
             let _ = writeln!(io::stderr(), "waiting: {trouble}");
             told = trouble;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use rondache_test_kit::process::NodeProcess;
+use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 fn redirecting(node: &NodeProcess) -> redis::Connection {
     let port = node.listening("redirect-listen").port();
@@ -140,6 +140,32 @@ fn status_shows_the_members() {
     let refused = tool(node.port(), "status", &[]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NOAUTH"), "{refused:?}");
+}
+
+#[test]
+fn status_fails_at_a_node_without_a_cluster() {
+    let mut node = NodeProcess::start(&["--join", "127.0.0.1:1"].map(str::to_owned));
+    node.wait_until("listens", |node| node.admin("/livez").is_ok());
+    for flags in [&[][..], &["--json"], &["--wait", "--timeout", "1ms"]] {
+        let output = tool(node.port(), "status", flags);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("not in a cluster yet"), "{output:?}");
+    }
+}
+
+#[test]
+fn tools_stop_waiting_at_their_timeout() {
+    let cluster = ClusterProcess::start(2, &["--suspicion-timeout", "60s"]);
+    cluster.nodes[1].freeze();
+    let port = cluster.nodes[0].port();
+    for output in [
+        tool(1, "status", &["--wait", "--timeout=1s"]),
+        tool(port, "leave", &["--timeout=1s"]),
+        tool(port, "stop", &["--cluster", "--timeout=1s"]),
+    ] {
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("--timeout has passed"), "{output:?}");
+    }
 }
 
 #[test]
