@@ -105,13 +105,22 @@ impl ClientBuilder {
     /// the certificates of the authorities.
     ///
     /// The certificate of a node must contain the name or address that the client connects to: that of the seed, and
-    /// the one that the nodes announce to each other.
+    /// the one that the nodes announce to each other. `tls_name` changes that.
     #[cfg(feature = "tls")]
     pub fn tls_authorities(self, pem: impl AsRef<[u8]>) -> Self {
         match crate::conn::tls::trusting(pem.as_ref()) {
             Ok(config) => self.tls(Arc::new(config)),
             Err(error) => self.with_error(error),
         }
+    }
+
+    /// Connects with TLS, and expects this name in the certificate of every node, whatever the node's address. Use it
+    /// if the nodes share one certificate, as pods do with that of their service.
+    #[cfg(feature = "tls")]
+    pub fn tls_name(mut self, name: &str) -> Self {
+        self.config.link.tls = true;
+        self.config.link.tls_name = Some(name.into());
+        self
     }
 
     /// Connects to all nodes with TLS and these settings. Use this instead of `tls_authorities` for client certificates

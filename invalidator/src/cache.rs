@@ -40,6 +40,9 @@ impl<'a> Cache<'a> {
         }
         if let Some(path) = &nodes.ca_file {
             builder = builder.tls(trusting(path)?);
+            if let Some(name) = nodes.service_name() {
+                builder = builder.tls_name(name);
+            }
         }
         let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
         let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -56,6 +57,15 @@ pub(crate) struct Nodes {
     pub(crate) user: Option<String>,
     pub(crate) db: u32,
     pub(crate) ca_file: Option<PathBuf>,
+}
+
+impl Nodes {
+    /// A single host name stands for the whole cluster. Its certificate cannot list the changing addresses of pods.
+    pub(crate) fn service_name(&self) -> Option<&str> {
+        let [node] = self.nodes.as_slice() else { return None };
+        let host = node.rsplit_once(':').map_or(node.as_str(), |(host, _)| host);
+        (!node.contains(['/', '[']) && host.parse::<Ipv4Addr>().is_err()).then_some(host)
+    }
 }
 
 impl Default for Nodes {

@@ -94,10 +94,10 @@ class Postgres:
 
 
 class Invalidator:
-    def __init__(self, stack, *words):
+    def __init__(self, stack, *words, **variables):
         self.log = Path(stack.enter_context(tempfile.NamedTemporaryFile()).name)
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([PROGRAM, *words], stdout=log, stderr=log, **stack.options())
+            self.process = subprocess.Popen([PROGRAM, *words], stdout=log, stderr=log, **stack.options(**variables))
         stack.callback(self.kill)
 
     def kill(self):
@@ -128,7 +128,7 @@ class Stack(contextlib.ExitStack):
     def configure(self, tables, cache=(), **settings):
         """Each table has a list of templates, whose prefixes end at their first colon."""
         settings = dict(host=self.sql.host, user="invalidator", database="postgres") | settings
-        sections = {"postgres": settings, "cache": dict(cache, nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes])}
+        sections = {"postgres": settings, "cache": dict(nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes]) | dict(cache)}
         for name, keys in tables.items():
             sections[f"tables.{name}"] = dict(keys=keys, prefixes=[key.split(":")[0] + ":" for key in keys])
         lines = lambda section: "".join(f"{name.replace('_', '-')} = {json.dumps(value)}\n" for name, value in section.items())
@@ -144,5 +144,5 @@ class Stack(contextlib.ExitStack):
         """Runs the statements that `check` prints."""
         self.sql(*self.call("check").stdout.splitlines())
 
-    def start(self, until="reading the log"):
-        return Invalidator(self, "run", "--metrics=127.0.0.1:0").says(until)
+    def start(self, until="reading the log", **variables):
+        return Invalidator(self, "run", "--metrics=127.0.0.1:0", **variables).says(until)

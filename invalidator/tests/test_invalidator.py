@@ -1,12 +1,13 @@
 """The invalidator between a real PostgreSQL and real nodes."""
 
 import re
+import secrets
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from races import Races
-from stack import ROOT, Invalidator, Postgres, Stack, wait_for
+from stack import ROOT, Cluster, Invalidator, Postgres, Stack, wait_for
 
 TABLES = {"users": ["user:{id}"], "comments": ["post:{post_id}:comments"]}
 
@@ -113,11 +114,33 @@ class Case(unittest.TestCase):
         self.sql.await_confirmation()
         self.assert_deletes("user:7", self.sql, swap)
 
-    def test_tls_verifies_the_server(self):
+    def make_certificates(self, alt_name):
         for name in ("server", "other"):
             self.sql.run("openssl", "req", "-x509", "-newkey=ec", "-pkeyopt=ec_paramgen_curve:P-256", "-noenc", f"-subj=/CN={name}",
-                         "-addext=subjectAltName=IP:127.0.0.1", "-addext=basicConstraints=CA:FALSE",
+                         f"-addext=subjectAltName={alt_name}", "-addext=basicConstraints=CA:FALSE",
                          f"-keyout={name}.key", f"-out={name}.crt")
+
+    def test_cache_with_tls_and_a_password(self):
+        # As in Kubernetes, the certificate has the name of the service, and not the addresses of the nodes.
+        self.make_certificates("DNS:localhost")
+        self.prepare()
+        folder = self.sql.folder
+        flags = ["--tls-listen=127.0.0.1:0", f"--tls-cert-file={folder}/server.crt", f"--tls-key-file={folder}/server.key",
+                 "--tls-auth-clients=no", "--requirepass=word", f"--cluster-secret={secrets.token_hex()}", "--threads=1"]
+        self.cache = self.stack.enter_context(Cluster(*flags)).add(2)[0].client()
+        self.cache("AUTH", "word")
+        nodes = [self.cache("CONFIG", "GET", "tls-listen")[1].decode().replace("127.0.0.1", "localhost")]
+        self.stack.configure(TABLES, dict(nodes=nodes, ca_file=f"{folder}/other.crt"))
+        self.assert_refused("certificate", "check", REDISCLI_AUTH="word")
+        self.stack.configure(TABLES, dict(nodes=nodes, ca_file=f"{folder}/server.crt"))
+        self.assert_refused("WRONGPASS", "check", REDISCLI_AUTH="wrong")
+        self.stack.start(REDISCLI_AUTH="word")
+        for id in range(10, 30):
+            self.assert_deletes(f"user:{id}", self.sql, f"INSERT INTO users VALUES ({id})")
+        self.assert_deletes("user:99", self.sql, "TRUNCATE users")
+
+    def test_tls_verifies_the_server(self):
+        self.make_certificates("IP:127.0.0.1")
         self.stack.configure(TABLES, ca_file=f"{self.sql.folder}/other.crt")
         self.assert_refused("it has no TLS")
         self.sql.set("ssl", "on")

@@ -64,6 +64,9 @@ pub(crate) struct LinkConfig {
     pub(crate) tls: bool,
     #[cfg(feature = "tls")]
     pub(crate) tls_config: Option<Arc<tokio_rustls::rustls::ClientConfig>>,
+    /// The name in every node's certificate. `None`: the host of the node's address.
+    #[cfg(feature = "tls")]
+    pub(crate) tls_name: Option<Arc<str>>,
     pub(crate) connect_timeout: Duration,
     pub(crate) backoff_min: Duration,
     pub(crate) backoff_max: Duration,
@@ -113,6 +116,8 @@ impl Default for LinkConfig {
             tls: false,
             #[cfg(feature = "tls")]
             tls_config: None,
+            #[cfg(feature = "tls")]
+            tls_name: None,
             connect_timeout: Duration::from_millis(1000),
             backoff_min: Duration::from_millis(10),
             backoff_max: Duration::from_millis(500),

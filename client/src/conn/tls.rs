@@ -38,8 +38,9 @@ pub(crate) fn trusting(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
 /// Performs the TLS handshake.
 pub(super) async fn wrap(addr: &Seed, link: &LinkConfig, stream: TcpStream) -> Result<TlsStream<TcpStream>, LinkError> {
     let config = link.tls_config.clone().ok_or_else(|| LinkError::Tls("no settings were given".into()))?;
-    let name = ServerName::try_from(addr.host.to_string())
-        .map_err(|_| LinkError::Tls(format!("no certificate can be for {:?}", addr.host).into()))?;
+    let host = link.tls_name.as_ref().unwrap_or(&addr.host);
+    let name = ServerName::try_from(host.to_string())
+        .map_err(|_| LinkError::Tls(format!("no certificate can be for {host:?}").into()))?;
     TlsConnector::from(config).connect(name, stream).await.map_err(problem)
 }
 
