@@ -5,6 +5,7 @@ import sys
 
 from glide import (
     Batch,
+    ClosingError,
     ClusterBatch,
     GlideClient,
     GlideClientConfiguration,
@@ -21,10 +22,10 @@ def same(got, expected):
     assert got == expected, f"{got!r} is not {expected!r}"
 
 
-async def cluster_mode(seed):
-    config = GlideClusterClientConfiguration([NodeAddress("127.0.0.1", seed)], request_timeout=TIMEOUT_MS)
+async def cluster_mode(*seeds):
+    config = GlideClusterClientConfiguration([NodeAddress("127.0.0.1", seed) for seed in seeds], request_timeout=TIMEOUT_MS)
     client = await GlideClusterClient.create(config)
-    keys = [f"glide:{seed}:{number}" for number in range(300)]
+    keys = [f"glide:{seeds[0]}:{number}" for number in range(300)]
     await asyncio.gather(*(client.set(key, key) for key in keys))
     same(await asyncio.gather(*(client.get(key) for key in keys)), [key.encode() for key in keys])
     same(await client.mget(keys), [key.encode() for key in keys])
@@ -40,8 +41,8 @@ async def cluster_mode(seed):
     await client.close()
 
 
-async def plain_mode(port):
-    config = GlideClientConfiguration([NodeAddress("127.0.0.1", port)], request_timeout=TIMEOUT_MS)
+async def plain_mode(*ports):
+    config = GlideClientConfiguration([NodeAddress("127.0.0.1", port) for port in ports], request_timeout=TIMEOUT_MS)
     client = await GlideClient.create(config)
     keys = [f"glide:{number}" for number in range(100)]
     await client.mset({key: key for key in keys})
@@ -58,6 +59,13 @@ async def main():
     for port in PORTS:
         await cluster_mode(port + 1000)
         await plain_mode(port)
+    await cluster_mode(*(port + 1000 for port in PORTS))
+    try:
+        await plain_mode(*PORTS)
+    except ClosingError as error:
+        assert "Primary conflict" in str(error), error
+    else:
+        raise AssertionError("docs/applications.md says that GlideClient refuses several addresses")
 
 
 asyncio.run(main())
