@@ -9,6 +9,8 @@ x-confined: &confined
 x-image: &image
   image: rondache:0.1.0
   pull_policy: never
+  # Volumes of version 0.1 belong to this user. The group may write to new ones.
+  user: "10001:0"
 
 services:
   # Makes the clients' password and the nodes' secret at the first start.
@@ -39,8 +41,8 @@ services:
       RONDACHE_SENTINEL_NAME: ${SENTINEL_NAME:-mymaster}
       RONDACHE_REQUIREPASS_FILE: /secrets/password
       RONDACHE_CLUSTER_SECRET_FILE: /secrets/cluster-secret
-    # Each node gets a free port of the host: see `docker compose ps`.
-    ports: ["127.0.0.1::6379"]
+    # Each node gets free ports of the host, for clients and for the console: see `docker compose ps`.
+    ports: ["127.0.0.1::6379", "127.0.0.1::8379"]
     restart: unless-stopped
     # A node first hands its keys to the others.
     stop_grace_period: 2m

@@ -23,10 +23,11 @@ FROM ${BASE}
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends curl redis-tools \
     && rm -rf /var/lib/apt/lists/* \
-    && groupadd --gid 10001 rondache \
-    && useradd --uid 10001 --gid 10001 --home-dir /data --no-create-home rondache \
+    # The ids are those of Redis's image, so that its volumes are writable.
+    && groupadd --gid 999 rondache \
+    && useradd --system --uid 999 --gid 999 --home-dir /data --no-create-home rondache \
     # The group is root because OpenShift runs containers as any user of that group.
-    && install -d -o 10001 -g 0 -m 770 /data \
+    && install -d -o 999 -g 0 -m 770 /data \
     && ln -s rondache /usr/local/bin/redis-server \
     && ln -s rondache /usr/local/bin/valkey-server \
     && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
@@ -36,7 +37,7 @@ COPY deploy/image/healthcheck deploy/image/entrypoint /usr/local/bin/
 LABEL org.opencontainers.image.title="Rondache" \
       org.opencontainers.image.description="A distributed cache that protects a database" \
       org.opencontainers.image.licenses="Apache-2.0"
-USER 10001:10001
+USER 999:999
 WORKDIR /data
 VOLUME /data
 ENV RONDACHE_BIND=0.0.0.0 RONDACHE_DIR=/data

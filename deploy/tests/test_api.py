@@ -12,6 +12,11 @@ EVERYTHING = [
     "tls.secret=certificate", "tls.authClients=true", "tls.keepPlainPorts=true", "auth.users={shop on >word ~* +@all}",
     "persistence.enabled=true", "autoscaling.enabled=true", "networkPolicy.enabled=true", "zone.lookUp=true",
     "monitoring.dashboard=true", "podLabels.team=shop", "nodeSelector.pool=cache",
+    "service.type=LoadBalancer", "service.annotations.scheme=internal", "service.loadBalancerSourceRanges={10.0.0.0/8}",
+    "resources.limits.cpu=2", "resources.limits.memory=512Mi", "extraEnv[0].name=TZ", "extraEnv[0].value=UTC",
+    "extraVolumes[0].name=audit", "extraVolumes[0].emptyDir.sizeLimit=1Gi",
+    "extraVolumeMounts[0].name=audit", "extraVolumeMounts[0].mountPath=/audit",
+    "invalidator.enabled=true", "invalidator.secret=postgres", "invalidator.config=[tables]",
 ]
 
 
@@ -35,7 +40,7 @@ class Api(unittest.TestCase):
         kubectl("create", "secret", "generic", "certificate", *(f"--from-file={file}" for file in files))
         self.deploy("all", *EVERYTHING)
         kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", input=run("helm", "get", "manifest", "all"))
-        wait_until("the autoscaler has made three pods", lambda: len(get("pods", "--selector=team=shop")["items"]) == 3)
+        wait_until("there are three nodes and two invalidators", lambda: len(get("pods", "--selector=team=shop")["items"]) == 5)
 
     def test_upgrade_keeps_secrets_pods_and_the_scale(self):
         state = lambda: json.dumps([get("secret", "kept-rondache")["data"], get("statefulset", "kept-rondache")["spec"]])
@@ -46,6 +51,9 @@ class Api(unittest.TestCase):
         self.assertEqual(state(), before)
         run("helm", "upgrade", "kept", CHART, "--set=nodes=4", "--force-conflicts")
         self.assertEqual(get("statefulset", "kept-rondache")["spec"]["replicas"], 4)
+
+    def test_notes_say_how_to_reach_the_console(self):
+        self.assertIn("port-forward notes-rondache-0 8379", deploy("notes").stdout)
 
     def test_missing_secret_is_named_and_nothing_is_installed(self):
         ended = deploy("bad", "auth.existingSecret=mine")

@@ -5,7 +5,9 @@ import os
 import tempfile
 import time
 import unittest
+from pathlib import Path
 
+import database
 import machine
 from machine import CACHE, IMAGE
 from support import DEPLOY, Client, Load, Refused, attempt, fetch, run, start, step, wait_until
@@ -23,7 +25,7 @@ def address(container):
 
 
 def setUpModule():
-    machine.need_root("podman", "mmdebstrap", "docker-compose")
+    machine.need_root("podman", "mmdebstrap", "docker-compose", "psql")
     machine.build_image()
     prometheus = 'ENTRYPOINT ["/usr/bin/prometheus", "--storage.tsdb.path=/prometheus"]'
     machine.import_image("localhost/prometheus", lambda: machine.debian("prometheus", "prometheus"), prometheus)
@@ -41,18 +43,38 @@ class Image(unittest.TestCase):
         container = self.start(IMAGE)
         with Client(address(container)) as client, self.assertRaisesRegex(Refused, "RONDACHE_REQUIREPASS"):
             client.reply()
-        self.assertEqual(run("podman", "exec", container, "sh", "-c", "redis-cli ping; id -u"), "PONG\n10001")
+        self.assertEqual(run("podman", "exec", container, "sh", "-c", "redis-cli ping; id -u"), "PONG\n999")
 
     def test_flags_and_variables_reach_the_node(self):
-        container = self.start("--env=RONDACHE_REQUIREPASS=word", IMAGE, "--port", "7000")
+        container = self.start("--env=RONDACHE_REQUIREPASS=word", IMAGE, "rondache", "--port", "7000")
         with Client(address(container), 7000, "word") as client:
             self.assertEqual(client("PING"), "PONG")
+
+    def test_flags_and_volume_of_redis_work_as_in_its_image(self):
+        volume = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        os.chown(volume, 999, 999)
+        container = self.start(f"--volume={volume}:/data", IMAGE, "--appendonly", "yes", "--requirepass", "word")
+        with wait_until("it listens", lambda: Client(address(container), password="word")) as client:
+            self.assertEqual(client("CONFIG", "GET", "maxmemory-policy", "ttl-jitter")[1::2], ["noeviction", "0"])
+            client("SET", "job", 1)
+        run("podman", "stop", "--time=60", container)
+        self.assertIn(b"job", (volume / "dump.rdb").read_bytes())
+
+    def test_invalidator_runs_and_is_healthy(self):
+        database.start(self.addCleanup)
+        node = address(self.start("--env=RONDACHE_REQUIREPASS=word", IMAGE))
+        config = CACHE / "invalidator.toml"
+        config.write_text(database.config("host.containers.internal") + f'[cache]\nnodes = ["{node}:6379"]\n')
+        options = [f"--env=PGPASSWORD={database.PASSWORD}", "--env=REDISCLI_AUTH=word", f"--volume={config}:/invalidator.toml:ro"]
+        self.start(*options, IMAGE, "rondache-invalidator", "run", "--config=/invalidator.toml")
+        with Client(node, password="word") as client:
+            database.check_invalidation(client)
 
     def test_bad_input_ends_the_container_with_the_remedy(self):
         with tempfile.TemporaryDirectory() as of_root:
             os.chmod(of_root, 0o755)
             for arguments, remedy in [
-                ([f"--volume={of_root}:/data", IMAGE], "chown 10001 /data"),
+                ([f"--volume={of_root}:/data", IMAGE], "chown 999 /data"),
                 ([IMAGE, "--join", "192.0.2.1"], "RONDACHE_CLUSTER_SECRET"),
                 (["--env=RONDACHE_REQUIREPASS_FILE=/secrets/password", IMAGE], "/secrets/password"),
             ]:
@@ -78,6 +100,7 @@ class Compose(unittest.TestCase):
         self.addCleanup(compose, "down", "--volumes", "--timeout=0")
         self.scale(3, "prometheus")
         password = compose("exec", "-T", "rondache", "cat", "/secrets/password")
+        self.assertIn("<title>", fetch(f"http://{compose('port', 'rondache', '8379')}/"))
         survivors = [address(f"rondache-rondache-{number}") for number in (1, 2)]
         load = Load(lambda: survivors, password)
         self.addCleanup(load.stop)

@@ -7,6 +7,7 @@ import random
 import time
 import unittest
 
+import database
 import kubernetes
 import machine
 from kubernetes import get, kubectl
@@ -23,7 +24,7 @@ WRITING_S = int(os.environ.get("TEST_SECONDS", 180))
 class Kubelet(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq")
+        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq", "psql")
         root = kubernetes.prepare_guest()
         machine.isolate()
         kubernetes.start_control_plane(cls.addClassCleanup)
@@ -63,6 +64,13 @@ class Kubelet(unittest.TestCase):
         step("installing")
         self.deploy()
         self.assertEqual({member["zone"] for member in self.status()["members"]}, {"north"})
+
+    def test_invalidator_deletes_the_key_of_a_changed_row(self):
+        database.start(self.addCleanup)
+        kubectl("create", "secret", "generic", "postgres", f"--from-literal=password={database.PASSWORD}")
+        self.deploy("invalidator.enabled=true", "invalidator.secret=postgres", f"invalidator.config={database.config(kubernetes.API)}")
+        with Client(self.hosts()[0], password=self.password()) as client:
+            database.check_invalidation(client)
 
     def test_no_request_fails_while_the_cluster_changes(self):
         step(kubectl("exec", "rondache-0", "--container=rondache", "--", "rondache", "status", "--node=/run/rondache/socket"))

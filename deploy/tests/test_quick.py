@@ -16,6 +16,7 @@ from support import CHART, DEPLOY, TARGET, Client, Refused, attempt, fetch, need
 
 PROGRAM = os.environ.get("TEST_NODE_BINARY", TARGET / "debug/rondache")
 ALERTS = DEPLOY / "monitoring/alerts.yaml"
+SETTINGS = (DEPLOY.parent / "docs/configuration.md").read_text()
 
 
 def render(*values, only=None):
@@ -125,6 +126,22 @@ class Chart(Case):
         self.assertEqual(cache, {"nodes": ["rondache.default.svc:6380"], "db": 0, "ca-file": "/tls/ca.crt"})
         self.assertRegex(objects, 'labels: .*name":"rondache-invalidator"')
 
+    def test_usual_values_reach_their_objects(self):
+        objects = render(
+            "service.type=NodePort", "service.annotations.a=b", "resources.limits.cpu=2", "resources.limits.memory=2Gi",
+            "extraEnv[0].name=TZ", "extraVolumes[0].name=audit", "extraVolumeMounts[0].mountPath=/audit",
+        ).stdout
+        resources = '{"limits":{"cpu":2,"memory":"2Gi"},"requests":{"cpu":"500m","memory":"2Gi"}}'
+        for text in ['type: "NodePort"', '"a":"b"', resources, "GracePeriodSeconds: 188", '"TZ"', '"audit"', '"/audit"']:
+            self.assertIn(text, objects)
+
+    def test_every_duration_needs_a_unit(self):
+        names = re.findall(r"### `(.*?)`.*\n\n.*\n\nA duration", SETTINGS)
+        self.assertIn("restore-max-age", names)
+        for name in names:
+            self.assertIn("needs a unit", render(f"config.{name}=3600").stderr, name)
+        self.assertEqual(render("config.restore-max-age=1h", "config.restore-wait=0", "config.timeout=3600").returncode, 0)
+
     def test_rules_of_a_release_are_valid(self):
         need("promtool")
         rules = block(render("monitoring.rules=true", only="monitoring.yaml").stdout, "spec:")
@@ -141,6 +158,27 @@ class Chart(Case):
             ended = render(value)
             self.assertNotEqual(ended.returncode, 0, value)
             self.assertIn(words, ended.stderr)
+
+
+class Entrypoint(Case):
+    def program_for(self, *flags, **variables):
+        for name in ("rondache", "redis-server"):
+            self.file(name, f"#!/bin/sh\necho {name}").chmod(0o755)
+        return run(DEPLOY / "image/entrypoint", *flags, env={"PATH": f"{self.folder}:{os.defpath}", **variables})
+
+    def test_only_settings_that_redis_lacks_bring_our_defaults(self):
+        servers = ["valkey-server", os.environ.get("TEST_REDIS_SERVER", "redis-server")]
+        need(*servers)
+        theirs = ["user", "requirepass-file"]
+        for server in servers:
+            start(self.addCleanup, self.folder / "log", server, "--bind", "127.0.0.1", "--port", port := free_port())
+            with wait_until("it listens", lambda: Client("127.0.0.1", port)) as client:
+                theirs += client("CONFIG", "GET", "*")[::2]
+        ours = set(re.findall(r"### `(.*?)`", SETTINGS)) - set(theirs)
+        self.assertEqual(self.program_for(*(f"--{name}" for name in theirs), RONDACHE_DIR="/data"), "redis-server")
+        for name in [*ours, "config"]:
+            self.assertEqual(self.program_for("--port", 1, f"--{name}=1"), "rondache", name)
+        self.assertEqual(self.program_for("--port", 1, RONDACHE_CLUSTER_SECRET_FILE="secret"), "rondache")
 
 
 class Packages(Case):

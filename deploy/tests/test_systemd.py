@@ -5,6 +5,7 @@ import time
 import unittest
 from pathlib import Path
 
+import database
 import machine
 from machine import CACHE, PACKAGES
 from support import Client, Load, attempt, run, start, step, wait_until
@@ -36,7 +37,7 @@ class Service(unittest.TestCase):
         return self.shell(f"systemctl show --value --property {name} rondache")
 
     def test_service_starts_reloads_hands_off_and_is_watched(self):
-        machine.need_root("mmdebstrap", "systemd-nspawn")
+        machine.need_root("mmdebstrap", "systemd-nspawn", "psql")
         self.boot()
         self.shell("dpkg --install /root/rondache.deb && systemctl enable --now rondache")
         self.assertIn("--maxmemory", self.shell("man rondache"))
@@ -54,6 +55,13 @@ class Service(unittest.TestCase):
         self.assertNotEqual(attempt(*self.inside, f"echo 'colour = 1' >>{CONFIG}; systemctl reload rondache").returncode, 0)
         self.assertEqual(maxmemory(), str(2 << 30))
         self.shell(f"sed -i /colour/d {CONFIG}")
+
+        database.start(self.addCleanup)
+        (self.root / "etc/rondache/invalidator.toml").write_text(database.config("127.0.0.1"))
+        (self.root / "etc/rondache/invalidator.env").write_text(f"PGPASSWORD={database.PASSWORD}\nREDISCLI_AUTH={password}\n")
+        self.shell("chmod 600 /etc/rondache/invalidator.env && systemctl enable --now rondache-invalidator")
+        with Client("127.0.0.1", password=password) as client:
+            database.check_invalidation(client)
 
         # Without replicas, only a handoff saves the keys.
         with Client("127.0.0.1", password=password) as client:
@@ -76,7 +84,7 @@ class Service(unittest.TestCase):
         self.shell(f"kill -STOP {frozen}")
         wait_until("it is replaced", lambda: self.property("MainPID") not in (frozen, "0") and self.property("SubState") == "running")
         step(f"the watchdog has replaced a frozen node after {time.monotonic() - began:.0f} s")
-        self.shell("dpkg --purge rondache && test ! -e /etc/rondache/password")
+        self.shell("dpkg --purge rondache && test ! -e /etc/rondache/password && ! systemctl is-active rondache-invalidator")
         self.assertEqual(self.property("ActiveState"), "inactive")
 
 

@@ -13,6 +13,14 @@ nodes:
 memory: 1Gi
 # The processors that each node requests. It runs one thread for each, rounded up.
 cpu: 500m
+# The container's `requests` and `limits`. They outrank the two values above.
+resources: {}
+
+# The Service for clients. From outside Kubernetes only the main port works: the others name the addresses of pods.
+service:
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
 
 # Any setting of docs/configuration.md, such as `write-acks: 1` or `shield-rules: "page:"`.
 config: {}
@@ -32,6 +40,7 @@ auth:
 
 tls:
   # A secret with `tls.crt` and `tls.key`, as cert-manager makes it. Clients with TLS then use the port 6380.
+  # The invalidator also needs `ca.crt` there, and the name SERVICE.NAMESPACE.svc in the certificate.
   secret: ""
   # Whether the ports without TLS stay open.
   keepPlainPorts: false
@@ -101,6 +110,11 @@ monitoring:
 
 # Empty: the release's name, with "-rondache" unless it contains that.
 fullnameOverride: ""
+# Further entries for the nodes' `env`, `volumes` and `volumeMounts`.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+# These and the following apply to the invalidator, too, except for `affinity`.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}

@@ -88,8 +88,13 @@ sentinel: 26379
 {{- end }}
 {{- end -}}
 
+{{- define "rondache.memory" -}}
+{{- coalesce ((.Values.resources).limits).memory ((.Values.resources).requests).memory .Values.memory -}}
+{{- end -}}
+
 {{- define "rondache.memoryMi" -}}
-{{- mul (regexFind "[0-9]+" .Values.memory) (hasSuffix "Gi" .Values.memory | ternary 1024 1) -}}
+{{- $memory := include "rondache.memory" . -}}
+{{- mul (regexFind "[0-9]+" $memory) (hasSuffix "Gi" $memory | ternary 1024 1) -}}
 {{- end -}}
 
 {{- define "rondache.confined" -}}

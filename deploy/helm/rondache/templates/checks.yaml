@@ -11,6 +11,10 @@
   {{- if regexMatch "^[0-9.]+[KMGT]i$" (toString $value) }}
     {{- fail (printf "config.%s has the units of Redis: write 2gb for 2Gi" $name) }}
   {{- end }}
+  {{- $isDuration := regexMatch "^(forget-after|probe-interval|request-deadline|restore-max-age|restore-wait|suspicion-timeout|ttl-jitter-min|upgrade-delay)$" $name }}
+  {{- if and $isDuration (regexMatch "^[1-9][0-9.e+]*$" (toString $value)) }}
+    {{- fail (printf "config.%s needs a unit, as in 500ms, 10s or 1h" $name) }}
+  {{- end }}
   {{- with get $owned $name }}
     {{- fail (printf "config.%s is set by the chart: use %s instead" $name .) }}
   {{- end }}

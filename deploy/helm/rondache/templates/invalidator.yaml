@@ -42,6 +42,7 @@ spec:
       securityContext: {{ toJson .Values.podSecurityContext }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      priorityClassName: {{ toJson .Values.priorityClassName }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       containers:
         - name: invalidator

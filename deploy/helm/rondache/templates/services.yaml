@@ -5,10 +5,15 @@ metadata:
   name: {{ include "rondache.name" . }}
   {{- include "rondache.metadata" . | nindent 2 }}
   {{- $prefers := semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version }}
-  {{- if not $prefers }}
-  annotations: { service.kubernetes.io/topology-mode: Auto }
-  {{- end }}
+  {{- $service := .Values.service | default dict }}
+  {{- $topology := ternary (dict) (dict "service.kubernetes.io/topology-mode" "Auto") $prefers }}
+  annotations: {{ mergeOverwrite $topology ($service.annotations | default dict) | toJson }}
 spec:
+  {{- range $key, $value := omit $service "annotations" }}
+  {{- if $value }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
   {{- if $prefers }}
   trafficDistribution: {{ semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version | ternary "PreferSameZone" "PreferClose" }}
   {{- end }}

@@ -90,6 +90,9 @@ spec:
             {{- end }}
             # For `kubectl exec … rondache status`.
             - { name: RONDACHE_REQUIREPASS_FILE, value: /secrets/password }
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             {{- range $name, $port := include "rondache.clientPorts" . | fromYaml }}
             - { name: {{ $name }}, containerPort: {{ $port }} }
@@ -104,9 +107,9 @@ spec:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
             timeoutSeconds: 5
-          resources:
-            requests: { cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }} }
-            limits: { memory: {{ .Values.memory }} }
+          {{- $memory := include "rondache.memory" . }}
+          {{- $resources := dict "requests" (dict "cpu" (toString .Values.cpu) "memory" $memory) "limits" (dict "memory" $memory) }}
+          resources: {{ mergeOverwrite $resources (.Values.resources | default dict) | toJson }}
           volumeMounts:
             - { name: config, mountPath: /config, readOnly: true }
             - { name: secrets, mountPath: /secrets, readOnly: true }
@@ -115,7 +118,13 @@ spec:
             {{- if .Values.tls.secret }}
             - { name: tls, mountPath: /tls, readOnly: true }
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         - { name: config, configMap: { name: {{ $name }} } }
         - { name: run, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
         - name: secrets
