@@ -95,9 +95,10 @@ class Monitoring(Case):
             for variable, value in [("$job", "rondache"), ("$namespace", ".*"), ("$__rate_interval", "1m")]:
                 query = query.replace(variable, value)
             wait_until(query, lambda: values_of(query), seconds=60)
-        [days] = values_of("(rondache_tls_certificate_expiry_timestamp_seconds - time()) / 86400")
+        # A scrape that was too slow hides the series of its node until the next one.
+        [days] = wait_until("the certificate is scraped", lambda: values_of("(rondache_tls_certificate_expiry_timestamp_seconds - time()) / 86400"))
         self.assertAlmostEqual(days, 10, delta=0.1)
-        self.assertEqual(len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')), 2)
+        wait_until("both nodes send", lambda: len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')) == 2)
         run("promtool", "check", "metrics", input=fetch(f"http://127.0.0.1:{admin}/metrics"))
 
 
