@@ -4,14 +4,17 @@
 //! 0        8            16            24
 //! | header | [deadline] | [long key]  | [payload] | key … | string value … | slack to the size class
 //! ```
-//! - header: flags (8 bits), access clock (24 bits), key length (16), length of an embedded string (16);
+//! - header: flags (8 bits), access clock (24 bits), key length (8), shape (8), length of an embedded string (16);
 //! - deadline: Unix time in ms, only if the key has a TTL;
-//! - long key: the key's length, only if it does not fit into 16 bits;
+//! - long key: the key's length, only if it does not fit into 8 bits;
 //! - payload: a reference to a long string, the collection, the rest of a split value, or a reference to the
 //!   dictionary of a compressed string, 8-byte aligned.
 //!
 //! A string of up to [`EMBEDDED_LEN_MAX`] bytes is embedded. So a lookup loads one cache line for the bucket and one or
 //! two for the entry.
+//!
+//! A small collection is [flat](crate::types::flat): its bytes are embedded, split or compressed like those of a string.
+//! Only the shape in the header distinguishes it from one.
 //!
 //! Blocks have exactly the allocator's size classes, so a value can change its length in place within its class.
 //! Classes are up to a quarter apart. If one block would leave too much unused, the value fills the next smaller class,
@@ -36,9 +39,10 @@ use bitflags::bitflags;
 
 use crate::{
     compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary},
-    object::{Kind, Object},
+    object::{Kind, Object, Typed, WrongType},
     size_class::{round_down, round_up},
     string::{LongString, SharedString, StringRef},
+    types::flat::{Buffer, EMPTY_LEN_MAX, Flatten, Form, HASH_LEN_MAX, Shape, TRAILER_LEN, read_trailer},
 };
 
 /// The longest string that is stored inside its entry. A longer one is shared by reference, so that the shard need not
@@ -53,6 +57,8 @@ const UNUSED_SHARE: usize = 20;
 const UNSPLIT_LEN_MAX: usize = 256;
 
 const HEADER_LEN: usize = 8;
+const SHAPE_AT: usize = 5;
+const _: () = assert!(size_of::<Option<Shape>>() == 1);
 const KIND_MASK: u32 = 0b11;
 const KIND_EMBEDDED: u32 = 0;
 const KIND_SHARED: u32 = 1;
@@ -126,7 +132,19 @@ impl EntryBox {
             let payload = Payload::Compressed(Compressed { dictionary, form: &form });
             return Self::build(key, payload, None, deadline_ms, access);
         }
-        Self::plain(key, payload, deadline_ms, access)
+        match payload {
+            Payload::Object(object) => Self::of_object(key, object, deadline_ms, access),
+            payload => Self::plain(key, payload, deadline_ms, access),
+        }
+    }
+
+    /// Builds an entry for a collection, which is flat if it is small.
+    pub(crate) fn of_object(key: &[u8], mut object: Object, deadline_ms: Option<u64>, access: u32) -> Self {
+        let Some(mut form) = object.flatten() else {
+            Buffer::renew_spare();
+            return Self::build(key, Payload::Object(object), None, deadline_ms, access);
+        };
+        Self::new(key, Payload::Bytes(form.finish(0)), deadline_ms, access).shaped(Some(form.shape))
     }
 
     #[inline]
@@ -151,6 +169,77 @@ impl EntryBox {
     /// Builds an entry that is like `old`, with another form of its value.
     pub(crate) fn replacing(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
         Self::new(old.key(), payload, old.deadline_ms(), old.access()).marked(old.marks())
+    }
+
+    /// Builds an entry that is like `old`, with the compressed form of its string or hash.
+    pub(crate) fn compressed(old: EntryRef<'_>, compressed: Compressed<'_>) -> Self {
+        let shape = match old.value() {
+            Value::Object(Object::Hash(hash)) => hash.as_packed().map(|(shape, ..)| shape),
+            _ => old.shape(),
+        };
+        Self::replacing(old, Payload::Compressed(compressed)).shaped(shape)
+    }
+
+    /// Builds an entry that is like the compressed `old`, with a plain value.
+    pub(crate) fn uncompressed(old: EntryRef<'_>) -> Self {
+        match old.value() {
+            Value::Flat(flat) => Self::replacing(old, Payload::Object(flat.to_object())),
+            value => Self::replacing(old, Payload::Bytes(&value.as_bytes().unwrap_or_default())),
+        }
+    }
+
+    /// Declares the bytes of a new entry to be a flat collection.
+    fn shaped(self, shape: Option<Shape>) -> Self {
+        // SAFETY: the header has one byte for the shape, and `self` is owned.
+        unsafe { self.0.as_ptr().add(SHAPE_AT).cast::<Option<Shape>>().write(shape) };
+        self
+    }
+
+    /// Stores a changed flat collection. If it does not fit, returns the entry that must replace this one.
+    #[inline]
+    #[must_use]
+    pub(crate) fn rewrite(&mut self, form: &mut Form) -> Option<Self> {
+        let (view, shape) = (self.as_ref(), Some(form.shape));
+        let (flags, old_len, has_same_shape) = (view.flags(), view.value_len(), view.shape() == shape);
+        let (place, key_len) = (payload_at(flags), view.key().len());
+        let bytes = match flags & KIND_MASK {
+            KIND_EMBEDDED if has_same_shape => {
+                let (bytes, start) = (form.finish(old_len), place + key_len);
+                if bytes.len() == old_len || round_up(start + bytes.len()) == round_up(start + old_len) {
+                    // SAFETY: the block's class stays, so it has room. A form's length fits into 16 bits. Access is unique.
+                    unsafe {
+                        ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(start), bytes.len());
+                        self.0.as_ptr().add(6).cast::<u16>().write(bytes.len() as u16);
+                    }
+                    return None;
+                }
+                bytes
+            }
+            KIND_SPLIT if has_same_shape => {
+                // SAFETY: the flags say that a `Rest` stands at the payload's place, followed by the key and `old_len`
+                // bytes of the value. Access is unique.
+                let (embedded, rest) = unsafe {
+                    let rest = self.0.as_ptr().add(place);
+                    let start = rest.add(size_of::<Rest>() + key_len);
+                    (std::slice::from_raw_parts_mut(start, old_len), &mut *rest.cast::<Rest>())
+                };
+                let bytes = form.finish(old_len + rest.len());
+                if let Some((begin, end)) = bytes.split_at_checked(old_len)
+                    && end.len() <= old_len
+                {
+                    embedded.copy_from_slice(begin);
+                    if end.len() == rest.len() {
+                        rest.copy_from_slice(end)
+                    } else {
+                        *rest = end.into()
+                    }
+                    return None;
+                }
+                bytes
+            }
+            _ => form.finish(0),
+        };
+        Some(Self::replacing(self.as_ref(), Payload::Bytes(bytes)).shaped(shape))
     }
 
     /// Makes a split or compressed string one piece, so that it can be changed in place.
@@ -190,8 +279,9 @@ impl EntryBox {
             let block = allocate(size);
             let base = block.as_ptr();
             base.cast::<u32>().write(flags | (access & ACCESS_MAX) << ACCESS_SHIFT);
-            let short_key_len = if long_key { 0 } else { key.len() as u16 };
-            base.add(4).cast::<u16>().write(short_key_len);
+            let short_key_len = if long_key { 0 } else { key.len() as u8 };
+            base.add(4).write(short_key_len);
+            base.add(SHAPE_AT).cast::<Option<Shape>>().write(None);
             base.add(6).cast::<u16>().write(value_len as u16);
             if let Some(deadline_ms) = deadline_ms {
                 base.add(HEADER_LEN).cast::<u64>().write(deadline_ms);
@@ -263,7 +353,7 @@ impl EntryBox {
     /// An embedded string's bytes, for changes in place.
     pub(crate) fn embedded_mut(&mut self) -> Option<&mut [u8]> {
         let view = self.as_ref();
-        if view.flags() & KIND_MASK != KIND_EMBEDDED {
+        if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() {
             return None;
         }
         let start = payload_at(view.flags()) + view.key().len();
@@ -277,7 +367,7 @@ impl EntryBox {
     pub(crate) fn overwrite(&mut self, bytes: &[u8]) -> bool {
         let view = self.as_ref();
         match view.kind() {
-            KIND_SPLIT => {}
+            KIND_SPLIT if view.shape().is_none() => {}
             KIND_SHARED => {
                 // SAFETY: the flags say that a `SharedString` stands at the payload's place, and access is unique.
                 let shared = unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<SharedString>() };
@@ -313,7 +403,7 @@ impl EntryBox {
     #[must_use]
     pub(crate) fn resize_embedded(&mut self, len: usize) -> bool {
         let view = self.as_ref();
-        if view.flags() & KIND_MASK != KIND_EMBEDDED || len > EMBEDDED_LEN_MAX {
+        if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() || len > EMBEDDED_LEN_MAX {
             return false;
         }
         if len == view.value_len() {
@@ -351,40 +441,40 @@ impl EntryBox {
     pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline_ms: Option<u64>) -> Self {
         let view = self.as_ref();
         let (access, is_raw, marks) = (view.access(), view.is_raw(), view.marks());
-        let owned_key;
-        let key = match key {
-            Some(key) => key,
-            None => {
-                owned_key = view.key().to_vec();
-                &owned_key
-            }
-        };
-        let built = match view.value() {
+        let (key, shape) = (key.unwrap_or(view.key()), view.shape());
+        let built = match view.stored() {
             Value::String(StringRef::Whole(bytes)) if is_raw => {
                 Self::undivided(key, Payload::Bytes(bytes), deadline_ms, access)
             }
-            Value::String(string @ (StringRef::Whole(_) | StringRef::Split(..))) => {
-                Self::new(key, Payload::Bytes(&string.joined()), deadline_ms, access)
+            Value::String(StringRef::Whole(bytes)) => Self::new(key, Payload::Bytes(bytes), deadline_ms, access),
+            Value::String(string @ StringRef::Split(..)) => {
+                let mut bytes = Buffer::for_copy(string.len());
+                string.append_to(&mut bytes);
+                Self::new(key, Payload::Bytes(&bytes), deadline_ms, access)
             }
             Value::String(StringRef::Compressed(compressed)) => {
                 Self::new(key, Payload::Compressed(compressed), deadline_ms, access)
             }
             _ => {
+                let key = key.to_vec();
                 let payload = match self.into_value() {
                     Taken::String(string) => Payload::Shared(string),
                     Taken::Object(object) => Payload::Object(object),
                 };
-                Self::new(key, payload, deadline_ms, access)
+                Self::build(&key, payload, None, deadline_ms, access)
             }
         };
         if is_raw {
             built.as_ref().mark_raw();
         }
-        built.marked(marks)
+        built.marked(marks).shaped(shape)
     }
 
     /// Returns the value. An embedded or compressed one is copied.
     pub(crate) fn into_value(self) -> Taken {
+        if let Value::Flat(flat) = self.as_ref().value() {
+            return Taken::Object(flat.to_object());
+        }
         let kind = self.as_ref().kind();
         if kind != KIND_SHARED && kind != KIND_OBJECT {
             let bytes = self.as_ref().value().as_bytes().unwrap_or_default();
@@ -511,7 +601,18 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Whether the value is a compressed string.
+    #[inline]
+    fn shape(self) -> Option<Shape> {
+        // SAFETY: this byte of the header is only ever written as an `Option<Shape>`.
+        unsafe { self.block.as_ptr().add(SHAPE_AT).cast::<Option<Shape>>().read() }
+    }
+
+    /// The compressed form of a string or a hash.
+    pub(crate) fn as_compressed(self) -> Option<Compressed<'a>> {
+        if let Value::String(StringRef::Compressed(compressed)) = self.stored() { Some(compressed) } else { None }
+    }
+
+    /// Whether the value is compressed.
     #[inline]
     pub(crate) fn is_compressed(self) -> bool {
         self.kind() == KIND_COMPRESSED
@@ -543,7 +644,7 @@ impl<'a> EntryRef<'a> {
         unsafe {
             let base = self.block.as_ptr();
             let len = if flags & LONG_KEY == 0 {
-                usize::from(base.add(4).cast::<u16>().read())
+                usize::from(base.add(4).read())
             } else {
                 base.add(payload_at(flags) - 8).cast::<u64>().read() as usize
             };
@@ -555,6 +656,15 @@ impl<'a> EntryRef<'a> {
     #[inline]
     #[must_use]
     pub fn value(self) -> Value<'a> {
+        match self.shape() {
+            None => self.stored(),
+            Some(shape) => Value::Flat(Flat { entry: self, shape }),
+        }
+    }
+
+    /// The value, with a flat collection as the string of its bytes.
+    #[inline]
+    pub(crate) fn stored(self) -> Value<'a> {
         let flags = self.flags();
         // SAFETY: the flags say what stands where.
         unsafe {
@@ -617,6 +727,14 @@ impl<'a> EntryRef<'a> {
         self.header().fetch_or(RAW, Relaxed);
     }
 
+    /// Lets the compactor try a changed collection again.
+    #[inline]
+    pub(crate) fn unmark_raw(self) {
+        if self.is_raw() {
+            self.header().fetch_and(!RAW, Relaxed);
+        }
+    }
+
     /// The shield's marks.
     #[inline]
     #[must_use]
@@ -648,8 +766,8 @@ impl<'a> EntryRef<'a> {
     /// All heap bytes of the key: the block and everything that it refers to.
     #[must_use]
     pub fn memory_usage(self) -> usize {
-        let behind = match self.value() {
-            Value::String(StringRef::Whole(_) | StringRef::Compressed(_)) => 0,
+        let behind = match self.stored() {
+            Value::String(StringRef::Whole(_) | StringRef::Compressed(_)) | Value::Flat(_) => 0,
             Value::String(StringRef::Split(_, rest)) => round_up(rest.len()),
             Value::String(StringRef::Long(string)) => {
                 string.memory_usage() + round_up(size_of::<LongString>() + 2 * size_of::<usize>())
@@ -663,7 +781,11 @@ impl<'a> EntryRef<'a> {
     /// test guesses about the values of another, from which the dictionary was made.
     #[must_use]
     pub fn plain_memory_usage(self) -> usize {
-        let Value::String(StringRef::Compressed(compressed)) = self.value() else { return self.memory_usage() };
+        let Some(compressed) = self.as_compressed() else { return self.memory_usage() };
+        if self.shape().is_some() && compressed.len() > HASH_LEN_MAX + TRAILER_LEN {
+            let block_len = payload_at(self.flags()) + size_of::<Object>() + self.key().len();
+            return round_up(block_len) + round_up(compressed.len() - TRAILER_LEN);
+        }
         EntryBox::plain(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline_ms(), 0)
             .as_ref()
             .memory_usage()
@@ -674,7 +796,7 @@ impl<'a> EntryRef<'a> {
 #[inline]
 fn layout_flags(key: &[u8], deadline_ms: Option<u64>) -> u32 {
     let deadline = if deadline_ms.is_some() { HAS_DEADLINE } else { 0 };
-    deadline | if key.len() > usize::from(u16::MAX) { LONG_KEY } else { 0 }
+    deadline | if key.len() > usize::from(u8::MAX) { LONG_KEY } else { 0 }
 }
 
 /// Decides whether to split a value of `len` bytes. Returns how many of its bytes fill the entry's block, or `None` if
@@ -739,8 +861,80 @@ pub enum Taken {
 pub enum Value<'a> {
     /// A string.
     String(StringRef<'a>),
-    /// A collection.
+    /// A collection with blocks of its own.
     Object(&'a Object),
+    /// A small or compressed collection. [`Value::as_object`] and [`Value::as_typed`] cover both forms.
+    Flat(Flat<'a>),
+}
+
+/// A borrowed [flat](crate::types::flat) collection.
+#[derive(Clone, Copy)]
+pub struct Flat<'a> {
+    entry: EntryRef<'a>,
+    shape: Shape,
+}
+
+impl Flat<'_> {
+    #[inline]
+    pub(crate) fn kind(self) -> Kind {
+        match self.shape {
+            Shape::List => Kind::List,
+            Shape::IntSet | Shape::Set => Kind::Set,
+            Shape::ZSet => Kind::ZSet,
+            Shape::Hash | Shape::HashAsTable => Kind::Hash,
+        }
+    }
+
+    /// The encoding's name for `OBJECT ENCODING`.
+    #[must_use]
+    pub fn encoding(self) -> &'static str {
+        match self.shape {
+            Shape::IntSet => "intset",
+            Shape::HashAsTable => "hashtable",
+            Shape::List | Shape::Set | Shape::ZSet | Shape::Hash => "listpack",
+        }
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        let form = self.entry.stored().as_string().unwrap_or_default();
+        form.len() <= EMPTY_LEN_MAX && read_trailer(&form.joined()).0 == 0
+    }
+
+    /// `T` must be the type of [`Flat::kind`].
+    #[inline]
+    pub(crate) fn copy<T: Flatten>(self) -> T {
+        let form = self.entry.stored().as_string().unwrap_or_default();
+        T::unflatten(self.shape, Buffer::for_copy(form.len()), |buf| {
+            match form {
+                StringRef::Whole(bytes) => buf.extend_from_slice(bytes),
+                StringRef::Split(begin, rest) => {
+                    buf.extend_from_slice(begin);
+                    buf.extend_from_slice(rest);
+                }
+                _ => form.append_to(buf),
+            }
+            let (count, end) = read_trailer(buf);
+            buf.truncate(end);
+            count
+        })
+    }
+
+    /// A copy of the collection.
+    #[must_use]
+    pub fn to_object(self) -> Object {
+        match self.shape {
+            Shape::List => Object::List(self.copy()),
+            Shape::IntSet | Shape::Set => Object::Set(self.copy()),
+            Shape::ZSet => Object::ZSet(self.copy()),
+            Shape::Hash | Shape::HashAsTable => Object::Hash(self.copy()),
+        }
+    }
+}
+
+impl std::fmt::Debug for Flat<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Flat({:?})", self.to_object())
+    }
 }
 
 impl<'a> Value<'a> {
@@ -766,6 +960,30 @@ impl<'a> Value<'a> {
         match self {
             Value::String(_) => Kind::String,
             Value::Object(object) => object.kind(),
+            Value::Flat(flat) => flat.kind(),
+        }
+    }
+
+    /// The collection, or `None` for a string. A flat one is copied.
+    #[must_use]
+    pub fn as_object(self) -> Option<Cow<'a, Object>> {
+        match self {
+            Value::String(_) => None,
+            Value::Object(object) => Some(Cow::Borrowed(object)),
+            Value::Flat(flat) => Some(Cow::Owned(flat.to_object())),
+        }
+    }
+
+    /// The collection. A flat one is copied.
+    ///
+    /// # Errors
+    /// The value has another type.
+    #[inline]
+    pub fn as_typed<T: Typed + Flatten + Clone>(self) -> Result<Cow<'a, T>, WrongType> {
+        match self {
+            Value::Flat(flat) if flat.kind() == T::KIND => Ok(Cow::Owned(flat.copy::<T>())),
+            Value::Object(object) => T::from_object(object).map(Cow::Borrowed).ok_or(WrongType),
+            _ => Err(WrongType),
         }
     }
 
@@ -775,7 +993,7 @@ impl<'a> Value<'a> {
     pub fn as_string(self) -> Option<StringRef<'a>> {
         match self {
             Value::String(string) => Some(string),
-            Value::Object(_) => None,
+            Value::Object(_) | Value::Flat(_) => None,
         }
     }
 

@@ -1,8 +1,15 @@
 //! Collections, and the types of values.
 
-use crate::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::ZSet};
+use crate::types::{
+    flat::{Flatten, Form},
+    hash::Hash,
+    list::List,
+    set::Set,
+    stream::Stream,
+    zset::ZSet,
+};
 
-/// A collection. It is stored inside its entry.
+/// A collection. An entry holds it, or its [flat form](crate::types::flat).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     /// A list of byte strings.
@@ -165,6 +172,17 @@ impl Object {
             Object::ZSet(value) => value.memory_usage(),
             Object::Hash(value) => value.memory_usage(),
             Object::Stream(value) => value.memory_usage(),
+        }
+    }
+
+    /// See [`Flatten::flatten`].
+    pub(crate) fn flatten(&mut self) -> Option<Form> {
+        match self {
+            Object::List(value) => value.flatten(),
+            Object::Set(value) => value.flatten(),
+            Object::ZSet(value) => value.flatten(),
+            Object::Hash(value) => value.flatten(),
+            Object::Stream(_) => None,
         }
     }
 

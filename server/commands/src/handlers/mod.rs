@@ -12,6 +12,7 @@
 //!   `deadline_ms` do not. All of them hide expired keys.
 //! - *Writes.* `put_string`, `put_object`, `object_mut`, `object_or_insert`, `remove`, `set_deadline` and others delete
 //!   an expired key first. After removing members, call `ctx.ks.remove_if_empty::<List>(&key)`.
+//!   A changed collection is stored when its `Edit` is dropped.
 //! - *Events.* After each change call `ctx.changed(&key, EventClass::LIST, "lpush")`. It also aborts transactions that
 //!   watch the key, serves blocked clients, and invalidates clients' caches.
 //! - *Errors.* All checks come before the first change, so that a failed command changes nothing. If a handler returns

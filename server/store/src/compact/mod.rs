@@ -11,6 +11,8 @@
 //! ```
 //! Only an entry's block changes. Its place in the table, its rank for eviction, its watchers and its replicas do not.
 //!
+//! A packed hash takes part as the string of its [flat form](crate::types::flat).
+//!
 //! A page is free only when all of its blocks have left it. In the order of hashes that would happen at the very end of
 //! a round, and the process would grow until then. So a *round* has [`STRIPES`] *passes*, and each pass takes only the
 //! entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even loaded.
@@ -42,11 +44,13 @@ use crate::{
     SHARDS, Store,
     bucket::LANES,
     compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary, PLAIN_LEN_MAX, Totals},
-    entry::{EntryBox, EntryRef, Payload, Value},
+    entry::{EntryBox, EntryRef, Value},
+    object::{Kind, Object},
     prefetch::prefetch_read,
     shard::Shard,
     string::StringRef,
     table::{Location, Table},
+    types::flat::{self, TRAILER_LEN},
 };
 
 /// The shortest string that is compressed.
@@ -293,14 +297,15 @@ impl<'s> Compactor<'s> {
             }
             let content = shard.db_mut(db);
             let entry = content.table.entry(place);
-            work.visited_bytes += entry.value().as_string().map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
+            let trailer = &mut [0; TRAILER_LEN];
+            work.visited_bytes += bytes_of(entry, trailer).map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
             let is_wanted = || match task.strings {
                 Strings::None => false,
                 Strings::OfReplicas => !owned.has_key(content.database, entry.key()),
                 Strings::All => true,
             };
-            let string =
-                candidate(entry).filter(|_| is_wanted() && !self.hot.stays_plain(|| content.table.hash(entry.key())));
+            let string = candidate(entry, trailer)
+                .filter(|_| is_wanted() && !self.hot.stays_plain(|| content.table.hash(entry.key())));
             let is_copied = string.is_some_and(|string| self.take(entry.key(), string, now_ms, batch, work));
             if task.defragments && !is_copied {
                 self.defragment(&mut content.table, place, work);
@@ -346,20 +351,19 @@ impl<'s> Compactor<'s> {
         let (key, plain) = (&batch.plain[copied.key.clone()], &batch.plain[copied.plain.clone()]);
         let place = table.find(table.hash(key), key)?;
         let old = table.entry(place);
-        candidate(old).filter(|string| string.equals(plain))?;
+        candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
         let len_max = (plain.len() * KEPT_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
-        let payload = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
+        self.pages.allocate_beside(old.address());
+        let new = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
             Some((dictionary, form)) => {
-                Payload::Compressed(Compressed { dictionary, form: &batch.encoded[form.clone()] })
+                EntryBox::compressed(old, Compressed { dictionary, form: &batch.encoded[form.clone()] })
             }
-            None if old.is_compressed() => Payload::Bytes(plain),
+            None if old.is_compressed() => EntryBox::uncompressed(old),
             None => {
                 old.mark_raw();
                 return None;
             }
         };
-        self.pages.allocate_beside(old.address());
-        let new = EntryBox::replacing(old, payload);
         let saved_bytes = old.memory_usage().saturating_sub(new.as_ref().memory_usage());
         drop(table.replace(place, new));
         Some(saved_bytes as u64)
@@ -382,12 +386,12 @@ impl<'s> Compactor<'s> {
         let mut shard = self.store.lock(read.shard.into());
         let (table, mut new) = (&mut shard.db_mut(read.db.into()).table, None);
         table.scan((read.hash >> 32) as u32, |entry| {
-            if let Value::String(string @ StringRef::Compressed(_)) = entry.value()
+            if let Some(string) = entry.as_compressed()
                 && table.hash(entry.key()) == read.hash
                 && string.len() as u64 <= len_max
             {
                 self.pages.allocate_beside(entry.address());
-                new = Some((EntryBox::replacing(entry, Payload::Bytes(&string.joined())), string.len()));
+                new = Some((EntryBox::uncompressed(entry), string.len()));
             }
         });
         let (new, len) = new?;
@@ -412,9 +416,22 @@ fn places_in(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[L
     places
 }
 
+/// The entry's string, or the flat form of its packed hash. `trailer` is room for the end of that form.
+fn bytes_of<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
+    match entry.value() {
+        Value::Flat(flat) if flat.kind() == Kind::Hash => entry.stored().as_string(),
+        Value::Object(Object::Hash(hash)) => {
+            let (_, count, elements) = hash.as_packed()?;
+            *trailer = flat::trailer(count, 0);
+            Some(StringRef::Split(elements, trailer))
+        }
+        value => value.as_string(),
+    }
+}
+
 /// The entry's string, if it may be compressed, or has to be compressed anew.
-fn candidate(entry: EntryRef<'_>) -> Option<StringRef<'_>> {
-    entry.value().as_string().filter(|string| match string {
+fn candidate<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
+    bytes_of(entry, trailer).filter(|string| match string {
         StringRef::Compressed(compressed) => compressed.dictionary.is_withdrawn.load(Relaxed),
         _ => !entry.is_raw() && (LEN_MIN..=PLAIN_LEN_MAX).contains(&string.len()),
     })

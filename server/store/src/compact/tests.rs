@@ -1,6 +1,6 @@
 //! The walk on a real store, in virtual time.
 
-use std::cell::Cell;
+use std::{borrow::Cow, cell::Cell};
 
 use super::*;
 use crate::{
@@ -240,7 +240,57 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
     assert!(pages.0.get() > 3400);
     assert!((0..3000).map(user).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value));
     with_key(&mut ks, "hash", |ks, key| {
-        assert_eq!((ks.read_object(key), ks.deadline_ms(key)), (Ok(Some(&hash)), Some(Some(7))))
+        assert_eq!((ks.read_object(key), ks.deadline_ms(key)), (Ok(Some(Cow::Borrowed(&hash))), Some(Some(7))))
     });
     assert_eq!(store.savings(), savings);
+}
+
+/// Every tenth is too long to be flat while it is plain.
+fn session(number: usize) -> (String, Hash) {
+    let mut hash = Hash::default();
+    for field in 0..if number.is_multiple_of(10) { 6 } else { 1 } {
+        hash.insert(&[field], &record(1, number + usize::from(field)), 0, &EncodingLimits::default());
+    }
+    (format!("session:{number}"), hash)
+}
+
+#[test]
+fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
+    let store = Store::new(1);
+    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
+    for (name, hash) in (0..2000).map(session) {
+        with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(9)));
+    }
+    let save = |ks: &mut Keyspace<'_>, deleted: Range<usize>| {
+        let (mut snapshot, mut records) = (ks.begin_snapshot(Format::Redis, usize::MAX, |_| true), Records::default());
+        deleted.for_each(|number| assert!(with_key(ks, &session(number).0, |ks, key| ks.remove(key))));
+        while snapshot.step(&mut records).unwrap() {}
+        records.bytes_len()
+    };
+    let is_intact = |ks: &mut Keyspace<'_>, number: usize| {
+        let (name, hash) = session(number);
+        with_key(ks, &name, |ks, key| {
+            ks.read_object::<Hash>(key).unwrap().is_some_and(|read| *read == hash && read.encoding() == "hashtable")
+        })
+    };
+    let usage = |ks: &mut Keyspace<'_>| {
+        ["session:0", "session:1"].map(|name| with_key(ks, name, |ks, key| ks.peek(key).unwrap().plain_memory_usage()))
+    };
+    let (saved_bytes, plain_usage) = (save(&mut ks, 0..0), usage(&mut ks));
+    walk(&mut compactor, TASK, 0..3);
+    assert_eq!(usage(&mut ks), plain_usage);
+    assert!(store.savings().values == 2000 && ratio(&store) > 3.0, "{:?}", store.savings());
+    for name in ["session:0", "session:1"] {
+        with_key(&mut ks, name, |ks, key| {
+            assert!(ks.object_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
+            assert!(ks.object_or_insert::<Hash>(key).unwrap().remove(b"new", 0));
+        });
+    }
+    assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
+    compactor.tend(TASK, u64::MAX, 3000);
+    assert_eq!(store.savings().values, 1996, "changed and hot hashes are plain");
+    walk(&mut compactor, TASK, 4..5);
+    assert_eq!(store.savings().values, 1998);
+    assert!((0..2000).all(|number| is_intact(&mut ks, number)));
+    assert_eq!(save(&mut ks, 100..200), saved_bytes);
 }

@@ -134,7 +134,7 @@ impl<'s> Keyspace<'s> {
         };
         let table = &mut self.db_mut(key).table;
         let mut entry = table.entry_mut(place);
-        if entry.object_mut().is_some() {
+        if entry.as_ref().value().as_string().is_none() {
             return Err(WrongType);
         }
         entry.as_ref().mark_raw();
@@ -162,39 +162,11 @@ impl<'s> Keyspace<'s> {
         Ok(())
     }
 
-    /// A collection, for changes. `None` if there is no such key.
-    ///
-    /// After removing members, the handler must call [`Keyspace::remove_if_empty`].
-    ///
-    /// # Errors
-    /// The key holds another type.
-    pub fn object_mut<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
-        let Some(place) = self.locate_and_touch(key) else { return Ok(None) };
-        let object = self.db_mut(key).table.entry_mut(place).into_object_mut().ok_or(WrongType)?;
-        T::from_object_mut(object).map(Some).ok_or(WrongType)
-    }
-
-    /// A collection, for changes. Creates an empty one if there is no such key, and the handler must add a member then.
-    ///
-    /// # Errors
-    /// The key holds another type.
-    pub fn object_or_insert<T: Typed>(&mut self, key: &Key<'_>) -> Result<&mut T, WrongType> {
-        let place = match self.locate_and_touch(key) {
-            Some(place) => place,
-            None => {
-                let object = T::default().into_object();
-                let entry = EntryBox::new(key.bytes, Payload::Object(object), None, self.fresh_access());
-                self.insert_at(key, entry)
-            }
-        };
-        let object = self.db_mut(key).table.entry_mut(place).into_object_mut().ok_or(WrongType)?;
-        T::from_object_mut(object).ok_or(WrongType)
-    }
-
     /// Deletes the key if its collection is empty, with a `del` event. Call it after [`Keyspace::changed`].
     pub fn remove_if_empty<T: Typed>(&mut self, key: &Key<'_>) -> bool {
         let is_empty = match self.peek(key).map(EntryRef::value) {
             Some(Value::Object(object)) => T::from_object(object).is_some_and(Typed::is_empty),
+            Some(Value::Flat(flat)) => flat.kind() == T::KIND && flat.is_empty(),
             _ => false,
         };
         if is_empty && self.remove(key) {

@@ -10,6 +10,7 @@
 //! a time (SCAN, KEYS, FLUSHALL, DBSIZE). No shard is locked across an await.
 
 mod changing;
+mod collection;
 mod effects;
 pub mod invalidation;
 mod locks;
@@ -24,7 +25,10 @@ use rondache_protocol::{
     slot::Database,
 };
 
-pub use self::locks::{Busy, Shards};
+pub use self::{
+    collection::Edit,
+    locks::{Busy, Shards},
+};
 use self::{
     effects::Effects,
     locks::Locks,
@@ -396,7 +400,7 @@ impl<'s> Keyspace<'s> {
     fn discard(&mut self, entry: EntryBox) {
         if matches!(
             entry.as_ref().value(),
-            Value::String(StringRef::Whole(_) | StringRef::Split(..) | StringRef::Compressed(_))
+            Value::String(StringRef::Whole(_) | StringRef::Split(..) | StringRef::Compressed(_)) | Value::Flat(_)
         ) {
             drop(entry);
         } else if self.options.frees_lazily
@@ -527,19 +531,6 @@ impl<'s> Keyspace<'s> {
     /// The key holds a collection.
     pub fn read_bytes(&self, key: &Key<'_>) -> Result<Option<Cow<'_, [u8]>>, WrongType> {
         Ok(self.read_string(key)?.map(StringRef::joined))
-    }
-
-    /// A collection.
-    ///
-    /// # Errors
-    /// The key holds another type.
-    #[inline]
-    pub fn read_object<T: Typed>(&self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
-        match self.read(key).map(EntryRef::value) {
-            None => Ok(None),
-            Some(Value::Object(object)) => T::from_object(object).map(Some).ok_or(WrongType),
-            Some(_) => Err(WrongType),
-        }
     }
 
     /// The key's type. Does not count as an access.

@@ -15,14 +15,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::{
     DATABASES, SHARDS, Store,
-    entry::{EntryBox, Payload, Value},
+    entry::EntryBox,
     key::Key,
     keyspace::Keyspace,
     rdb::{Format, file::Records},
     replicate::ShardSlots,
     shard::Shard,
     snapshot::{Unsaved, name_of, put},
-    string::StringRef,
 };
 
 /// One step reads at most this many buckets …
@@ -95,8 +94,8 @@ impl<'s> Keyspace<'s> {
         if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim(db, key.slot, key.hash))
             && let (Some(entry), Some(unsaved)) = (self.stored(key), &self.shard(key.shard()).unsaved)
         {
-            if let Value::String(StringRef::Compressed(string)) = entry.value() {
-                running.compressed_ahead.lock().push((db, EntryBox::replacing(entry, Payload::Compressed(string))));
+            if let Some(compressed) = entry.as_compressed() {
+                running.compressed_ahead.lock().push((db, EntryBox::compressed(entry, compressed)));
             } else if entry.memory_usage() > unsaved.copied_bytes_max {
                 running.disturb();
             } else {

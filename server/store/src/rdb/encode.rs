@@ -32,6 +32,7 @@ pub(super) fn value(
                 bytes.append_to(out);
             }
         }
+        Value::Flat(flat) => return self::value(out, key, Value::Object(&flat.to_object()), format, now_ms),
         Value::Object(Object::List(list)) => {
             begin(out, kind::LIST, key);
             len(out, list.len());

@@ -181,6 +181,7 @@ impl Restored<'_> {
 fn digest_content(value: Value<'_>, now_ms: u64) -> u128 {
     let content = match value {
         Value::String(string) => digest_parts(&[&string.joined()]),
+        Value::Flat(flat) => return digest_content(Value::Object(&flat.to_object()), now_ms),
         Value::Object(Object::List(list)) => {
             list.iter().fold(0, |digest: u128, element| digest_parts(&[&digest.to_le_bytes(), element]))
         }

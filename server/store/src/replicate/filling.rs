@@ -281,8 +281,12 @@ const IS_TABLE: u32 = 1 << 31;
 const IS_PACKED: u32 = 1 << 30;
 
 fn encoding_bits(entry: EntryRef<'_>) -> u32 {
-    let Value::Object(object) = entry.value() else { return 0 };
-    match object.encoding() {
+    let encoding = match entry.value() {
+        Value::String(_) => return 0,
+        Value::Object(object) => object.encoding(),
+        Value::Flat(flat) => flat.encoding(),
+    };
+    match encoding {
         "hashtable" | "skiplist" => IS_TABLE,
         "listpack" => IS_PACKED,
         _ => 0,

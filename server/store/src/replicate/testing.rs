@@ -42,6 +42,7 @@ fn digest_scan(value: Value<'_>) -> u128 {
     let mut digest = 0_u128;
     let mut add = |member: &[u8]| digest = digest_parts(&[&digest.to_le_bytes(), member]);
     match value {
+        Value::Flat(flat) => return digest_scan(Value::Object(&flat.to_object())),
         Value::Object(Object::Set(set)) => set.scan(0, usize::MAX, |item| add(item.as_bytes(&mut itoa::Buffer::new()))),
         Value::Object(Object::ZSet(zset)) => zset.scan(0, usize::MAX, |member, _| add(member)),
         Value::Object(Object::Hash(hash)) => hash.scan(0, usize::MAX, 0, |field, _| add(field)),

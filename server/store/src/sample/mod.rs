@@ -247,7 +247,7 @@ fn stored(entry: EntryRef<'_>) -> Stored {
     /// Measuring a collection with more elements would take too long.
     const MEASURED_LEN_MAX: usize = 4096;
     const ELEMENT_BYTES: usize = 64;
-    let bytes = match entry.value() {
+    let bytes = match entry.stored() {
         Value::String(StringRef::Compressed(string)) => entry.key().len() + string.len() + PLACE_BYTES,
         Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ELEMENT_BYTES,
         _ => entry.memory_usage(),

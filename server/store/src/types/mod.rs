@@ -1,6 +1,7 @@
 //! The value types as plain containers. They use no store, no protocol, no clock and no randomness of their own.
 
 pub mod bytestr;
+pub mod flat;
 pub mod geo;
 pub mod hash;
 pub mod hashing;

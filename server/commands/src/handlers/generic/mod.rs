@@ -150,13 +150,14 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     ctx.check_move(&from, to_db, to.bytes, None)?;
     // A long string is shared, and needs no room.
-    let object = ctx.ks.peek(&from).filter(|entry| matches!(entry.value(), Value::Object(_)));
-    ctx.check_growth(&to, 0, object.map_or(0, |entry| entry.memory_usage()))?;
+    let object = ctx.ks.peek(&from).filter(|entry| entry.value().as_string().is_none());
+    ctx.check_growth(&to, 0, object.map_or(0, |entry| entry.plain_memory_usage()))?;
     let source = ctx.ks.read(&from).map(|entry| {
         let value = match entry.value() {
             Value::String(StringRef::Long(string)) => Taken::String(string.clone()),
             Value::String(string) => Taken::String(Arc::new(LongString::copied(&string.joined()))),
             Value::Object(object) => Taken::Object(object.clone()),
+            Value::Flat(flat) => Taken::Object(flat.to_object()),
         };
         (value, entry.deadline_ms())
     });
@@ -253,6 +254,7 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(crate) fn encoding(entry: EntryRef<'_>) -> &'static str {
     match entry.value() {
         Value::Object(object) => object.encoding(),
+        Value::Flat(flat) => flat.encoding(),
         Value::String(_) if entry.is_raw() => "raw",
         Value::String(string) if string.len() > EMBSTR_LEN_MAX => "raw",
         Value::String(string) if number::parse_i64(&string.joined()).is_some() => "int",

@@ -11,11 +11,11 @@ use rondache_request::{
     keys::pattern_at,
 };
 use rondache_store::{
-    entry::Value,
+    key::Key,
     keyspace::{Keyspace, Ttl},
     object::{Object, Typed, WrongType},
     observer::EventClass,
-    types::{item::Item, list::List},
+    types::{hash::Hash, item::Item, list::List},
     util::number,
 };
 
@@ -26,7 +26,8 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let query = Query::parse(args, true)?;
     check_patterns(ctx, args)?;
     let Some(store_at) = query.store_at else { return answer(ctx, args, &query) };
-    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), &query, true)?;
+    let source = read_source(ctx.ks, &ctx.key(args, 1))?;
+    let sorted = sorted_elements(ctx.ks, source.as_deref(), &query, true)?;
     let mut list = List::new();
     let mut bytes = 0;
     let fits = for_each_output(ctx.ks, &sorted, &query, |value| {
@@ -64,7 +65,8 @@ fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &Query<'_>) -> CommandResult {
-    let sorted = sorted_elements(ctx.ks, &ctx.key(args, 1), query, ctx.waiting == Waiting::Scripted)?;
+    let source = read_source(ctx.ks, &ctx.key(args, 1))?;
+    let sorted = sorted_elements(ctx.ks, source.as_deref(), query, ctx.waiting == Waiting::Scripted)?;
     ctx.reply.array(sorted.len() * query.gets.len().max(1));
     let reply = &mut ctx.reply;
     for_each_output(ctx.ks, &sorted, query, |value| {
@@ -170,8 +172,10 @@ impl Pattern<'_> {
         name.extend_from_slice(suffix);
         let key = ks.key(name);
         match (ks.read(&key)?.value(), field) {
-            (Value::Object(Object::Hash(hash)), Some(field)) => hash.get(field, ks.now_ms()).map(Cow::Borrowed),
-            (Value::Object(_), _) | (_, Some(_)) => None,
+            (value, Some(field)) => match value.as_typed::<Hash>().ok()? {
+                Cow::Borrowed(hash) => hash.get(field, ks.now_ms()).map(Cow::Borrowed),
+                Cow::Owned(hash) => hash.get(field, ks.now_ms()).map(|text| Cow::Owned(text.to_vec())),
+            },
             (value, None) => value.as_bytes(),
         }
     }
@@ -186,20 +190,24 @@ enum Weight<'a> {
     Own,
 }
 
+fn read_source<'k>(ks: &'k Keyspace<'_>, key: &Key<'_>) -> Result<Option<Cow<'k, Object>>, WrongType> {
+    ks.read(key).map(|entry| entry.value().as_object().ok_or(WrongType)).transpose()
+}
+
 /// The elements that the query selects, in its order.
 fn sorted_elements<'k>(
     ks: &'k Keyspace<'_>,
-    key: &rondache_store::key::Key<'_>,
+    source: Option<&'k Object>,
     query: &Query<'_>,
     needs_order: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut elements: Vec<Item<'k>> = Vec::new();
     let mut is_set = false;
-    match ks.read(key).map(|entry| entry.value()) {
+    match source {
         None => {}
-        Some(Value::Object(Object::List(list))) => elements.extend(list.iter().map(Item::Bytes)),
-        Some(Value::Object(Object::ZSet(zset))) => elements.extend(zset.iter().map(|(member, _)| Item::Bytes(member))),
-        Some(Value::Object(Object::Set(set))) => {
+        Some(Object::List(list)) => elements.extend(list.iter().map(Item::Bytes)),
+        Some(Object::ZSet(zset)) => elements.extend(zset.iter().map(|(member, _)| Item::Bytes(member))),
+        Some(Object::Set(set)) => {
             is_set = true;
             elements.extend(set.iter());
         }
@@ -221,6 +229,9 @@ fn sorted_elements<'k>(
     Ok(elements)
 }
 
+/// Sharing a weight of up to this length would cost more than its copies.
+const UNSHARED_LEN_MAX: usize = 64;
+
 fn sorted_by_weight<'k>(
     ks: &'k Keyspace<'_>,
     elements: Vec<Item<'k>>,
@@ -241,8 +252,10 @@ fn sorted_by_weight<'k>(
                 let found = pattern.look_up(ks, element.as_bytes(&mut itoa::Buffer::new()), &mut name);
                 if is_alpha {
                     Weight::Text(found.map(|text| match text {
-                        Cow::Borrowed(_) => Rc::new(text),
-                        Cow::Owned(_) => copies.entry(name.clone()).or_insert(Rc::new(text)).clone(),
+                        Cow::Owned(_) if text.len() > UNSHARED_LEN_MAX => {
+                            copies.entry(name.clone()).or_insert(Rc::new(text)).clone()
+                        }
+                        _ => Rc::new(text),
                     }))
                 } else {
                     Weight::Number(found.map_or(Ok(0.0), |text| parse_weight(&text))?)

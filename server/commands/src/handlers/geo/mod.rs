@@ -65,7 +65,7 @@ fn geopos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let set = ctx.ks.read_object::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
-        match set.and_then(|set| set.score(member)) {
+        match set.as_deref().and_then(|set| set.score(member)) {
             Some(score) => reply_position(&mut ctx.reply, Position::from_score(score)),
             None => ctx.reply.null_array(),
         }
@@ -79,7 +79,7 @@ fn geohash(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let set = ctx.ks.read_object::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
-        match set.and_then(|set| set.score(member)) {
+        match set.as_deref().and_then(|set| set.score(member)) {
             Some(score) => ctx.reply.bulk(&geohash_text(score)),
             None => ctx.reply.null(),
         }

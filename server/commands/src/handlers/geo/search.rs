@@ -65,8 +65,8 @@ struct Hit<'s> {
 fn run(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandResult {
     let source = ctx.key(args, form.source_at());
     let set = ctx.ks.read_object::<ZSet>(&source)?;
-    let wanted = SearchArgs::parse(args, form, set)?;
-    let places = set.map(|set| find(set, &wanted)).unwrap_or_default();
+    let wanted = SearchArgs::parse(args, form, set.as_deref())?;
+    let places = set.as_deref().map(|set| find(set, &wanted)).unwrap_or_default();
     let Some(destination_at) = wanted.destination_at else {
         reply_places(&mut ctx.reply, &places, &wanted);
         return Ok(());

@@ -191,7 +191,7 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
     let hash = ctx.ks.read_object::<Hash>(&key)?;
     ctx.reply.array(fields.len());
     for field in fields.names() {
-        ctx.reply.integer(match hash.map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
+        ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
             FieldDeadline::Missing => NO_FIELD,
             FieldDeadline::Unset => NO_DEADLINE,
             FieldDeadline::At(deadline_ms) => i64::try_from(show(deadline_ms)).unwrap_or(i64::MAX),

@@ -24,7 +24,8 @@ use crate::handlers::{
 pub(super) fn hget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let value = ctx.ks.read_object::<Hash>(&key)?.and_then(|hash| hash.get(args.get(2), now_ms));
+    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
     reply_field(ctx.ks, &mut ctx.reply, value);
     Ok(())
 }
@@ -44,7 +45,7 @@ pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let fields = args.from(2);
     ctx.reply.array(fields.len());
     for field in fields {
-        reply_field(ctx.ks, &mut ctx.reply, hash.and_then(|hash| hash.get(field, now_ms)));
+        reply_field(ctx.ks, &mut ctx.reply, hash.as_deref().and_then(|hash| hash.get(field, now_ms)));
     }
     Ok(())
 }
@@ -62,7 +63,8 @@ pub(super) fn hexists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let value = ctx.ks.read_object::<Hash>(&key)?.and_then(|hash| hash.get(args.get(2), now_ms));
+    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
     ctx.reply.count(value.map_or(0, <[u8]>::len));
     Ok(())
 }
@@ -70,7 +72,7 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So the time is constant.
 pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<Hash>(&key)?.map_or(0, Hash::total_len);
+    let len = ctx.ks.read_object::<Hash>(&key)?.as_deref().map_or(0, Hash::total_len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -156,13 +158,14 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let (field, value) = (args.get(2), args.get(3));
     let now_ms = ctx.now_ms();
-    if edit(ctx.ks, &key, [field], |hash| hash.contains(field, now_ms))? == Some(true) {
-        ctx.reply.integer(0);
-        return Ok(());
+    let limits = &ctx.settings.encoding;
+    let is_new = edit_or_insert(ctx.ks, &key, [field], |hash| {
+        !hash.contains(field, now_ms) && hash.insert(field, value, now_ms, limits)
+    })?;
+    if is_new {
+        ctx.changed(&key, EventClass::HASH, "hset");
     }
-    edit_or_insert(ctx.ks, &key, [field], |hash| hash.insert(field, value, now_ms, &ctx.settings.encoding))?;
-    ctx.changed(&key, EventClass::HASH, "hset");
-    ctx.reply.integer(1);
+    ctx.reply.integer(is_new.into());
     Ok(())
 }
 
@@ -220,15 +223,15 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(3)?;
     let key = ctx.key(args, 1);
     let (field, now_ms) = (args.get(2), ctx.now_ms());
-    let old = edit(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
-        Some(value) => number::parse_i64(value).ok_or(CommandError::coded("ERR hash value is not an integer")),
-        None => Ok(0),
-    })?;
-    let new = old
-        .unwrap_or(Ok(0))?
-        .checked_add(increment)
-        .ok_or(CommandError::coded("ERR increment or decrement would overflow"))?;
-    set_keeping_deadline(ctx, &key, field, itoa::Buffer::new().format(new).as_bytes())?;
+    let limits = &ctx.settings.encoding;
+    // Only a field that exists can cause an error, so no hash stays empty.
+    let new = edit_or_insert(ctx.ks, &key, [field], |hash| {
+        let old = hash.get(field, now_ms).map_or(Some(0), number::parse_i64);
+        let old = old.ok_or(CommandError::coded("ERR hash value is not an integer"))?;
+        let new = old.checked_add(increment).ok_or(CommandError::coded("ERR increment or decrement would overflow"))?;
+        hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now_ms, limits);
+        Ok::<_, CommandError>(new)
+    })??;
     ctx.changed(&key, EventClass::HASH, "hincrby");
     ctx.reply.integer(new);
     Ok(())
@@ -285,7 +288,8 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let key = ctx.key(args, 1);
     if args.len() == 2 {
         let now_ms = ctx.now_ms();
-        let drawn = ctx.ks.read_object::<Hash>(&key)?.and_then(|hash| hash.random(ctx.rng, now_ms));
+        let hash = ctx.ks.read_object::<Hash>(&key)?;
+        let drawn = hash.as_deref().and_then(|hash| hash.random(ctx.rng, now_ms));
         ctx.reply.optional_bulk(drawn.map(|(field, _)| field));
         return Ok(());
     }

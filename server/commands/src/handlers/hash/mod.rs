@@ -59,12 +59,15 @@ fn edit<R>(
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<Option<R>, WrongType> {
-    let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
-    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(hash))) };
+    let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
+    drop(hash);
     remove_expired(ks, key, names, earliest_ms);
-    let Some(hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
-    let result = change(hash);
-    if hash.earliest_deadline().is_none() {
+    let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let result = change(&mut hash);
+    let has_deadlines = hash.earliest_deadline().is_some();
+    drop(hash);
+    if !has_deadlines {
         ks.forget_field_deadlines(key);
     }
     Ok(Some(result))
@@ -78,12 +81,15 @@ fn edit_or_insert<R>(
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<R, WrongType> {
-    let hash = ks.object_or_insert::<Hash>(key)?;
-    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(hash)) };
+    let mut hash = ks.object_or_insert::<Hash>(key)?;
+    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
+    drop(hash);
     remove_expired(ks, key, names, earliest_ms);
-    let hash = ks.object_or_insert::<Hash>(key)?;
-    let result = change(hash);
-    if hash.earliest_deadline().is_none() {
+    let mut hash = ks.object_or_insert::<Hash>(key)?;
+    let result = change(&mut hash);
+    let has_deadlines = hash.earliest_deadline().is_some();
+    drop(hash);
+    if !has_deadlines {
         ks.forget_field_deadlines(key);
     }
     Ok(result)

@@ -134,11 +134,12 @@ fn rpushx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 #[inline]
 fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
     let key = ctx.key(args, 1);
-    let list = ctx.ks.object_or_insert::<List>(&key)?;
+    let mut list = ctx.ks.object_or_insert::<List>(&key)?;
     for element in args.from(2) {
-        end.push(list, element, &ctx.settings.encoding);
+        end.push(&mut list, element, &ctx.settings.encoding);
     }
     let len = list.len();
+    drop(list);
     ctx.changed(&key, EventClass::LIST, end.push_event());
     ctx.reply.count(len);
     Ok(())
@@ -146,7 +147,7 @@ fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
 
 fn push_to_existing(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
     let key = ctx.key(args, 1);
-    if ctx.ks.object_mut::<List>(&key)?.is_none() {
+    if !ctx.ks.has_object::<List>(&key)? {
         ctx.reply.integer(0);
         return Ok(());
     }
@@ -173,7 +174,7 @@ fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
 /// `LLEN key`
 fn llen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<List>(&key)?.map_or(0, List::len);
+    let len = ctx.ks.read_object::<List>(&key)?.as_deref().map_or(0, List::len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -261,11 +262,12 @@ fn position_query(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandError
 /// `LSET key index element`
 fn lset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let list = ctx.ks.object_mut::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let mut list = ctx.ks.object_mut::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let index = resolve_index(args.integer(2)?, list.len()).ok_or(CommandError::IndexOutOfRange)?;
     if !list.set(index, args.get(3), &ctx.settings.encoding) {
         return Err(CommandError::IndexOutOfRange);
     }
+    drop(list);
     ctx.changed(&key, EventClass::LIST, "lset");
     ctx.reply.ok();
     Ok(())
@@ -278,7 +280,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let key = ctx.key(args, 1);
-    let Some(list) = ctx.ks.object_mut::<List>(&key)? else {
+    let Some(mut list) = ctx.ks.object_mut::<List>(&key)? else {
         ctx.reply.integer(0);
         return Ok(());
     };
@@ -287,6 +289,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let len = list.len();
+    drop(list);
     ctx.changed(&key, EventClass::LIST, "linsert");
     ctx.reply.count(len);
     Ok(())
@@ -297,7 +300,7 @@ fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let count = args.signed_count(2)?;
     let key = ctx.key(args, 1);
     let removed = match ctx.ks.object_mut::<List>(&key)? {
-        Some(list) => list.remove(count, args.get(3), &ctx.settings.encoding),
+        Some(mut list) => list.remove(count, args.get(3), &ctx.settings.encoding),
         None => 0,
     };
     if removed > 0 {
@@ -312,17 +315,21 @@ fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (args.integer(2)?, args.integer(3)?);
     let key = ctx.key(args, 1);
-    if let Some(list) = ctx.ks.object_mut::<List>(&key)? {
-        let (first, count) = resolve_range(start, stop, list.len());
-        if count == 0 {
-            // Remove the key with the whole list, so that the list is freed after the lock is released.
-            ctx.ks.remove(&key);
-            ctx.changed(&key, EventClass::LIST, "ltrim");
-            ctx.ks.event(&key, EventClass::GENERIC, "del");
-        } else {
-            list.trim(first, first + count - 1, &ctx.settings.encoding);
-            ctx.changed(&key, EventClass::LIST, "ltrim");
-        }
+    let Some(mut list) = ctx.ks.object_mut::<List>(&key)? else {
+        ctx.reply.ok();
+        return Ok(());
+    };
+    let (first, count) = resolve_range(start, stop, list.len());
+    if count == 0 {
+        drop(list);
+        // Remove the key with the whole list, so that the list is freed after the lock is released.
+        ctx.ks.remove(&key);
+        ctx.changed(&key, EventClass::LIST, "ltrim");
+        ctx.ks.event(&key, EventClass::GENERIC, "del");
+    } else {
+        list.trim(first, first + count - 1, &ctx.settings.encoding);
+        drop(list);
+        ctx.changed(&key, EventClass::LIST, "ltrim");
     }
     ctx.reply.ok();
     Ok(())

@@ -34,11 +34,10 @@ fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
         _ => return Err(CommandError::Arity(ctx.spec.name.into())),
     };
     let key = ctx.key(args, 1);
-    let is_there = ctx.ks.object_mut::<List>(&key)?.is_some();
     match count {
-        None if is_there => drop(pop_one(ctx, &key, end)?),
+        None if pop_one(ctx, &key, end)? => {}
         None => ctx.reply.null(),
-        Some(_) if !is_there => ctx.reply.null_array(),
+        Some(_) if !ctx.ks.has_object::<List>(&key)? => ctx.reply.null_array(),
         Some(0) => ctx.reply.raw(shared::EMPTY_ARRAY),
         Some(count) => drop(pop_many(ctx, &key, end, usize::try_from(count).unwrap_or(usize::MAX))?),
     }
@@ -47,18 +46,19 @@ fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
 
 /// Pops an element into the reply. Returns `false`, and writes nothing, if there is none.
 fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End) -> Result<bool, CommandError> {
-    let Some(list) = ctx.ks.object_mut::<List>(key)? else { return Ok(false) };
-    let Some(element) = end.first(list) else { return Ok(false) };
+    let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(false) };
+    let Some(element) = end.first(&list) else { return Ok(false) };
     ctx.reply.bulk(element);
-    end.drop_from(list, 1, &ctx.settings.encoding);
+    end.drop_from(&mut list, 1, &ctx.settings.encoding);
     let is_empty = list.is_empty();
+    drop(list);
     popped(ctx, key, end, is_empty);
     Ok(true)
 }
 
 /// Pops up to `count` elements into the reply, as an array, and returns their number. If it is 0, nothing was written.
 fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, CommandError> {
-    let Some(list) = ctx.ks.object_mut::<List>(key)? else { return Ok(0) };
+    let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(0) };
     let count = count.min(list.len());
     ctx.reply.array(count);
     match end {
@@ -68,8 +68,9 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) -> Res
     // If all elements are popped, remove the key with the whole list, so that it is freed after the lock is released.
     let is_whole = count == list.len();
     if !is_whole {
-        end.drop_from(list, count, &ctx.settings.encoding);
+        end.drop_from(&mut list, count, &ctx.settings.encoding);
     }
+    drop(list);
     popped(ctx, key, end, is_whole);
     Ok(count)
 }
@@ -124,7 +125,7 @@ impl<'a> ManyPop<'a> {
     ) -> Result<bool, CommandError> {
         for index in self.keys {
             let key = ctx.key(&self.args, index);
-            if ctx.ks.object_mut::<List>(&key)?.is_none() || !may_pop(ctx, &key) {
+            if !ctx.ks.has_object::<List>(&key)? || !may_pop(ctx, &key) {
                 continue;
             }
             ctx.reply.array(2);
@@ -180,20 +181,20 @@ fn move_element(
     from: End,
     to: End,
 ) -> Result<bool, CommandError> {
-    let Some(list) = ctx.ks.object_mut::<List>(source)? else { return Ok(false) };
-    let Some(element) = from.first(list).map(ByteStr::new) else { return Ok(false) };
-    if ctx.ks.kind(destination).is_some_and(|kind| kind != Kind::List) {
+    let has_other_type = ctx.ks.kind(destination).is_some_and(|kind| kind != Kind::List);
+    let Some(mut list) = ctx.ks.object_mut::<List>(source)? else { return Ok(false) };
+    let Some(element) = from.first(&list).map(ByteStr::new) else { return Ok(false) };
+    if has_other_type {
         return Err(WrongType.into());
     }
     let limits = &ctx.settings.encoding;
-    if let Some(list) = ctx.ks.object_mut::<List>(source)? {
-        from.drop_from(list, 1, limits);
-    }
-    to.push(ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
+    from.drop_from(&mut list, 1, limits);
+    // If source and destination are the same list, it gets the element again.
+    let was_last = list.is_empty() && source.bytes != destination.bytes;
+    drop(list);
+    to.push(&mut *ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
     ctx.reply.bulk(element.as_bytes());
     ctx.changed(destination, EventClass::LIST, to.push_event());
-    // If source and destination are the same list, it contains the element again by now.
-    let was_last = ctx.ks.object_mut::<List>(source)?.is_some_and(|list| list.is_empty());
     if was_last {
         ctx.ks.remove(source);
     }
@@ -232,7 +233,7 @@ fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResul
     let timeout_ms = timeout::timeout_ms(args, keys.end, ctx.now_ms())?;
     for index in keys.clone() {
         let key = ctx.key(args, index);
-        if ctx.ks.object_mut::<List>(&key)?.is_none() || ctx.must_queue_for(&key) {
+        if !ctx.ks.has_object::<List>(&key)? || ctx.must_queue_for(&key) {
             continue;
         }
         ctx.reply.array(2);
@@ -271,7 +272,7 @@ pub(super) fn brpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 fn move_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: End, to: End, timeout_ms: Option<u64>) -> CommandResult {
     let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
-    let is_there = ctx.ks.object_mut::<List>(&source)?.is_some();
+    let is_there = ctx.ks.has_object::<List>(&source)?;
     if is_there && !ctx.must_queue_for(&source) && move_element(ctx, &source, &destination, from, to)? {
         return Ok(());
     }

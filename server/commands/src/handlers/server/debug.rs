@@ -200,7 +200,7 @@ fn listpack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if generic::encoding(entry) != "listpack" {
         return Err(CommandError::err("Not a listpack encoded object."));
     }
-    let text = format!("A listpack of {} bytes", entry.memory_usage());
+    let text = format!("A listpack of {} bytes", entry.plain_memory_usage());
     ctx.reply.simple(&text);
     Ok(())
 }

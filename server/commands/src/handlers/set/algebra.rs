@@ -1,6 +1,6 @@
 //! SUNION, SINTER, SDIFF, the commands that store their results, and SINTERCARD.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use rondache_request::{
     args::Args,
@@ -18,11 +18,11 @@ use super::reply_item;
 use crate::handlers::ctx::Ctx;
 
 /// The sets at the arguments from `from` on. `None` for a missing key.
-fn sets_of<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<&'k Set>>, WrongType> {
+fn sets_of<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<Cow<'k, Set>>>, WrongType> {
     args.from(from).map(|bytes| ks.read_object::<Set>(&ks.key(bytes))).collect()
 }
 
-fn union(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
+fn union(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
     let mut result = Set::new();
     let mut digits = itoa::Buffer::new();
     for item in sets.iter().flatten().flat_map(|set| set.iter()) {
@@ -35,9 +35,9 @@ fn union(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
 ///
 /// Either looks up the first set's members in the others, or removes the others' members from a copy of the first set.
 /// It chooses the way with fewer operations.
-fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
+fn difference(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
     let Some((Some(first), others)) = sets.split_first() else { return Set::new() };
-    let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
+    let mut others: Vec<&Set> = others.iter().filter_map(Option::as_deref).collect();
     let mut result = Set::new();
     let mut digits = itoa::Buffer::new();
     let lookups = first.len().saturating_mul(others.len() + 1) / 2;
@@ -59,7 +59,7 @@ fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
     result
 }
 
-type Combine = fn(&[Option<&Set>], &EncodingLimits) -> Set;
+type Combine = fn(&[Option<Cow<'_, Set>>], &EncodingLimits) -> Set;
 
 fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: Combine) -> CommandResult {
     let result = combine(&sets_of(ctx.ks, args, 1)?, &ctx.settings.encoding);
@@ -100,7 +100,7 @@ fn sets_to_intersect<'k>(
     ks: &'k Keyspace<'_>,
     args: &Args<'_>,
     keys: Range<usize>,
-) -> Result<Option<Vec<&'k Set>>, WrongType> {
+) -> Result<Option<Vec<Cow<'k, Set>>>, WrongType> {
     let mut sets = Vec::with_capacity(keys.len());
     let mut is_complete = true;
     for index in keys {
@@ -114,9 +114,9 @@ fn sets_to_intersect<'k>(
 }
 
 /// The members that all of `sets` contain. The smallest set must come first.
-fn common<'k>(sets: &[&'k Set]) -> impl Iterator<Item = Item<'k>> {
+fn common<'k>(sets: &'k [Cow<'k, Set>]) -> impl Iterator<Item = Item<'k>> {
     let others = sets.get(1..).unwrap_or_default();
-    let members = sets.first().copied().into_iter().flat_map(Set::iter);
+    let members = sets.first().into_iter().flat_map(|set| set.iter());
     members.filter(move |item| others.iter().all(|set| set.contains_item(*item)))
 }
 
@@ -226,7 +226,7 @@ mod tests {
             for item in first.iter().filter(|item| !others.iter().any(|set| set.contains_item(*item))) {
                 expected.add(&item.to_vec(), &EncodingLimits::default());
             }
-            let sets: Vec<Option<&Set>> = std::iter::once(&first).chain(&others).map(Some).collect();
+            let sets: Vec<Option<Cow<'_, Set>>> = std::iter::once(&first).chain(&others).map(Cow::Borrowed).map(Some).collect();
             prop_assert_eq!(difference(&sets, &EncodingLimits::default()), expected);
         }
     }

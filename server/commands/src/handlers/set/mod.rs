@@ -45,11 +45,12 @@ pub(super) const HANDLERS: HandlerList = &[
 /// `SADD key member [member …]`
 fn sadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let set = ctx.ks.object_or_insert::<Set>(&key)?;
+    let mut set = ctx.ks.object_or_insert::<Set>(&key)?;
     let mut added = 0;
     for member in args.from(2) {
         added += usize::from(set.add(member, &ctx.settings.encoding));
     }
+    drop(set);
     if added > 0 {
         ctx.changed(&key, EventClass::SET, "sadd");
     }
@@ -62,7 +63,7 @@ fn srem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut removed = 0;
     let mut is_empty = false;
-    if let Some(set) = ctx.ks.object_mut::<Set>(&key)? {
+    if let Some(mut set) = ctx.ks.object_mut::<Set>(&key)? {
         for member in args.from(2) {
             removed += usize::from(set.remove(member));
         }
@@ -89,7 +90,7 @@ fn sismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     let key = ctx.key(args, 1);
     let set = ctx.ks.read_object::<Set>(&key)?;
-    ctx.reply.integer(set.map_or(if_missing, |set| set.contains(args.get(2)).into()));
+    ctx.reply.integer(set.as_deref().map_or(if_missing, |set| set.contains(args.get(2)).into()));
     Ok(())
 }
 
@@ -100,7 +101,7 @@ fn smismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let members = args.from(2);
     ctx.reply.array(members.len());
     for member in members {
-        ctx.reply.integer(set.is_some_and(|set| set.contains(member)).into());
+        ctx.reply.integer(set.as_deref().is_some_and(|set| set.contains(member)).into());
     }
     Ok(())
 }
@@ -108,7 +109,7 @@ fn smismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SCARD key`
 fn scard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<Set>(&key)?.map_or(0, Set::len);
+    let len = ctx.ks.read_object::<Set>(&key)?.as_deref().map_or(0, Set::len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -121,7 +122,7 @@ fn smembers(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     ctx.reply.set(set.len());
-    for item in set {
+    for item in &*set {
         reply_item(&mut ctx.reply, item);
     }
     Ok(())
@@ -130,12 +131,12 @@ fn smembers(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SMOVE source destination member`
 fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (source, destination, member) = (ctx.key(args, 1), ctx.key(args, 2), args.get(3));
-    let Some(set) = ctx.ks.object_mut::<Set>(&source)? else {
+    if !ctx.ks.has_object::<Set>(&source)? {
         ctx.reply.integer(0);
         return Ok(());
-    };
+    }
     if source.bytes == destination.bytes {
-        let is_member = set.contains(member);
+        let is_member = ctx.ks.object_mut::<Set>(&source)?.is_some_and(|set| set.contains(member));
         ctx.reply.integer(is_member.into());
         return Ok(());
     }
@@ -143,7 +144,7 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(WrongType.into());
     }
     ctx.check_move(&source, ctx.session.db, destination.bytes, Some(member))?;
-    if !ctx.ks.object_mut::<Set>(&source)?.is_some_and(|set| set.remove(member)) {
+    if !ctx.ks.object_mut::<Set>(&source)?.is_some_and(|mut set| set.remove(member)) {
         ctx.reply.integer(0);
         return Ok(());
     }
@@ -174,7 +175,7 @@ fn spop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
-    let Some(member) = ctx.ks.object_mut::<Set>(key)?.and_then(|set| set.pop_random(ctx.rng)) else {
+    let Some(member) = ctx.ks.object_mut::<Set>(key)?.and_then(|mut set| set.pop_random(ctx.rng)) else {
         ctx.reply.null();
         return Ok(());
     };
@@ -187,13 +188,14 @@ fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
 
 fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult {
     let wants_effect = ctx.ks.records_effects();
-    let Some(set) = ctx.ks.object_mut::<Set>(key)?.filter(|_| count > 0) else {
+    let Some(mut set) = ctx.ks.object_mut::<Set>(key)?.filter(|_| count > 0) else {
         ctx.reply.set(0);
         return Ok(());
     };
     if count >= set.len() {
         ctx.reply.set(set.len());
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
+        drop(set);
         ctx.ks.remove(key);
         // A DEL would make the replicas list a deletion, which outdates the set on another side of a partition.
         ctx.ks.effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
@@ -210,6 +212,7 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
             popped.push(member);
         }
     }
+    drop(set);
     if wants_effect {
         let words = [&b"SREM"[..], key.bytes];
         let effect: Vec<&[u8]> = words.into_iter().chain(popped.iter().map(ByteStr::as_bytes)).collect();
@@ -224,7 +227,7 @@ fn srandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     match args.len() {
         2 => {
-            match ctx.ks.read_object::<Set>(&key)?.and_then(|set| set.random(ctx.rng)) {
+            match ctx.ks.read_object::<Set>(&key)?.as_deref().and_then(|set| set.random(ctx.rng)) {
                 Some(item) => reply_item(&mut ctx.reply, item),
                 None => ctx.reply.null(),
             }

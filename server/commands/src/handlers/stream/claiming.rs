@@ -7,7 +7,7 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    types::stream::{ConsumerKey, Group, Id, Log, Pending, Stream},
+    types::stream::{ConsumerKey, Group, Id, Log, Pending},
 };
 
 use super::{
@@ -24,7 +24,7 @@ const ATTEMPTS_FACTOR: usize = 10;
 pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
     let missing = || no_group(key.bytes, args.get(2), "");
-    let stream = ctx.ks.object_mut::<Stream>(&key)?.ok_or_else(missing)?;
+    let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
     let min_idle_ms = min_idle_ms(args, "XCLAIM")?;
     let ids: Vec<Id> = args.from(5).map_while(|text| Id::parse(text, 0)).collect();
@@ -69,7 +69,7 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let (count, only_ids) = auto_options(args)?;
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
     let missing = || no_group(key.bytes, args.get(2), "");
-    let stream = ctx.ks.object_mut::<Stream>(&key)?.ok_or_else(missing)?;
+    let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
     let mut claim = Claim::begin(group, args.get(3), now_ms);
     let found = claim.take_idle(log, start, count, min_idle_ms, only_ids);

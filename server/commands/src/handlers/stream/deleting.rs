@@ -16,7 +16,7 @@ use crate::handlers::{ctx::Ctx, stream};
 pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut removed = 0;
-    if let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? {
+    if let Some(stream) = ctx.ks.stream_mut(&key)? {
         let ids = stream::list(args, 2)?;
         removed = ids.into_iter().filter(|id| stream.log.remove(*id)).count();
     }
@@ -83,7 +83,7 @@ fn for_each_id(
     let (mode, ids) = parse(args, mode_at)?;
     let key = ctx.key(args, 1);
     ctx.reply.array(ids.len());
-    let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? else {
+    let Some(stream) = ctx.ks.stream_mut(&key)? else {
         ids.iter().for_each(|_| ctx.reply.integer(Outcome::Missing as i64));
         return Ok(());
     };

@@ -10,7 +10,7 @@ use rondache_store::{
     observer::EventClass,
     types::{
         limits::EncodingLimits,
-        stream::{Entry, Id, Keep, Stream, Trim},
+        stream::{Entry, Id, Keep, Trim},
     },
 };
 
@@ -37,12 +37,12 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
-    if options.needs_stream && ctx.ks.object_mut::<Stream>(&key)?.is_none() {
+    if options.needs_stream && ctx.ks.stream_mut(&key)?.is_none() {
         ctx.reply.null();
         return Ok(());
     }
     // A new stream accepts every id, so an error never leaves an empty stream behind.
-    let log = &mut ctx.ks.object_or_insert::<Stream>(&key)?.log;
+    let log = &mut ctx.ks.stream_or_insert(&key)?.log;
     let id = options.id.resolve(log.last_id, now_ms)?;
     let pairs = (fields_at..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
     log.append(id, pairs, ctx.settings.encoding.stream_node());
@@ -71,7 +71,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let options = AddOptions::parse(args, false, &ctx.settings.encoding)?;
     let key = ctx.key(args, 1);
-    let Some((trim, stream)) = options.trim.zip(ctx.ks.object_mut::<Stream>(&key)?) else {
+    let Some((trim, stream)) = options.trim.zip(ctx.ks.stream_mut(&key)?) else {
         ctx.reply.integer(0);
         return Ok(());
     };
@@ -168,7 +168,7 @@ fn trimmed_max(limits: &EncodingLimits) -> usize {
 /// `XLEN key`
 pub(super) fn xlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<Stream>(&key)?.map_or(0, |stream| stream.log.len());
+    let len = ctx.ks.read_stream(&key)?.map_or(0, |stream| stream.log.len());
     ctx.reply.count(len);
     Ok(())
 }
@@ -191,7 +191,7 @@ pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     }
     let key = ctx.key(args, 1);
-    let log = &mut ctx.ks.object_mut::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?.log;
+    let log = &mut ctx.ks.stream_mut(&key)?.ok_or(CommandError::NoSuchKey)?.log;
     if last_id < log.max_removed_id {
         return Err(CommandError::err("The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }
@@ -235,7 +235,7 @@ fn range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> CommandRe
         count = stream::count(args, at + 1)?;
     }
     let key = ctx.key(args, 1);
-    match ctx.ks.read_object::<Stream>(&key)? {
+    match ctx.ks.read_stream(&key)? {
         None => ctx.reply.raw(shared::EMPTY_ARRAY),
         Some(_) if count == 0 => ctx.reply.null_array(),
         Some(stream) if is_reversed => reply_all(&mut ctx.reply, stream.log.range_back(ids).take(count)),

@@ -7,7 +7,7 @@ use rondache_request::{
 use rondache_store::{
     key::Key,
     observer::EventClass,
-    types::stream::{Group, Id, Stream},
+    types::stream::{Group, Id},
 };
 
 use super::{no_group, no_such_group, note_change};
@@ -17,7 +17,7 @@ use crate::handlers::{ctx::Ctx, help, stream, subcommand};
 pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut acknowledged = 0;
-    let stream = ctx.ks.object_mut::<Stream>(&key)?;
+    let stream = ctx.ks.stream_mut(&key)?;
     if let Some((group, _)) = stream.and_then(|stream| stream.group_mut(args.get(2))) {
         let ids = stream::list(args, 3)?;
         acknowledged = ids.into_iter().filter(|id| group.acknowledge(*id)).count();
@@ -49,7 +49,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let options = GroupOptions::parse(args, spec.name)?;
     let (key, name, now_ms) = (ctx.key(args, 2), args.get(3), ctx.now_ms());
-    let Some(stream) = ctx.ks.object_mut::<Stream>(&key)? else {
+    let Some(stream) = ctx.ks.stream_mut(&key)? else {
         return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(needs_key()) };
     };
     let last_id = stream.log.last_id;
@@ -102,7 +102,7 @@ fn create(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, key: &Key<'_>, options: &Group
         id => Some(stream::exact(id, 0)?),
     };
     let is_new = !ctx.ks.exists(key);
-    let stream = ctx.ks.object_or_insert::<Stream>(key)?;
+    let stream = ctx.ks.stream_or_insert(key)?;
     let group = Group::new(exact.unwrap_or(stream.log.last_id), options.entries_read);
     if !stream.add_group(args.get(3), group) {
         return Err(CommandError::coded("BUSYGROUP Consumer Group name already exists"));
@@ -164,7 +164,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         _ => return Err(CommandError::Syntax),
     };
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
-    let stream = ctx.ks.read_object::<Stream>(&key)?;
+    let stream = ctx.ks.read_stream(&key)?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     let group = group.ok_or_else(|| no_group(key.bytes, args.get(2), ""))?;
     let reply = &mut ctx.reply;

@@ -17,7 +17,7 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    types::stream::{ConsumerKey, Group, Id, Log, Pending, Stream},
+    types::stream::{ConsumerKey, Group, Id, Log, Pending},
 };
 
 use super::{
@@ -37,7 +37,7 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut served = 0;
     for index in request.keys.clone() {
         let key = ctx.key(args, index);
-        let log = ctx.ks.read_object::<Stream>(&key)?.map(|stream| &stream.log);
+        let log = ctx.ks.read_stream(&key)?.map(|stream| &stream.log);
         let after = match args.get(request.id_at(index)) {
             b"$" => {
                 let last_id = log.map_or(Id::MIN, |log| log.last_id);
@@ -79,7 +79,7 @@ pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let mut wanted = Vec::with_capacity(request.keys.len());
     for index in request.keys.clone() {
         let key = ctx.key(args, index);
-        let stream = ctx.ks.object_mut::<Stream>(&key)?;
+        let stream = ctx.ks.stream_mut(&key)?;
         if stream.and_then(|stream| stream.group_mut(request.group)).is_none() {
             return Err(no_group(key.bytes, request.group, " in XREADGROUP with GROUP option"));
         }
@@ -220,7 +220,7 @@ impl<'a> Request<'a> {
         // Consumers that have waited for longer come first.
         let is_behind_others = self.timeout_ms.is_some() && ctx.must_queue_for(key);
         let now_ms = ctx.now_ms();
-        let stream = ctx.ks.object_mut::<Stream>(key)?;
+        let stream = ctx.ks.stream_mut(key)?;
         let Some((group, log)) = stream.and_then(|stream| stream.group_mut(self.group)) else { return Ok(false) };
         let is_served = match wanted {
             Wanted::New => !is_behind_others && log.last_entry().is_some_and(|last| last > group.last_id),

@@ -9,10 +9,8 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 use rondache_store::{
-    entry::Value,
-    key::Key,
     keyspace::Keyspace,
-    object::{Object, WrongType},
+    object::{Kind, Object, WrongType},
     types::{
         hashing::{Keyed, KeyedMap},
         item::Item,
@@ -142,12 +140,11 @@ struct Source<'a> {
 }
 
 impl<'a> Held<'a> {
-    fn read(ks: &'a Keyspace<'_>, key: &Key<'_>) -> Result<Self, WrongType> {
-        match ks.read(key).map(|entry| entry.value()) {
-            None => Ok(Self::Nothing),
-            Some(Value::Object(Object::Set(set))) => Ok(Self::Set(set)),
-            Some(Value::Object(Object::ZSet(set))) => Ok(Self::ZSet(set)),
-            Some(_) => Err(WrongType),
+    fn of(object: Option<&'a Object>) -> Self {
+        match object {
+            Some(Object::Set(set)) => Self::Set(set),
+            Some(Object::ZSet(set)) => Self::ZSet(set),
+            _ => Self::Nothing,
         }
     }
 
@@ -266,6 +263,9 @@ fn difference<'a>(sources: &[Source<'a>]) -> Members<'a> {
     result
 }
 
+/// The set or sorted set at a key, if there is one.
+type Found<'k> = Option<Cow<'k, Object>>;
+
 /// Parses the keys, whose number is at `count_at`, and the options after them.
 fn read<'k>(
     ks: &'k Keyspace<'_>,
@@ -273,19 +273,26 @@ fn read<'k>(
     count_at: usize,
     accepts: Accepts,
     command: &str,
-) -> Result<(Vec<Source<'k>>, Options), CommandError> {
+) -> Result<(Vec<Found<'k>>, Options), CommandError> {
     let keys = number_of_keys(args, count_at, command)?;
     let first = count_at + 1;
-    let held = (first..first + keys).map(|at| Held::read(ks, &ks.key(args.get(at))));
-    let held = held.collect::<Result<Vec<_>, _>>()?;
-    let options = Options::parse(args, first + keys, keys, accepts)?;
-    let sources = held.into_iter().enumerate().map(|(index, held)| Source { held, weight: options.weight(index) });
-    Ok((sources.collect(), options))
+    let found = (first..first + keys).map(|at| match ks.read(&ks.key(args.get(at))).map(|entry| entry.value()) {
+        None => Ok(None),
+        Some(value) if matches!(value.kind(), Kind::Set | Kind::ZSet) => Ok(value.as_object()),
+        Some(_) => Err(WrongType),
+    });
+    Ok((found.collect::<Result<Vec<_>, _>>()?, Options::parse(args, first + keys, keys, accepts)?))
+}
+
+fn sources_of<'a>(found: &'a [Found<'_>], options: &Options) -> Vec<Source<'a>> {
+    let held = found.iter().map(|object| Held::of(object.as_deref()));
+    held.enumerate().map(|(index, held)| Source { held, weight: options.weight(index) }).collect()
 }
 
 fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
     let accepts = Accepts { weights: operation != Operation::Difference, scores: true, limit: false };
-    let (sources, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let (found, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let sources = sources_of(&found, &options);
     let result = operation.apply(sources, &options);
     let entries = result.iter().map(|(member, score)| (member.as_ref(), *score));
     reply_members(&mut ctx.reply, entries, options.with_scores);
@@ -294,7 +301,8 @@ fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) 
 
 fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
     let accepts = Accepts { weights: operation != Operation::Difference, ..Accepts::default() };
-    let (sources, options) = read(ctx.ks, args, 2, accepts, ctx.spec.name)?;
+    let (found, options) = read(ctx.ks, args, 2, accepts, ctx.spec.name)?;
+    let sources = sources_of(&found, &options);
     let mut set = ZSet::new();
     for (member, score) in operation.apply(sources, &options) {
         set.insert(&member, score, &ctx.settings.encoding);
@@ -337,7 +345,8 @@ pub(super) fn zdiffstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 pub(super) fn zintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let accepts = Accepts { limit: true, ..Accepts::default() };
-    let (mut sources, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let (found, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let mut sources = sources_of(&found, &options);
     sources.sort_by_key(|source| source.held.len());
     let mut count = 0;
     if let Some((first, others)) = sources.split_first() {

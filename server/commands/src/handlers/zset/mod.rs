@@ -15,7 +15,7 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    keyspace::Ttl,
+    keyspace::{Edit, Keyspace, Ttl},
     object::Object,
     observer::EventClass,
     types::zset::{Upserted, ZSet},
@@ -170,12 +170,12 @@ fn zincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// The sorted set to add to. `None` if there is none and `options` forbid to create one.
 #[inline]
-fn target<'k>(
-    ctx: &'k mut Ctx<'_, '_>,
-    key: &Key<'_>,
+fn target<'k, 's>(
+    ks: &'k mut Keyspace<'s>,
+    key: &'k Key<'k>,
     options: AddOptions,
-) -> Result<Option<&'k mut ZSet>, CommandError> {
-    Ok(if options.contains(AddOptions::XX) { ctx.ks.object_mut(key)? } else { Some(ctx.ks.object_or_insert(key)?) })
+) -> Result<Option<Edit<'k, 's, ZSet>>, CommandError> {
+    Ok(if options.contains(AddOptions::XX) { ks.object_mut(key)? } else { Some(ks.object_or_insert(key)?) })
 }
 
 /// Adds members with scores (at least one), and replies with their number.
@@ -188,7 +188,7 @@ pub(super) fn add<'m>(
 ) -> CommandResult {
     let limits = &ctx.settings.encoding;
     let (mut added, mut updated) = (0, 0);
-    if let Some(set) = target(ctx, key, options)? {
+    if let Some(mut set) = target(ctx.ks, key, options)? {
         for (score, member) in entries {
             let outcome = set.upsert(member, limits, |current| options.admit(current, score).then_some(score));
             match outcome {
@@ -210,7 +210,7 @@ fn increment(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: AddOptions, amount: 
     let limits = &ctx.settings.encoding;
     let mut sum = None;
     let mut outcome = Upserted::Refused;
-    if let Some(set) = target(ctx, key, options)? {
+    if let Some(mut set) = target(ctx.ks, key, options)? {
         outcome = set.upsert(member, limits, |current| {
             let score = current.map_or(amount, |current| current + amount);
             sum = options.admit(current, score).then_some(score);
@@ -237,7 +237,7 @@ fn increment(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: AddOptions, amount: 
 fn zrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let removed = match ctx.ks.object_mut::<ZSet>(&key)? {
-        Some(set) => args.from(2).filter(|member| set.remove(member).is_some()).count(),
+        Some(mut set) => args.from(2).filter(|member| set.remove(member).is_some()).count(),
         None => 0,
     };
     finish_removal(ctx, &key, removed, "zrem");
@@ -256,7 +256,7 @@ fn finish_removal(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, removed: usize, event: &
 /// `ZCARD key`
 fn zcard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    ctx.reply.count(ctx.ks.read_object::<ZSet>(&key)?.map_or(0, ZSet::len));
+    ctx.reply.count(ctx.ks.read_object::<ZSet>(&key)?.as_deref().map_or(0, ZSet::len));
     Ok(())
 }
 
@@ -276,7 +276,7 @@ fn zmscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let set = ctx.ks.read_object::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
-        match set.and_then(|set| set.score(member)) {
+        match set.as_deref().and_then(|set| set.score(member)) {
             Some(score) => ctx.reply.double(score),
             None => ctx.reply.null(),
         }
@@ -321,7 +321,8 @@ fn rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandResult 
 fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     if args.len() == 2 {
-        let member = ctx.ks.read_object::<ZSet>(&key)?.and_then(|set| set.random(ctx.rng));
+        let set = ctx.ks.read_object::<ZSet>(&key)?;
+        let member = set.as_deref().and_then(|set| set.random(ctx.rng));
         ctx.reply.optional_bulk(member.map(|(member, _)| member));
         return Ok(());
     }
@@ -354,7 +355,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     // With repetitions, a small set can give a reply of any length.
-    if wanted > UNESTIMATED_COUNT_MAX && !ctx.reply.has_room_for(reply_bytes(set, wanted)) {
+    if wanted > UNESTIMATED_COUNT_MAX && !ctx.reply.has_room_for(reply_bytes(&set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
     let picked = (0..wanted).map(|_| set.random(ctx.rng).unwrap_or_default());

@@ -88,7 +88,7 @@ impl Pop {
     /// Pops from the key and writes the reply. Returns `false`, and writes nothing, if there is no such key.
     fn run(self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
         let recording = ctx.ks.records_effects();
-        let Some(set) = ctx.ks.object_mut::<ZSet>(key)? else { return Ok(false) };
+        let Some(mut set) = ctx.ks.object_mut::<ZSet>(key)? else { return Ok(false) };
         let count = self.count.min(set.len());
         self.form.header(&mut ctx.reply, key.bytes, count);
         let mut popped: Vec<Vec<u8>> = Vec::new();
@@ -105,10 +105,12 @@ impl Pop {
             // The highest member must come first in the reply, so pop one at a time.
             End::Max => {
                 for _ in 0..count {
-                    set.remove_ranks(set.len() - 1..set.len(), &mut visit);
+                    let len = set.len();
+                    set.remove_ranks(len - 1..len, &mut visit);
                 }
             }
         }
+        drop(set);
         if count > 0 {
             ctx.changed(key, EventClass::ZSET, self.end.event());
             ctx.ks.remove_if_empty::<ZSet>(key);

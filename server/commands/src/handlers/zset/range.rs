@@ -189,7 +189,7 @@ fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandRes
     let key = ctx.key(args, 1);
     let query = form.parse(args)?;
     match ctx.ks.read_object::<ZSet>(&key)? {
-        Some(set) => reply_members(&mut ctx.reply, query.select(set), query.with_scores),
+        Some(set) => reply_members(&mut ctx.reply, query.select(&set), query.with_scores),
         None => ctx.reply.array(0),
     }
     Ok(())
@@ -202,7 +202,7 @@ pub(super) fn zrangestore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     let limits = &ctx.settings.encoding;
     let mut stored = ZSet::new();
     if let Some(set) = ctx.ks.read_object::<ZSet>(&source)? {
-        for (member, score) in set.range(query.ranks(set), false) {
+        for (member, score) in set.range(query.ranks(&set), false) {
             stored.insert(member, score, limits);
         }
     }
@@ -224,7 +224,7 @@ fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By) -> CommandResult {
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
     let set = ctx.ks.read_object::<ZSet>(&key)?;
-    ctx.reply.count(set.map_or(0, |set| bounds.ranks(set, false).len()));
+    ctx.reply.count(set.as_deref().map_or(0, |set| bounds.ranks(set, false).len()));
     Ok(())
 }
 
@@ -247,7 +247,10 @@ fn remove_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By, event: &str) -> 
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
     let removed = match ctx.ks.object_mut::<ZSet>(&key)? {
-        Some(set) => set.remove_ranks(bounds.ranks(set, false), |_, _| {}),
+        Some(mut set) => {
+            let ranks = bounds.ranks(&set, false);
+            set.remove_ranks(ranks, |_, _| {})
+        }
         None => 0,
     };
     finish_removal(ctx, &key, removed, event);

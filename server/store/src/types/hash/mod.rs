@@ -4,19 +4,27 @@
 //! outgrows the limits, or when a field gets a deadline. It never becomes packed again, so that a scan's cursor stays
 //! valid.
 //!
+//! A hash of few fields stays packed beyond the limits, and only *acts* as a table: it has a table's encoding name, order
+//! and cursors. So no command can tell the two apart, and a replica may have either.
+//!
 //! A field whose deadline has passed is hidden from every read at once. It stays in memory until [`Hash::take_expired`]
 //! or a write removes it.
 
+mod pairs;
 mod table;
 #[cfg(test)]
 mod tests;
 
+use smallvec::SmallVec;
+
 use super::{
     bytestr::ByteStr,
+    flat::{Buffer, Flatten, Form, Shape},
     limits::EncodingLimits,
-    packed::{self, Packed},
+    packed::SAFE_BYTES_MAX,
     sample::distinct_indexes,
 };
+use pairs::Pairs;
 use table::FieldTable;
 
 /// A map from fields to values.
@@ -25,11 +33,11 @@ pub struct Hash(Repr);
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Packed(Packed),
+    Packed(Pairs),
     Table(Box<FieldTable>),
 }
 
-const _: () = assert!(size_of::<Hash>() <= 24);
+const _: () = assert!(size_of::<Hash>() <= 32);
 
 /// A field with its value.
 pub type FieldValue<'a> = (&'a [u8], &'a [u8]);
@@ -48,6 +56,10 @@ pub enum FieldDeadline {
 /// After this many random picks that hit an expired field, the live fields are listed instead.
 const RANDOM_TRIES: usize = 16;
 
+/// A packed hash acts as a table up to so many fields and bytes. They bound a search, and the bytes that a write moves.
+const AS_TABLE_LEN_MAX: usize = 32;
+const AS_TABLE_BYTES_MAX: usize = 32 * 1024;
+
 impl Default for Hash {
     fn default() -> Self {
         Self::new()
@@ -57,8 +69,8 @@ impl Default for Hash {
 impl Hash {
     /// An empty hash.
     #[must_use]
-    pub const fn new() -> Self {
-        Self(Repr::Packed(Packed::new()))
+    pub fn new() -> Self {
+        Self(Repr::Packed(Pairs::default()))
     }
 
     /// Number of fields that have not expired.
@@ -66,7 +78,7 @@ impl Hash {
     #[inline]
     pub fn len(&self, now_ms: u64) -> usize {
         match &self.0 {
-            Repr::Packed(packed) => packed.len() / 2,
+            Repr::Packed(packed) => packed.len(),
             Repr::Table(table) => table.total_len() - table.expired_len(now_ms),
         }
     }
@@ -76,7 +88,7 @@ impl Hash {
     #[inline]
     pub fn total_len(&self) -> usize {
         match &self.0 {
-            Repr::Packed(packed) => packed.len() / 2,
+            Repr::Packed(packed) => packed.len(),
             Repr::Table(table) => table.total_len(),
         }
     }
@@ -86,10 +98,7 @@ impl Hash {
     #[inline]
     pub fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
         match &self.0 {
-            Repr::Packed(packed) => {
-                let (_, behind) = packed.entry_at(packed.find(field, 2)?)?;
-                packed.entry_at(behind).map(|(value, _)| value)
-            }
+            Repr::Packed(packed) => packed.get(field),
             Repr::Table(table) => table.get(field, now_ms),
         }
     }
@@ -122,13 +131,15 @@ impl Hash {
         match &mut self.0 {
             Repr::Table(table) => table.insert(field, value, keeps, now_ms),
             Repr::Packed(packed) => {
-                let longest = field.len().max(value.len());
-                let is_safe = packed.is_safe_to_add(field.len().saturating_add(value.len()));
-                if longest > limits.hash_max_listpack_value || !is_safe {
+                packed.acts_as_table |= field.len().max(value.len()) > limits.hash_max_listpack_value;
+                let bytes_max = if packed.acts_as_table { AS_TABLE_BYTES_MAX } else { SAFE_BYTES_MAX };
+                let bytes = packed.buf.len() + field.len() + value.len();
+                if bytes > bytes_max && bytes - packed.get(field).map_or(0, <[u8]>::len) > bytes_max {
                     return self.become_table().insert(field, value, keeps, now_ms);
                 }
-                let is_new = put_packed(packed, field, value);
-                if packed.len() / 2 > limits.hash_max_listpack_entries {
+                let is_new = packed.insert(field, value);
+                packed.acts_as_table |= packed.len() > limits.hash_max_listpack_entries;
+                if packed.acts_as_table && packed.len() > AS_TABLE_LEN_MAX {
                     self.become_table();
                 }
                 is_new
@@ -154,10 +165,7 @@ impl Hash {
     /// Removes a field. Returns whether it existed and had not expired.
     pub fn remove(&mut self, field: &[u8], now_ms: u64) -> bool {
         match &mut self.0 {
-            Repr::Packed(packed) => {
-                let found = packed.find(field, 2);
-                found.inspect(|&at| packed.remove_at(at, 2)).is_some()
-            }
+            Repr::Packed(packed) => packed.remove(field),
             Repr::Table(table) => table.remove(field, now_ms),
         }
     }
@@ -192,10 +200,7 @@ impl Hash {
             return None;
         }
         match &self.0 {
-            Repr::Packed(packed) => {
-                let mut pair = packed.iter_from(2 * rng.usize(..total));
-                Some((pair.next()?, pair.next()?))
-            }
+            Repr::Packed(packed) => packed.iter().nth(rng.usize(..total)),
             Repr::Table(table) => {
                 let quick = (0..RANDOM_TRIES).find_map(|_| table.at(rng.usize(..total), now_ms));
                 quick.or_else(|| {
@@ -225,11 +230,18 @@ impl Hash {
     /// Visits about `count` fields, and returns the cursor for the next call. Cursor 0 starts a scan, and is returned
     /// at its end.
     ///
-    /// A field that exists from the first call to the last is visited at least once. A packed hash is visited
+    /// A field that exists from the first call to the last is visited at least once. A `listpack` is visited
     /// completely in one call.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         match &self.0 {
             Repr::Table(table) => table.scan(cursor, count, now_ms, visit),
+            Repr::Packed(packed) if packed.acts_as_table => {
+                let from = if cursor == 0 { packed.len() } else { cursor.min(packed.len() as u64) as usize };
+                let to = from.saturating_sub(count.max(1));
+                let pairs: SmallVec<[_; AS_TABLE_LEN_MAX]> = packed.iter().take(from).skip(to).collect();
+                pairs.iter().rev().for_each(|&(field, value)| visit(field, value));
+                to as u64
+            }
             Repr::Packed(_) => {
                 self.iter(now_ms).for_each(|(field, value)| visit(field, value));
                 0
@@ -241,7 +253,7 @@ impl Hash {
     #[must_use]
     pub fn deadline(&self, field: &[u8], now_ms: u64) -> FieldDeadline {
         match &self.0 {
-            Repr::Packed(packed) if packed.find(field, 2).is_some() => FieldDeadline::Unset,
+            Repr::Packed(packed) if packed.get(field).is_some() => FieldDeadline::Unset,
             Repr::Packed(_) => FieldDeadline::Missing,
             Repr::Table(table) => match table.find(field, now_ms) {
                 Some(index) => table.deadline(index).map_or(FieldDeadline::Unset, FieldDeadline::At),
@@ -314,39 +326,51 @@ impl Hash {
     #[must_use]
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
-            Repr::Packed(_) => "listpack",
-            Repr::Table(_) => "hashtable",
+            Repr::Packed(packed) if !packed.acts_as_table => "listpack",
+            _ => "hashtable",
         }
     }
 
     /// Its only block, or the largest block of a field.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match &self.0 {
-            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Packed(packed) => Some(&packed.buf[..]),
             Repr::Table(table) => table.typical_block(),
         }
+    }
+
+    /// The shape, the count and the elements of a packed hash. Compressed, it is flat whatever its length.
+    pub(crate) fn as_packed(&self) -> Option<(Shape, u16, &[u8])> {
+        let Repr::Packed(packed) = &self.0 else { return None };
+        Some((packed.shape(), u16::try_from(packed.count).ok()?, &packed.buf[..]))
     }
 
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {
         match &self.0 {
-            Repr::Packed(packed) => packed.memory_usage(),
+            Repr::Packed(packed) => packed.buf.memory_usage(),
             Repr::Table(table) => table.memory_usage(),
         }
     }
 }
 
-/// Sets a field of a packed hash. Returns whether it is new.
-fn put_packed(packed: &mut Packed, field: &[u8], value: &[u8]) -> bool {
-    let old = packed.find(field, 2).and_then(|at| packed.entry_at(at));
-    if let Some((_, value_at)) = old {
-        packed.replace_at(value_at, value);
-        return false;
+impl Flatten for Hash {
+    const EMPTY: Shape = Shape::Hash;
+
+    #[inline]
+    fn unflatten(shape: Shape, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        let count = append(&mut buf.0) as u32;
+        Self(Repr::Packed(Pairs { buf, count, acts_as_table: shape == Shape::HashAsTable }))
     }
-    packed.push_back(field);
-    packed.push_back(value);
-    true
+
+    #[inline]
+    fn flatten(&mut self) -> Option<Form> {
+        match &mut self.0 {
+            Repr::Packed(packed) => Form::take(packed.shape(), packed.len(), &mut packed.buf, 0),
+            Repr::Table(_) => None,
+        }
+    }
 }
 
 /// Hashes are equal if they have the same fields, values and deadlines, whatever their encoding.
@@ -369,7 +393,7 @@ pub struct HashIter<'a>(Walk<'a>);
 
 #[derive(Clone, Debug)]
 enum Walk<'a> {
-    Packed(packed::Iter<'a>),
+    Packed(pairs::Iter<'a>),
     Table { table: &'a FieldTable, next: usize, now_ms: u64 },
 }
 
@@ -388,7 +412,7 @@ impl<'a> Iterator for HashIter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Walk::Packed(packed) => Some((packed.next()?, packed.next()?)),
+            Walk::Packed(packed) => packed.next(),
             Walk::Table { table, next, now_ms } => {
                 while *next < table.total_len() {
                     *next += 1;

@@ -207,3 +207,28 @@ fn a_copy_built_from_the_iterator_is_equal() {
     copy.persist(b"f3", 0);
     assert_ne!(copy, hash);
 }
+
+proptest! {
+    #[test]
+    fn packed_hash_that_acts_as_a_table_has_its_order_and_cursors(
+        edits in proptest::collection::vec((field(), proptest::option::weighted(0.8, 0..400_usize)), 0..80),
+        cursor in 0..40_u64,
+        count in 0..12_usize,
+    ) {
+        let limits = EncodingLimits { hash_max_listpack_entries: 0, ..EncodingLimits::default() };
+        let mut hashes = [Hash::new(), Hash::new()];
+        hashes[1].become_table();
+        for (field, len) in edits {
+            let [packed, table] = hashes.each_mut().map(|hash| {
+                let result = match len {
+                    Some(len) => hash.insert(&name(field), &vec![field; len], 0, &limits),
+                    None => hash.remove(&name(field), 0),
+                };
+                let mut page = Vec::new();
+                (result, hash.scan(cursor, count, 0, |field, _| page.push(field.to_vec())), page)
+            });
+            prop_assert_eq!(packed, table);
+            prop_assert!(hashes[0].iter(0).eq(hashes[1].iter(0)));
+        }
+    }
+}

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use self::quick::Quick;
 use super::{
     bytestr::ByteStr,
+    flat::{Buffer, Flatten, Form, Shape},
     limits::{ChunkLimit, EncodingLimits},
     packed::{self, Packed},
 };
@@ -289,6 +290,7 @@ impl List {
         if let Repr::Packed(packed) = &mut self.0
             && !limit.admits(packed.used_bytes().saturating_add(added_bytes), packed.len() + 1)
         {
+            packed.shrink_to_fit();
             self.0 = Repr::Quick(Box::new(Quick::from_packed(std::mem::take(packed))));
         }
     }
@@ -300,6 +302,23 @@ impl List {
             && let Some(packed) = quick.take_single(limit)
         {
             self.0 = Repr::Packed(packed);
+        }
+    }
+}
+
+impl Flatten for List {
+    const EMPTY: Shape = Shape::List;
+
+    #[inline]
+    fn unflatten(_: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        Self(Repr::Packed(Packed::unflatten(buf, append)))
+    }
+
+    #[inline]
+    fn flatten(&mut self) -> Option<Form> {
+        match &mut self.0 {
+            Repr::Packed(packed) => packed.flatten(Shape::List),
+            Repr::Quick(_) => None,
         }
     }
 }

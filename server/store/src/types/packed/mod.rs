@@ -9,31 +9,32 @@
 //! ```
 //!
 //! The gap makes a push at the front as cheap as one at the back. Start and count live in the buffer so that the
-//! whole type is as small as a `Vec`, and a collection that embeds it stays within 24 bytes.
+//! whole type is as small as a `Vec`.
 
 mod codec;
 #[cfg(test)]
 mod tests;
 
 use self::codec::{entry_size, write_entry};
+use super::flat::{Buffer, Form, Shape, is_same};
 
 /// Bytes of the header inside the buffer.
 pub(crate) const HEADER: usize = 8;
 
 /// The size limit of a packed collection (1 GiB), far below the overflow of its offsets.
-const SAFE_BYTES_MAX: usize = 1 << 30;
+pub(super) const SAFE_BYTES_MAX: usize = 1 << 30;
 
 /// A sequence of byte strings in one allocation. An unused one has no allocation.
 #[derive(Clone, Default)]
 pub struct Packed {
-    buf: Vec<u8>,
+    buf: Buffer,
 }
 
 impl Packed {
     /// An empty sequence, without an allocation.
     #[must_use]
     pub const fn new() -> Self {
-        Self { buf: Vec::new() }
+        Self { buf: Buffer(Vec::new()) }
     }
 
     /// An empty sequence with room for `bytes` (header included) that grows at its back.
@@ -41,7 +42,7 @@ impl Packed {
     pub fn with_room_behind(bytes: usize) -> Self {
         let mut buf = Vec::with_capacity(bytes.max(HEADER));
         buf.resize(HEADER, 0);
-        let mut packed = Self { buf };
+        let mut packed = Self { buf: Buffer(buf) };
         packed.set_start(HEADER);
         packed
     }
@@ -51,9 +52,24 @@ impl Packed {
     pub fn with_room_before(bytes: usize) -> Self {
         let buf = vec![0; bytes.clamp(HEADER, SAFE_BYTES_MAX)];
         let start = buf.len();
-        let mut packed = Self { buf };
+        let mut packed = Self { buf: Buffer(buf) };
         packed.set_start(start);
         packed
+    }
+
+    #[inline]
+    pub(super) fn unflatten(mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        buf.extend_from_slice(&(HEADER as u64).to_le_bytes());
+        let count = append(&mut buf.0);
+        let mut packed = Self { buf };
+        packed.set_header(4, count);
+        packed
+    }
+
+    #[inline]
+    pub(super) fn flatten(&mut self, shape: Shape) -> Option<Form> {
+        let (count, start) = (self.len(), self.start());
+        Form::take(shape, count, &mut self.buf, start)
     }
 
     /// Number of elements.
@@ -84,7 +100,7 @@ impl Packed {
     /// Heap bytes owned.
     #[must_use]
     pub fn memory_usage(&self) -> usize {
-        self.buf.capacity()
+        self.buf.memory_usage()
     }
 
     /// Bytes that one more element of `len` bytes would use.
@@ -177,20 +193,16 @@ impl Packed {
         Entries::new(self.data())
     }
 
-    /// Position of the first element equal to `value`. Compares only every `stride`-th element: 1 for all, 2 for the
-    /// fields of pairs.
+    /// Position of the first element equal to `value`.
     #[must_use]
-    pub fn find(&self, value: &[u8], stride: usize) -> Option<Position> {
+    pub fn find(&self, value: &[u8]) -> Option<Position> {
         let data = self.data();
         let mut rest = data;
         while let Some((bytes, after)) = codec::split_first(rest) {
-            if bytes == value {
+            if is_same(bytes, value) {
                 return Some(Position(data.len() - rest.len()));
             }
             rest = after;
-            for _ in 1..stride {
-                rest = codec::split_first(rest)?.1;
-            }
         }
         None
     }
@@ -403,7 +415,7 @@ impl Packed {
     pub fn drop_back(&mut self, count: usize) {
         let left = self.len().saturating_sub(count);
         let at = self.skip(left);
-        self.buf.truncate(self.start() + at);
+        self.buf.0.truncate(self.start() + at);
         self.set_header(4, left);
         self.shrink_if_sparse();
     }
@@ -498,13 +510,17 @@ impl Packed {
             return;
         }
         let wanted = size_class(self.buf.len() + added);
-        self.buf.reserve_exact(wanted - self.buf.len());
+        self.buf.0.reserve_exact(wanted - self.buf.len());
     }
 
     /// Makes room at the front for at least `added` bytes, and for as many as the data has, so that pushes at the front
     /// are amortised.
     #[cold]
     fn reserve_before(&mut self, added: usize) {
+        if self.buf.is_spare() && self.buf.len() + added <= self.buf.capacity() {
+            self.buf.resize_part(HEADER..HEADER, added);
+            return self.set_start(self.start() + added);
+        }
         let (count, data) = (self.len(), self.data());
         let room = added.max(data.len().min(MAX_FRONT_ROOM));
         let total = size_class(HEADER + room + data.len());
@@ -512,14 +528,14 @@ impl Packed {
         let mut buf = Vec::with_capacity(total);
         buf.resize(start, 0);
         buf.extend_from_slice(data);
-        self.buf = buf;
+        self.buf = Buffer(buf);
         self.set_start(start);
         self.set_header(4, count);
     }
 
     /// Releases memory if less than a quarter of a large buffer is in use.
     fn shrink_if_sparse(&mut self) {
-        if self.buf.capacity() > SPARSE_MIN_BYTES && self.used_bytes() < self.buf.capacity() / 4 {
+        if self.buf.is_sparse(self.used_bytes()) {
             *self = Self::from_data(self.data(), self.len());
         }
     }
@@ -534,6 +550,3 @@ impl Packed {
 
 /// The largest gap at the front (64 KiB). It limits the start offset for large elements.
 const MAX_FRONT_ROOM: usize = 64 * 1024;
-
-/// Buffers below this size are not worth shrinking.
-const SPARSE_MIN_BYTES: usize = 512;

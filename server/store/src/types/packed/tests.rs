@@ -125,17 +125,6 @@ fn queue_that_is_drained_at_the_front_does_not_grow() {
 }
 
 #[test]
-fn find_with_a_stride_of_two_looks_at_fields_only() {
-    let mut packed = Packed::new();
-    for text in ["value", "x", "field", "value"] {
-        packed.push_back(text.as_bytes());
-    }
-    assert_eq!(packed.find(b"x", 2), None);
-    assert_eq!(packed.find(b"field", 2), Some(packed.position(2)));
-    assert_eq!(packed.find(b"x", 1), Some(packed.position(1)));
-}
-
-#[test]
 fn size_classes_cover_their_request_and_waste_at_most_a_quarter() {
     for bytes in 1..100_000 {
         let class = size_class(bytes);

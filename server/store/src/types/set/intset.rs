@@ -1,9 +1,11 @@
 //! A sorted array of integers. All have the width that the widest of them needs: two, four or eight bytes.
 
-/// Sorted integers in one exact allocation: a byte for the width, then the little-endian numbers.
+use crate::types::flat::Buffer;
+
+/// Sorted integers in one allocation: a byte for the width, then the little-endian numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct IntSet {
-    bytes: Box<[u8]>,
+    pub(super) bytes: Buffer,
 }
 
 /// Bytes that a number needs.
@@ -23,10 +25,6 @@ fn write(out: &mut [u8], number: i64) {
 }
 
 impl IntSet {
-    pub(super) fn block(&self) -> &[u8] {
-        &self.bytes
-    }
-
     #[inline]
     fn width(&self) -> usize {
         self.bytes.first().map_or(2, |&width| usize::from(width))
@@ -71,18 +69,16 @@ impl IntSet {
         let Err(index) = self.search(number) else {
             return false;
         };
+        if self.bytes.is_empty() {
+            self.bytes.push(width_of(number) as u8);
+        }
         let width = self.width();
-        if width_of(number) > width || self.bytes.is_empty() {
+        if width_of(number) > width {
             self.widen(index, number);
             return true;
         }
-        let mut bytes = std::mem::take(&mut self.bytes).into_vec();
-        let (at, end) = (1 + index * width, bytes.len());
-        bytes.reserve_exact(width);
-        bytes.resize(end + width, 0);
-        bytes.copy_within(at..end, at + width);
-        write(&mut bytes[at..at + width], number);
-        self.bytes = bytes.into_boxed_slice();
+        let at = 1 + index * width;
+        write(self.bytes.resize_part(at..at, width), number);
         true
     }
 
@@ -96,7 +92,7 @@ impl IntSet {
         for (out, number) in bytes[1..].chunks_exact_mut(width).zip(numbers) {
             write(out, number);
         }
-        self.bytes = bytes.into_boxed_slice();
+        self.bytes = Buffer(bytes);
     }
 
     /// Removes a number. Returns whether it was present. The width never shrinks.
@@ -105,10 +101,8 @@ impl IntSet {
             return false;
         };
         let width = self.width();
-        let mut bytes = std::mem::take(&mut self.bytes).into_vec();
         let at = 1 + index * width;
-        bytes.drain(at..at + width);
-        self.bytes = bytes.into_boxed_slice();
+        self.bytes.resize_part(at..at + width, 0);
         true
     }
 
@@ -117,7 +111,7 @@ impl IntSet {
     }
 
     pub(super) fn memory_usage(&self) -> usize {
-        self.bytes.len()
+        self.bytes.memory_usage()
     }
 }
 

@@ -10,6 +10,7 @@ mod tests;
 use self::intset::{IntSet, parse_canonical};
 use super::{
     bytestr::ByteStr,
+    flat::{Buffer, Flatten, Form, Shape},
     indexed::IndexedTable,
     item::Item,
     limits::EncodingLimits,
@@ -28,7 +29,7 @@ enum Repr {
     Table(Box<IndexedTable<ByteStr>>),
 }
 
-const _: () = assert!(size_of::<Set>() <= 24);
+const _: () = assert!(size_of::<Set>() <= 32);
 
 impl Default for Set {
     fn default() -> Self {
@@ -66,7 +67,7 @@ impl Set {
     pub fn contains(&self, member: &[u8]) -> bool {
         match &self.0 {
             Repr::Ints(ints) => parse_canonical(member).is_some_and(|number| ints.contains(number)),
-            Repr::Packed(packed) => packed.find(member, 1).is_some(),
+            Repr::Packed(packed) => packed.find(member).is_some(),
             Repr::Table(table) => table.contains(member),
         }
     }
@@ -92,7 +93,7 @@ impl Set {
 
     fn add_packed(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
         if let Repr::Packed(packed) = &mut self.0 {
-            if packed.find(member, 1).is_some() {
+            if packed.find(member).is_some() {
                 return false;
             }
             if fits_packed(packed.len(), member.len(), limits) && packed.is_safe_to_add(member.len()) {
@@ -119,7 +120,9 @@ impl Set {
         let ends = [ints.get(0), ints.len().checked_sub(1).and_then(|last| ints.get(last))];
         let longest = ends.into_iter().flatten().map(|number| digits.format(number).len()).max().unwrap_or(0);
         if fits_packed(ints.len(), member.len().max(longest), limits) {
-            let mut packed = Packed::new();
+            // A new set hands its buffer on, which may be the spare.
+            let buf = if ints.bytes.is_empty() { std::mem::take(&mut ints.bytes) } else { Buffer::default() };
+            let mut packed = Packed::unflatten(buf, |_| 0);
             for number in ints.iter() {
                 packed.push_back(digits.format(number).as_bytes());
             }
@@ -152,7 +155,7 @@ impl Set {
         match &mut self.0 {
             Repr::Ints(ints) => parse_canonical(member).is_some_and(|number| ints.remove(number)),
             Repr::Packed(packed) => {
-                let found = packed.find(member, 1);
+                let found = packed.find(member);
                 found.inspect(|&at| packed.remove_at(at, 1)).is_some()
             }
             Repr::Table(table) => table.swap_remove(member).is_some(),
@@ -244,7 +247,7 @@ impl Set {
     /// Its block, if it has only one.
     pub(crate) fn only_block(&self) -> Option<&[u8]> {
         match &self.0 {
-            Repr::Ints(ints) => Some(ints.block()),
+            Repr::Ints(ints) => Some(&ints.bytes[..]),
             Repr::Packed(packed) => Some(packed.block()),
             Repr::Table(_) => None,
         }
@@ -257,6 +260,28 @@ impl Set {
             Repr::Ints(ints) => ints.memory_usage(),
             Repr::Packed(packed) => packed.memory_usage(),
             Repr::Table(table) => size_of::<IndexedTable<ByteStr>>() + table.memory_usage(),
+        }
+    }
+}
+
+impl Flatten for Set {
+    const EMPTY: Shape = Shape::IntSet;
+
+    #[inline]
+    fn unflatten(shape: Shape, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        if shape == Shape::Set {
+            return Self(Repr::Packed(Packed::unflatten(buf, append)));
+        }
+        append(&mut buf.0);
+        Self(Repr::Ints(IntSet { bytes: buf }))
+    }
+
+    #[inline]
+    fn flatten(&mut self) -> Option<Form> {
+        match &mut self.0 {
+            Repr::Ints(ints) => Form::take(Shape::IntSet, ints.len(), &mut ints.bytes, 0),
+            Repr::Packed(packed) => packed.flatten(Shape::Set),
+            Repr::Table(_) => None,
         }
     }
 }

@@ -1,17 +1,24 @@
 //! The compact form: all entries of a small sorted set in one allocation, in order.
 //!
-//! Layout: the number of entries (u32), then per entry its score (f64), its member's length (u32) and the member.
-//! Numbers are little endian. For small sets a linear search is faster than an index.
+//! ```text
+//! | member's length: 6 bits, score's width: 2 bits | [length of a long member: u32] | score | member |
+//! ```
+//! A score is an integer of 2, 4 or 6 bytes, or an `f64`. Numbers are little endian. For small sets a linear search is
+//! faster than an index.
 
 use std::cmp::Ordering;
 
-const HEADER_BYTES: usize = 4;
-/// Score and length in front of each member.
-const PREFIX_BYTES: usize = 12;
+use crate::types::flat::{Buffer, Form, Shape, is_same};
 
-/// Entries of a small sorted set, flat.
+/// From this length on, a member's length has four bytes of its own.
+const LONG: usize = 63;
+
+/// Entries of a small sorted set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Compact(Vec<u8>);
+pub(super) struct Compact {
+    buf: Buffer,
+    len: usize,
+}
 
 /// The position and the content of an entry.
 #[derive(Clone, Copy, Debug)]
@@ -24,97 +31,82 @@ pub(super) struct Found {
 }
 
 impl Compact {
-    pub(super) fn len(&self) -> usize {
-        self.0.first_chunk::<HEADER_BYTES>().map_or(0, |header| u32::from_le_bytes(*header) as usize)
+    #[inline]
+    pub(super) fn unflatten(mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        let len = append(&mut buf.0);
+        Self { buf, len }
     }
 
-    fn set_len(&mut self, len: usize) {
-        if let Some(header) = self.0.first_chunk_mut::<HEADER_BYTES>() {
-            *header = (len as u32).to_le_bytes();
-        }
+    #[inline]
+    pub(super) fn flatten(&mut self) -> Option<Form> {
+        Form::take(Shape::ZSet, self.len, &mut self.buf, 0)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
     }
 
     pub(super) fn block(&self) -> &[u8] {
-        &self.0
+        &self.buf
     }
 
     pub(super) fn allocated_bytes(&self) -> usize {
-        self.0.capacity()
+        self.buf.memory_usage()
     }
 
     pub(super) fn iter(&self) -> CompactIter<'_> {
-        CompactIter { rest: self.0.get(HEADER_BYTES..).unwrap_or_default() }
+        CompactIter { rest: &self.buf }
+    }
+
+    /// Where the next entry of `entries` begins.
+    fn offset_of(&self, entries: &CompactIter<'_>) -> usize {
+        self.buf.len() - entries.rest.len()
     }
 
     pub(super) fn find(&self, member: &[u8]) -> Option<Found> {
-        let mut offset = HEADER_BYTES;
-        for (rank, (candidate, score)) in self.iter().enumerate() {
-            let size = PREFIX_BYTES + candidate.len();
-            if candidate == member {
-                return Some(Found { offset, size, rank, score });
+        let (mut entries, mut rank) = (self.iter(), 0);
+        loop {
+            let offset = self.offset_of(&entries);
+            let (score, candidate) = entries.next_encoded()?;
+            if is_same(candidate, member) {
+                return Some(Found { offset, size: self.offset_of(&entries) - offset, rank, score: decode(score) });
             }
-            offset += size;
+            rank += 1;
         }
-        None
     }
 
     /// Adds a member that is not present.
     pub(super) fn insert(&mut self, member: &[u8], score: f64) {
-        if self.0.is_empty() {
-            self.0.reserve_exact(HEADER_BYTES + PREFIX_BYTES + member.len());
-            self.0.resize(HEADER_BYTES, 0);
+        let (mut entries, mut offset) = (self.iter(), 0);
+        while entries.next().is_some_and(|(candidate, other)| other < score || other == score && candidate < member) {
+            offset = self.offset_of(&entries);
         }
-        let mut offset = HEADER_BYTES;
-        for (candidate, other) in self.iter() {
-            if compare((other, candidate), (score, member)) == Ordering::Greater {
-                break;
-            }
-            offset += PREFIX_BYTES + candidate.len();
+        let ((encoded, width), is_long) = (encode(score), member.len() >= LONG);
+        let head_len = if is_long { 5 } else { 1 };
+        let entry = self.buf.resize_part(offset..offset, head_len + width + member.len());
+        entry[0] = ((member.len().min(LONG) << 2) | (width / 2 - 1)) as u8;
+        if is_long {
+            entry[1..head_len].copy_from_slice(&(member.len() as u32).to_le_bytes());
         }
-        self.open_gap(offset, PREFIX_BYTES + member.len());
-        let entry = &mut self.0[offset..];
-        entry[..8].copy_from_slice(&score.to_le_bytes());
-        entry[8..PREFIX_BYTES].copy_from_slice(&(member.len() as u32).to_le_bytes());
-        entry[PREFIX_BYTES..PREFIX_BYTES + member.len()].copy_from_slice(member);
-        self.set_len(self.len() + 1);
-    }
-
-    fn open_gap(&mut self, offset: usize, size: usize) {
-        let old_end = self.0.len();
-        // Doubling would leave much of a small set's memory unused. Growing by an eighth is still amortised.
-        if self.0.capacity() < old_end + size {
-            self.0.reserve_exact(size + old_end / 8);
-        }
-        self.0.resize(old_end + size, 0);
-        self.0.copy_within(offset..old_end, offset + size);
+        entry[head_len..head_len + width].copy_from_slice(&encoded[..width]);
+        entry[head_len + width..].copy_from_slice(member);
+        self.len += 1;
     }
 
     pub(super) fn remove(&mut self, found: Found) {
-        self.0.drain(found.offset..found.offset + found.size);
-        self.set_len(self.len() - 1);
+        self.buf.resize_part(found.offset..found.offset + found.size, 0);
+        self.len -= 1;
     }
 
     /// Calls `removed` for every member in `ranks`, then removes them.
     pub(super) fn remove_ranks(&mut self, ranks: std::ops::Range<usize>, mut removed: impl FnMut(&[u8], f64)) -> usize {
-        let (mut start, mut end) = (HEADER_BYTES, HEADER_BYTES);
-        let mut count = 0;
-        for (rank, (member, score)) in self.iter().enumerate() {
-            let size = PREFIX_BYTES + member.len();
-            if rank < ranks.start {
-                start += size;
-                end = start;
-            } else if rank < ranks.end {
-                removed(member, score);
-                end += size;
-                count += 1;
-            } else {
-                break;
-            }
-        }
-        if count > 0 {
-            self.0.drain(start..end);
-            self.set_len(self.len() - count);
-        }
+        let (mut entries, count) = (self.iter(), ranks.end.min(self.len).saturating_sub(ranks.start));
+        entries.by_ref().take(ranks.start).for_each(drop);
+        let start = self.offset_of(&entries);
+        entries.by_ref().take(count).for_each(|(member, score)| removed(member, score));
+        let end = self.offset_of(&entries);
+        self.buf.resize_part(start..end, 0);
+        self.len -= count;
         count
     }
 
@@ -125,6 +117,30 @@ impl Compact {
 
     pub(super) fn max_member_bytes(&self) -> usize {
         self.iter().map(|(member, _)| member.len()).max().unwrap_or(0)
+    }
+}
+
+/// Returns a score's bytes, and how many of them are stored.
+fn encode(score: f64) -> ([u8; 8], usize) {
+    let integer = score as i64;
+    let fits = |width: &usize| matches!(integer >> (8 * width - 1), 0 | -1);
+    // The comparison of bits keeps the sign of -0.
+    match [2, 4, 6].into_iter().find(fits).filter(|_| (integer as f64).to_bits() == score.to_bits()) {
+        Some(width) => (integer.to_le_bytes(), width),
+        None => (score.to_le_bytes(), 8),
+    }
+}
+
+#[inline]
+fn decode(score: &[u8]) -> f64 {
+    if let Some(bytes) = score.first_chunk() {
+        return f64::from_le_bytes(*bytes);
+    }
+    let high = score.last_chunk().map_or(0, |bytes| i16::from_le_bytes(*bytes));
+    match score.first_chunk() {
+        None => f64::from(high),
+        Some(low) if score.len() == 4 => f64::from(i32::from_le_bytes(*low)),
+        Some(low) => ((i64::from(high) << 32) | i64::from(u32::from_le_bytes(*low))) as f64,
     }
 }
 
@@ -139,14 +155,27 @@ pub(super) struct CompactIter<'a> {
     rest: &'a [u8],
 }
 
+impl<'a> CompactIter<'a> {
+    /// The bytes of the next score, and its member.
+    #[inline]
+    fn next_encoded(&mut self) -> Option<(&'a [u8], &'a [u8])> {
+        let (&head, rest) = self.rest.split_first()?;
+        let (len, rest) = match usize::from(head >> 2) {
+            LONG => rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest))?,
+            len => (len, rest),
+        };
+        let width = 2 * usize::from(head & 3) + 2;
+        let (entry, rest) = rest.split_at_checked(width + len)?;
+        self.rest = rest;
+        Some(entry.split_at(width))
+    }
+}
+
 impl<'a> Iterator for CompactIter<'a> {
     type Item = (&'a [u8], f64);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let (score, rest) = self.rest.split_first_chunk::<8>()?;
-        let (len, rest) = rest.split_first_chunk::<4>()?;
-        let (member, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-        self.rest = rest;
-        Some((member, f64::from_le_bytes(*score)))
+        self.next_encoded().map(|(score, member)| (member, decode(score)))
     }
 }

@@ -17,7 +17,10 @@ use std::ops::Range;
 pub use iter::Iter;
 pub use range::{LexBound, LexRange, ScoreRange};
 
-use super::limits::EncodingLimits;
+use super::{
+    flat::{Buffer, Flatten, Form, Shape},
+    limits::EncodingLimits,
+};
 use compact::{Compact, compare};
 use indexed::Indexed;
 
@@ -218,10 +221,13 @@ impl ZSet {
             return 0..0;
         }
         let (start, end) = match &self.0 {
-            Repr::Compact(compact) => (
-                compact.partition_point(|_, score| range.starts_after(score)),
-                compact.partition_point(|_, score| !range.ends_before(score)),
-            ),
+            Repr::Compact(compact) if !range.ends_before(f64::INFINITY) => {
+                (compact.partition_point(|_, score| range.starts_after(score)), compact.len())
+            }
+            Repr::Compact(compact) => {
+                let scores = compact.iter().map(|(_, score)| score).take_while(|score| !range.ends_before(*score));
+                scores.fold((0, 0), |(start, end), score| (start + usize::from(range.starts_after(score)), end + 1))
+            }
             Repr::Indexed(indexed) => indexed.score_bounds(range),
         };
         start..end.max(start)
@@ -357,6 +363,23 @@ impl ZSet {
     }
 }
 
+impl Flatten for ZSet {
+    const EMPTY: Shape = Shape::ZSet;
+
+    #[inline]
+    fn unflatten(_: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        Self(Repr::Compact(Compact::unflatten(buf, append)))
+    }
+
+    #[inline]
+    fn flatten(&mut self) -> Option<Form> {
+        match &mut self.0 {
+            Repr::Compact(compact) => compact.flatten(),
+            Repr::Indexed(_) => None,
+        }
+    }
+}
+
 impl PartialEq for ZSet {
     /// Equal members with equal scores, in any encoding.
     fn eq(&self, other: &Self) -> bool {
@@ -373,4 +396,4 @@ impl<'a> IntoIterator for &'a ZSet {
     }
 }
 
-const _: () = assert!(size_of::<ZSet>() <= 24);
+const _: () = assert!(size_of::<ZSet>() <= 32);

@@ -292,3 +292,15 @@ fn scan_visits_every_entry_that_stays_during_bulk_removals() {
     }
     assert!(set.iter().all(|(member, _)| seen.contains(member)));
 }
+
+#[test]
+fn scores_at_the_bounds_of_each_width_keep_their_bits() {
+    let near_powers = (0..64).flat_map(|bits| [-1.0, 0.0, 0.5, 1.0].map(|offset| (1_u64 << bits) as f64 + offset));
+    for score in near_powers.chain([f64::INFINITY]).flat_map(|score| [score, -score]) {
+        for len in [0, 62, 63, 64] {
+            let (mut set, member) = (ZSet::new(), vec![b'm'; len]);
+            set.insert(&member, score, &EncodingLimits::default());
+            assert_eq!(set.score(&member).map(f64::to_bits), Some(score.to_bits()));
+        }
+    }
+}

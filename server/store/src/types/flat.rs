@@ -1,0 +1,209 @@
+//! The flat form of a small collection: bytes that an entry stores as it stores a string.
+//!
+//! ```text
+//! | elements, as their type packs them | padding | count: u16 | length of the padding: u8 |
+//! ```
+//! A command works on a copy of the elements in its thread's *spare* buffer, so it allocates nothing. A collection that
+//! shrinks is padded, so that pushes and pops in turn need no new block.
+//!
+//! The form never leaves the node's memory, so it has no version.
+
+use std::{
+    cell::Cell,
+    ops::{Deref, DerefMut, Range},
+};
+
+use crate::size_class::round_up;
+
+/// Bytes behind the padding.
+pub(crate) const TRAILER_LEN: usize = 3;
+/// No form of an empty collection is longer. A set of integers keeps one byte.
+pub(crate) const EMPTY_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
+/// A collection with more bytes of elements has a block of its own, because copying it would slow its commands.
+const LEN_MAX: usize = 256;
+/// The same for hashes. It covers a session with a value of 1 KB.
+pub(crate) const HASH_LEN_MAX: usize = 1280;
+/// The spare's capacity, by which it is recognised. It is no size class, so other buffers seldom have it.
+const SPARE_BYTES: usize = 2039;
+/// Buffers below this size are not worth shrinking.
+const SPARSE_MIN_BYTES: usize = 512;
+
+thread_local! {
+    static SPARE: Cell<Vec<u8>> = Cell::new(Vec::with_capacity(SPARE_BYTES));
+}
+
+/// The type and the encoding of a flat collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// A packed list.
+    List,
+    /// A set of integers.
+    IntSet,
+    /// A packed set.
+    Set,
+    /// A compact sorted set.
+    ZSet,
+    /// A packed hash.
+    Hash,
+    /// A packed hash that acts as a table.
+    HashAsTable,
+}
+
+/// A collection type that has a flat form.
+pub trait Flatten {
+    /// The shape of an empty collection.
+    const EMPTY: Shape;
+
+    /// Builds a collection of `count` elements in the empty `buf`. `append` appends the elements, and returns `count`.
+    fn unflatten(shape: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self;
+
+    /// Takes the elements out if the collection is small enough. The collection must be dropped then.
+    fn flatten(&mut self) -> Option<Form>;
+}
+
+/// The elements of a collection on their way into an entry.
+pub struct Form {
+    pub(crate) shape: Shape,
+    count: u16,
+    buf: Buffer,
+    start: usize,
+}
+
+impl Form {
+    /// Takes `buf`, whose elements begin at `start`. If they are too long, moves them out of the spare instead.
+    #[inline]
+    pub(super) fn take(shape: Shape, count: usize, buf: &mut Buffer, start: usize) -> Option<Self> {
+        let len_max = if matches!(shape, Shape::Hash | Shape::HashAsTable) { HASH_LEN_MAX } else { LEN_MAX };
+        if buf.len() - start <= len_max {
+            return Some(Self { shape, count: count as u16, buf: std::mem::take(buf), start });
+        }
+        if buf.is_spare() {
+            buf.fit();
+        }
+        None
+    }
+
+    /// Completes the form. Pads it to `old_len`, unless that wastes too much.
+    #[inline]
+    pub(crate) fn finish(&mut self, old_len: usize) -> &[u8] {
+        let end = self.buf.len();
+        let padding = u8::try_from(old_len.saturating_sub(end - self.start + TRAILER_LEN)).unwrap_or(0);
+        if padding > 0 {
+            self.buf.resize(end + usize::from(padding), 0);
+        }
+        self.buf.extend_from_slice(&trailer(self.count, padding));
+        &self.buf[self.start..]
+    }
+}
+
+#[inline]
+pub(crate) fn trailer(count: u16, padding: u8) -> [u8; TRAILER_LEN] {
+    let [low, high] = count.to_le_bytes();
+    [low, high, padding]
+}
+
+/// Returns the count of a form, and where its elements end.
+#[inline]
+pub(crate) fn read_trailer(form: &[u8]) -> (usize, usize) {
+    let &[low, high, padding] = form.last_chunk::<TRAILER_LEN>().expect("a form ends with its trailer");
+    (u16::from_le_bytes([low, high]).into(), form.len() - TRAILER_LEN - usize::from(padding))
+}
+
+/// The bytes of a packed collection. If it is the spare, dropping it gives it back to the thread.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Buffer(pub(super) Vec<u8>);
+
+impl Buffer {
+    /// An empty buffer for `len` bytes and a header: the spare, if that is free and large enough.
+    #[inline]
+    pub(crate) fn for_copy(len: usize) -> Self {
+        const HEADER_LEN_MAX: usize = 8;
+        let len = len + HEADER_LEN_MAX;
+        let spare = if len <= SPARE_BYTES { SPARE.take() } else { Vec::new() };
+        Self(if spare.capacity() > 0 { spare } else { Vec::with_capacity(round_up(len)) })
+    }
+
+    /// Gives the thread a new spare if a collection has outgrown the old one, and so has kept it.
+    pub(crate) fn renew_spare() {
+        let mut spare = SPARE.take();
+        spare.reserve_exact(SPARE_BYTES);
+        SPARE.set(spare);
+    }
+
+    #[inline]
+    pub(super) fn is_spare(&self) -> bool {
+        self.capacity() == SPARE_BYTES
+    }
+
+    /// Heap bytes owned. The spare belongs to the thread, so only its content counts.
+    pub(super) fn memory_usage(&self) -> usize {
+        if self.is_spare() { self.len() } else { self.capacity() }
+    }
+
+    /// Whether `used` bytes are less than a quarter of a buffer that is worth shrinking.
+    #[inline]
+    pub(super) fn is_sparse(&self, used: usize) -> bool {
+        !self.is_spare() && self.capacity() > SPARSE_MIN_BYTES && used < self.capacity() / 4
+    }
+
+    /// Gives a part of the bytes a new length, and returns it for the caller to fill.
+    #[inline]
+    pub(super) fn resize_part(&mut self, part: Range<usize>, len: usize) -> &mut [u8] {
+        let (old_end, end) = (self.len(), self.len() - part.len() + len);
+        if end > old_end {
+            if end > self.capacity() {
+                self.reserve_exact(round_up(end) - old_end);
+            }
+            self.resize(end, 0);
+        }
+        if end != old_end && part.end < old_end {
+            self.copy_within(part.end..old_end, part.start + len);
+        }
+        if end < old_end {
+            self.truncate(end);
+            if self.is_sparse(end) {
+                self.fit();
+            }
+        }
+        &mut self.0[part.start..part.start + len]
+    }
+
+    /// Moves the bytes to a block of their size class.
+    fn fit(&mut self) {
+        let mut bytes = Vec::with_capacity(round_up(self.len()));
+        bytes.extend_from_slice(&self.0);
+        *self = Self(bytes);
+    }
+}
+
+impl Drop for Buffer {
+    #[inline]
+    fn drop(&mut self) {
+        if self.is_spare() {
+            self.clear();
+            // A thread that is ending has no spare any more.
+            let _ = SPARE.try_with(|spare| spare.set(std::mem::take(&mut self.0)));
+        }
+    }
+}
+
+impl Deref for Buffer {
+    type Target = Vec<u8>;
+    #[inline]
+    fn deref(&self) -> &Vec<u8> {
+        &self.0
+    }
+}
+
+impl DerefMut for Buffer {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.0
+    }
+}
+
+/// As `==`. Names of one length mostly differ in their last byte, which saves a linear search the call of `memcmp`.
+#[inline]
+pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.last() == b.last() && a == b
+}
