@@ -29,7 +29,7 @@ impl LongArg {
         Self { index, string, joined: OnceLock::new() }
     }
 
-    /// The allocated bytes.
+    /// The heap memory of the argument in bytes.
     pub fn memory_usage(&self) -> usize {
         self.string.memory_usage() + self.joined.get().map_or(0, |joined| joined.len())
     }
@@ -123,8 +123,8 @@ impl<'a> Args<'a> {
         number::parse_i64(self.get(index)).ok_or(CommandError::NotInteger)
     }
 
-    /// The argument as an integer whose sign has a meaning of its own. `i64::MIN` is refused, because it has no
-    /// magnitude.
+    /// The argument as an integer whose sign selects a mode, as LREM's count does. `i64::MIN` is refused, because its
+    /// absolute value overflows.
     ///
     /// # Errors
     /// [`CommandError::NotInteger`], or out of range.
@@ -160,7 +160,7 @@ impl<'a> Args<'a> {
         if self.long.is_some() { usize::MAX } else { self.buf.len() + 16 * (self.len() + 1) }
     }
 
-    /// The bytes of the request in RESP.
+    /// The length of the request in RESP, in bytes.
     pub fn encoded_len(&self) -> usize {
         let header_len = |number: usize| itoa::Buffer::new().format(number).len() + 3;
         let len = |index| self.storable(index).map_or_else(|| self.get(index).len(), |long| long.len());

@@ -47,7 +47,7 @@ pub fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
     Some((number, reply.get(end + 2..)?))
 }
 
-/// Longest payload of a frame: the longest request or reply, and some room.
+/// Longest payload of a frame: the longest request or reply, and some headroom.
 pub const FRAME_LEN_MAX: usize = 1 << 31;
 
 /// Encodes a blocking command as a request with another timeout. `None`: for ever.
@@ -61,7 +61,7 @@ pub fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u6
     request
 }
 
-/// The same request with another timeout. `None`: it is no valid request.
+/// Re-encodes a blocking request with another timeout. Returns `None` if the request is invalid.
 pub fn with_timeout(request: &[u8], timeout_ms: u64) -> Option<Vec<u8>> {
     let mut ranges = Vec::new();
     let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);

@@ -34,10 +34,10 @@ pub enum CommandError {
     /// The write would exceed `maxmemory`.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
-    /// A request or a value has more than these bytes, so no eviction could make room for it.
+    /// A request or a value is larger than this many bytes, so no eviction could make room for it.
     #[error("OOM command not allowed: this node has no room for a request or value of more than {0} bytes")]
     NoRoom(usize),
-    /// The write would add to the kept keys, which have used up their share.
+    /// The write would add to the kept keys, which have used up their half of `maxmemory`.
     #[error("OOM command not allowed when the keys of 'keep' use more than half of 'maxmemory'.")]
     KeptKeysFull,
     /// The client must authenticate first.
@@ -52,7 +52,7 @@ pub enum CommandError {
     /// The command has no reply yet, and must run again a little later. No client gets this error.
     #[error("TRYAGAIN the command has no reply yet")]
     Pending,
-    /// A read of a replica has found something that only the key's owner can decide on. No client gets this error.
+    /// A read on a replica must be repeated at the key's owner, for example to get a lease. No client gets this error.
     #[error("TRYAGAIN only the owner can reply")]
     NeedsOwner,
     /// Any other error: the text with its code, such as `ERR …` or `BUSYKEY …`.

@@ -29,7 +29,7 @@ pub enum ForwardFailure {
          command may or may not have been executed"
     )]
     OutcomeUnknown,
-    /// It was executed, but too few replicas have confirmed it.
+    /// The write was executed, but too few replicas have confirmed it.
     #[error(
         "UNKNOWN The command was executed, but fewer copies than write-acks asks for confirmed it in time: it is lost if its \
          slot's owner dies before they have it"
@@ -41,12 +41,12 @@ pub enum ForwardFailure {
          nothing was executed"
     )]
     TooFewReplicas,
-    /// A script holds up the owner. Nothing was executed.
+    /// The owner is busy running a script. Nothing was executed.
     #[error(
         "BUSY The node that owns this slot is busy running a script. SCRIPT KILL or FUNCTION KILL at any node ends it"
     )]
     Busy,
-    /// Two owners have died while they had the request, which only reads.
+    /// Two owners have died while they had this read. It may be the cause, so it is not sent to a third.
     #[error("ERR two nodes have died while they had this request, so it is not sent to a third")]
     TwoDeaths,
     /// The replies to the other parts of the command have reached the limit.

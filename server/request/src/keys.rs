@@ -11,7 +11,7 @@ use crate::{args::Args, error::CommandError};
 /// Calls `visit` with the slot of each key of a call in the database `db`. If the keys cannot be found (an invalid
 /// numkeys), the handler returns an error before it accesses any key.
 pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) {
-    // The container has no keys, but its subcommand may: MEMORY USAGE has one.
+    // A container command has no keys, but its subcommand may: MEMORY USAGE has one.
     let spec = named_subcommand(spec, args);
     if let Some(slot) = slot_of_database(db, spec) {
         return visit(slot);
@@ -87,7 +87,7 @@ pub fn split_of(spec: &CommandSpec, args: &Args<'_>) -> Option<Split> {
         }
         Spread::SplitCounted(merge) => {
             let split = Split { merge, step: 2, count: Some(args.integer(1).ok()?.try_into().ok()?) };
-            // Every part repeats the options, so they are limited to one with a number.
+            // Every part repeats the options, so allow at most one short option with its value, such as `EX 10`.
             let options = split.key_args(args).end..args.len();
             let is_repeatable = |at| args.get(at).len() <= 20 && !args.is(at, "nx") && !args.is(at, "xx");
             (options.start <= options.end && options.len() <= 2 && options.clone().all(is_repeatable)).then_some(split)
@@ -203,9 +203,9 @@ impl SlotSet {
 pub struct HashedKey {
     /// The key's position among the arguments.
     pub index: usize,
-    /// Its hash in the store.
+    /// The key's hash in the store.
     pub hash: u64,
-    /// Its slot.
+    /// The key's slot.
     pub slot: u16,
 }
 
@@ -247,7 +247,7 @@ pub(crate) fn reads_unnamed_keys(args: &Args<'_>) -> bool {
     pattern_at(args).is_some()
 }
 
-/// The index of the first option with a pattern.
+/// The index of SORT's first `BY` or `GET` option whose pattern contains `*`.
 pub fn pattern_at(args: &Args<'_>) -> Option<usize> {
     (2..args.len()).find(|at| (args.is(*at, "by") || args.is(*at, "get")) && args.get(at + 1).contains(&b'*'))
 }

@@ -77,7 +77,7 @@ impl LastCommand {
         Self { index, subcommand }
     }
 
-    /// A form that fits into an atomic.
+    /// Packs the command into a `u64`, so that it can be stored in an atomic.
     pub fn pack(self) -> u64 {
         u64::from(self.index) | self.subcommand.map_or(0, |subcommand| (u64::from(subcommand) + 1) << 16)
     }

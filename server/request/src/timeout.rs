@@ -56,7 +56,7 @@ pub fn may_wait(spec: &CommandSpec, args: &Args<'_>) -> bool {
     spec.timeout_at(args.len(), |index| args.get(index)).is_some()
 }
 
-/// The timeout of a blocking command; `None`: it has none, or none that makes sense.
+/// The timeout of a blocking command. `None` if it has no timeout, or an invalid one.
 pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
     let index = spec.timeout_at(args.len(), |index| args.get(index))?;
     let timeout_ms = match spec.timeout {
@@ -76,7 +76,7 @@ pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> Strin
     }
 }
 
-/// The reply of a blocking command whose time is over.
+/// The reply of a blocking command that has timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutReply {
     /// RESP2 `*-1`, RESP3 `_`.
@@ -85,11 +85,11 @@ pub enum TimeoutReply {
     Null,
     /// FETCH: no value, no token, and no time.
     NotFetched,
-    /// The error of a login, which was delayed.
+    /// The delayed error of a failed login.
     WrongPassword,
-    /// CLIENT KILL with an address.
+    /// `OK`, for CLIENT KILL with an address.
     Ok,
-    /// CLIENT KILL with filters, and CLIENT UNBLOCK.
+    /// A count, for CLIENT KILL with filters and for CLIENT UNBLOCK.
     Count(usize),
 }
 

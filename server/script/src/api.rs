@@ -33,7 +33,7 @@ impl Buffers {
     /// Stores the arguments of a call. Returns `false` if one is neither a string nor a number.
     ///
     /// # Errors
-    /// They are longer than `room`.
+    /// The arguments are longer than `room` bytes.
     fn fill(&mut self, values: &MultiValue, room: usize) -> Result<bool, Failure> {
         self.args.clear();
         self.ranges.clear();
@@ -233,7 +233,7 @@ pub(crate) fn functions(lua: &Lua, names: &Rc<Names>, options: &Options) -> mlua
     Ok(host)
 }
 
-/// Returns one value in the memory of a call's arguments.
+/// Returns one value, and reuses the allocation of `args` for it.
 fn reuse(mut args: MultiValue, value: Value) -> Returned {
     args.clear();
     args.push_back(value);

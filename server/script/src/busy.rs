@@ -20,7 +20,7 @@ use rondache_protocol::command::Flags;
 use rondache_request::{args::OwnedArgs, error::CommandError};
 use serde::{Deserialize, Serialize};
 
-/// How long after a kill through the cluster layer its request may still arrive.
+/// How long after the cluster layer has killed a script the matching KILL command still reports success.
 const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// A script or a function.
@@ -33,7 +33,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The error for commands that would have to wait for it.
+    /// The `BUSY` error for commands that would have to wait for the script or function.
     pub const fn refusal(self) -> CommandError {
         CommandError::coded(match self {
             Self::Script => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
@@ -43,7 +43,7 @@ impl Kind {
         })
     }
 
-    /// The error for its own client after it was killed.
+    /// The error that the caller of a killed script or function gets.
     pub const fn killed(self) -> &'static str {
         match self {
             Self::Script => "ERR Script killed by user with SCRIPT KILL.",
@@ -59,30 +59,30 @@ pub struct Overdue {
     pub kind: Kind,
     /// The script's digest, or the function's name.
     pub name: String,
-    /// The command that runs it.
+    /// The command that runs the script.
     pub command: OwnedArgs,
-    /// When it was started.
+    /// When the script started.
     pub began: Instant,
-    /// Whether it holds all shards. Then no other command can run.
+    /// Whether the script holds all shards. Then no other command can run.
     pub holds_all: bool,
-    /// Whether it has changed a key, so that it cannot be killed.
+    /// Whether the script has changed a key, so that it cannot be killed.
     pub has_written: AtomicBool,
-    /// Whether it must end at its next check.
+    /// Whether the script was killed. Its instruction hook checks this flag.
     pub is_killed: AtomicBool,
 }
 
 /// The scripts that run for too long.
 #[derive(Debug, Default)]
 pub struct Busy {
-    /// The length of `list`. It is read before every command, so it needs no lock.
+    /// The length of `list`, which every command can check without taking the lock.
     len: AtomicUsize,
     list: Mutex<Vec<Arc<Overdue>>>,
-    /// The last kill through the cluster layer, until its request arrives. Lock order: after `list`.
+    /// The last kill by the cluster layer whose matching KILL command has not arrived yet. Lock order: after `list`.
     killed_ahead: Mutex<Option<(Kind, Instant)>>,
 }
 
 impl Busy {
-    /// Whether there is any.
+    /// Whether any script is running longer than `busy-reply-threshold`.
     #[inline]
     pub fn is_busy(&self) -> bool {
         self.len.load(Relaxed) > 0
@@ -105,7 +105,7 @@ impl Busy {
         self.list.lock().first().map_or(Kind::Script, |overdue| overdue.kind).refusal()
     }
 
-    /// Lists a script that has passed the threshold.
+    /// Registers a script that has exceeded `busy-reply-threshold`.
     pub fn begin(&self, overdue: Arc<Overdue>) {
         let mut list = self.list.lock();
         list.push(overdue);
@@ -119,12 +119,12 @@ impl Busy {
         self.len.store(list.len(), Relaxed);
     }
 
-    /// The one that was registered first.
+    /// The overdue script that was registered first.
     pub fn first(&self) -> Option<Arc<Overdue>> {
         self.list.lock().first().cloned()
     }
 
-    /// As [`Busy::kill`], for a message of the cluster layer. The request that follows it reports the success.
+    /// As [`Busy::kill`], for a message of the cluster layer. The KILL command that follows it reports the success.
     pub fn kill_ahead(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {

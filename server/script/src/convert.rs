@@ -181,7 +181,7 @@ impl<'r> ReplyReader<'r> {
 /// Why a result could not be converted to a reply.
 #[derive(Debug)]
 pub enum Unwritable {
-    /// It exceeds the limit for replies.
+    /// The result exceeds the limit for replies.
     TooLarge,
     /// The script was killed in the meantime.
     Stopped,
@@ -197,7 +197,7 @@ impl From<mlua::Error> for Unwritable {
 
 /// Converts a script's result to a reply.
 pub struct ResultWriter<'w, 'b> {
-    /// The names of the fields with a meaning, such as `err`.
+    /// The special field names, such as `err`, that select a reply type.
     pub names: &'w Names,
     /// The client's reply.
     pub reply: &'w mut ReplyWriter<'b>,
@@ -205,7 +205,7 @@ pub struct ResultWriter<'w, 'b> {
     pub reads: RespVersion,
     /// Checks whether the script may continue.
     pub goes_on: &'w mut dyn FnMut() -> bool,
-    /// The number of values so far. Begin with 0.
+    /// The number of values written so far. Initialise it to 0.
     pub written: u32,
 }
 

@@ -35,9 +35,9 @@ const TOLD_BYTES_MIN: i64 = 64 * 1024;
 /// How a script ended.
 #[derive(Debug)]
 pub enum Ended {
-    /// It returned this.
+    /// The script returned this value.
     Returned(Value),
-    /// It raised this.
+    /// The script raised this error.
     Raised(Value),
     /// The interpreter itself failed, most likely because its memory limit was reached.
     Failed(String),
@@ -50,19 +50,19 @@ type Loaded = (Arc<Library>, HashMap<Box<str>, Function>);
 pub struct Engine {
     /// The interpreter, with its sandbox.
     pub lua: Lua,
-    /// Strings of this interpreter that every call needs.
+    /// Interned field names, such as `ok` and `err`, that every call needs.
     pub names: Rc<Names>,
     options: api::Options,
     function_globals: Table,
     run: Function,
     run_function: Function,
     load_library: Function,
-    /// Bound: [`COMPILED_MAX`].
+    /// The scripts that this thread has compiled. Bound: [`COMPILED_MAX`].
     scripts: HashMap<Digest, (Arc<Script>, Function)>,
     /// The libraries that this thread has loaded. Removed and replaced ones are dropped when the next library is
     /// loaded.
     libraries: HashMap<Box<str>, Loaded>,
-    /// [`Interpreters::generation`] when it was created.
+    /// [`Interpreters::generation`] when this interpreter was created.
     generation: u64,
     told_bytes: i64,
     /// Whether the interpreter itself has failed. Its state is unknown then, so it runs no further command.
@@ -70,7 +70,7 @@ pub struct Engine {
 }
 
 thread_local! {
-    /// By [`Kind`].
+    /// This thread's interpreters, indexed by [`Kind`].
     static ENGINES: [Cell<Option<Box<Engine>>>; 2] = const { [Cell::new(None), Cell::new(None)] };
 }
 
@@ -91,7 +91,7 @@ pub fn with_engine<R>(scripts: &Scripts, kind: Kind, work: impl FnOnce(&mut Engi
     Ok(result)
 }
 
-/// Frees the compiled code after a flush: at once on this thread, and on the others before their next call.
+/// Frees the compiled code after a flush: at once on this thread, and on other threads before their next call.
 pub fn renew(scripts: &Scripts, kind: Kind) {
     let all = &scripts.interpreters[kind as usize];
     all.generation.fetch_add(1, Ordering::Relaxed);

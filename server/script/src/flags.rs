@@ -7,15 +7,15 @@ bitflags! {
     /// The flags that a script or a function declares.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ScriptFlags: u8 {
-        /// It only reads.
+        /// The script only reads.
         const NO_WRITES = 1;
-        /// It may write when memory is over its limit.
+        /// The script may write when memory is over its limit.
         const ALLOW_OOM = 1 << 1;
-        /// It may run on a replica that has lost its owner.
+        /// The script may run on a replica that has lost its owner.
         const ALLOW_STALE = 1 << 2;
-        /// It must not run in a cluster.
+        /// The script must not run in a cluster.
         const NO_CLUSTER = 1 << 3;
-        /// It uses keys of several slots.
+        /// The script uses keys of several slots.
         const ALLOW_CROSS_SLOT_KEYS = 1 << 4;
         /// The script has no first line with flags. Each command is checked when the script calls it.
         const UNDECLARED = 1 << 5;

@@ -148,21 +148,21 @@ pub struct FunctionInfo {
     pub name: Box<str>,
     /// The text that FUNCTION LIST shows.
     pub description: Option<Box<str>>,
-    /// The flags that it was registered with.
+    /// The flags that the function was registered with.
     pub flags: ScriptFlags,
-    /// Which keys its runs have used.
+    /// Whether the function's runs have used undeclared keys.
     pub reach: SharedReach,
 }
 
 /// A library.
 #[derive(Debug)]
 pub struct Library {
-    /// The name in its first line.
+    /// The name from the library's `#!lua` line.
     pub name: Box<str>,
-    /// Its source code.
+    /// The library's source code.
     pub text: Box<[u8]>,
     code_at: usize,
-    /// The functions that it registers.
+    /// The functions that the library registers.
     pub functions: Vec<FunctionInfo>,
     /// Cleared when the library is removed or replaced, so that threads drop their compiled functions.
     is_known: AtomicBool,
@@ -236,7 +236,7 @@ fn read_first_line(text: &[u8]) -> Result<(String, usize), CommandError> {
 /// The treatment of existing libraries by FUNCTION RESTORE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePolicy {
-    /// They are kept. A new library with the name of an existing one is an error.
+    /// Existing libraries are kept. A new library with the name of an existing one is an error.
     Append,
     /// New libraries replace existing ones with the same name.
     Replace,
@@ -274,7 +274,7 @@ impl LibrarySet {
         Some(removed)
     }
 
-    /// Checks that no library of another name has one of the functions.
+    /// Checks that no other library already defines one of this library's function names.
     fn check(&self, library: &Library) -> Result<(), CommandError> {
         for function in &library.functions {
             let found = self.functions.get(function.name.to_ascii_lowercase().as_str());

@@ -14,15 +14,15 @@ use crate::convert::Names;
 /// Whether a script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It may.
+    /// The script may continue.
     GoOn,
-    /// It must end, even if it catches the error.
+    /// The script must end, even if it catches the error.
     Stop,
 }
 
-/// The running script, as the server's functions use it.
+/// The interface through which `redis.call` and similar functions reach the server during a script's run.
 pub trait Host {
-    /// Runs a command and writes its reply, which may be an error. It is one if the reply would exceed `len_max` bytes.
+    /// Runs a command and writes its reply or error. A reply of more than `len_max` bytes becomes an error.
     fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize);
     /// Sets the protocol version in which the script reads replies.
     fn set_resp(&mut self, version: RespVersion);
@@ -58,10 +58,10 @@ pub(crate) fn look() -> Step {
     with_host(|host| host.look()).unwrap_or(Step::GoOn)
 }
 
-/// Why a library's function failed.
+/// Why a Rust function that Lua called has failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// A message. The script's position is put before it.
+    /// An error message. The script's source position is prepended.
     Text(String),
     /// A message about the argument with this number, counted from 1.
     Argument(usize, String),
@@ -92,17 +92,17 @@ impl From<&str> for Failure {
     }
 }
 
-/// The return values of a library's function.
+/// The result of a Rust function that Lua calls.
 pub(crate) type Returned = Result<MultiValue, Failure>;
 
-/// The most values that a function returns. The stack of a call has 8,000 places.
+/// The maximum number of return values. Lua limits a call's stack to 8,000 values.
 pub(crate) const RESULTS_MAX: usize = 7990;
 
 /// The name of `sandbox.raising` in the interpreter's registry.
 pub(crate) const RAISING: &str = "raising";
 
-/// Creates a library's function, which raises errors as Lua's own functions do. `call_host` in
-/// `server/lua/c/sandbox.c` describes the results that stand for a failure.
+/// Wraps `run` as a Lua function that raises errors as Lua's own functions do. `call_host` in `server/lua/c/sandbox.c`
+/// describes the results that stand for a failure.
 pub(crate) fn fallible(lua: &Lua, run: impl Fn(&Lua, MultiValue) -> Returned + 'static) -> mlua::Result<Function> {
     let function = lua.create_function(move |lua, args: MultiValue| {
         let text = |text: String, how: Value| match lua.create_string(text) {
@@ -179,7 +179,7 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn memory_max() -> usize {
     const BYTES: u64 = 256 * 1024 * 1024;
-    /// The keys of a full node leave a little more than this part of a container.
+    /// A script may use `1 / CONTAINER_SHARE` of the container's memory, a little less than a full node leaves free.
     const CONTAINER_SHARE: u64 = 6;
     rondache_system::os::container_bytes().map_or(BYTES, |bytes| BYTES.min(bytes / CONTAINER_SHARE)) as usize
 }
@@ -198,7 +198,7 @@ pub(crate) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnc
     result
 }
 
-/// The number of steps between two looks of a [`Budget`] at the interpreter's memory and at the script.
+/// The number of steps after which a [`Budget`] checks the free memory and whether the script was killed.
 const STEPS_PER_LOOK: u32 = 1024;
 
 /// Keeps a function in Rust within the script's memory limit, and ends it when the script is killed.
@@ -213,8 +213,8 @@ impl<'l> Budget<'l> {
         Self { lua, room: room(lua), steps: 0 }
     }
 
-    /// Counts one value that is read or written. `buffered`: the length that the function's output will have with it.
-    /// That counts twice, because it is copied into the interpreter at the end.
+    /// Counts one value that is read or written. `buffered` is the length of the function's output including this
+    /// value. It counts twice, because it is copied into the interpreter at the end.
     pub(crate) fn step(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS_PER_LOOK) {

@@ -58,10 +58,10 @@ impl Default for Options {
     }
 }
 
-/// The options of one instance of the library.
+/// The options of one instance of `cjson`.
 pub(crate) type Shared = Rc<RefCell<Options>>;
 
-/// The functions of the library.
+/// Creates the `cjson` table with its functions.
 pub(crate) fn library(lua: &Lua, options: &Shared) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let of_encode = options.clone();

@@ -45,7 +45,7 @@ pub struct Scripts {
     pub libraries: Libraries,
     /// Scripts that have run longer than `busy-reply-threshold`.
     pub busy: Busy,
-    /// By [`Kind`].
+    /// The interpreters' shared counters, indexed by [`Kind`].
     interpreters: [Interpreters; 2],
     /// Whether scripts may call every command. Set by DEBUG SET-DISABLE-DENY-SCRIPTS, for tests.
     allows_all: AtomicBool,
@@ -54,7 +54,7 @@ pub struct Scripts {
 /// All threads' interpreters for scripts, or those for functions.
 #[derive(Debug, Default)]
 struct Interpreters {
-    /// Their memory.
+    /// The total memory of these interpreters.
     bytes: AtomicI64,
     /// The number of flushes so far.
     generation: AtomicU64,
@@ -81,7 +81,7 @@ impl Scripts {
         self.allows_all.load(Ordering::Relaxed)
     }
 
-    /// For DEBUG SET-DISABLE-DENY-SCRIPTS.
+    /// Sets whether scripts may call every command (DEBUG SET-DISABLE-DENY-SCRIPTS).
     pub fn allow_all(&self, allows_all: bool) {
         self.allows_all.store(allows_all, Ordering::Relaxed);
     }

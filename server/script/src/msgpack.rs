@@ -17,7 +17,7 @@ const MISSING: &str = "Missing bytes in input.";
 const TOO_MANY: &str = "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
 const MALFORMED: &str = "Bad data format in input.";
 
-/// The functions of the library.
+/// Creates the `cmsgpack` table with its functions.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", fallible(lua, pack)?)?;

@@ -10,7 +10,7 @@ const INTEGER_LEN_MAX: usize = 32;
 /// The alignment for `!` without a number.
 const ALIGNMENT_MAX: usize = 8;
 
-/// The functions of the library.
+/// Creates the `struct` table with its functions.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", fallible(lua, pack)?)?;
@@ -26,12 +26,12 @@ struct Format<'f> {
     alignment: usize,
 }
 
-/// An option that takes part in the data.
+/// A format option that occupies bytes in the packed data.
 struct Field {
     option: u8,
-    /// Its length in bytes. 0 for `c0`, and for `s`, whose length depends on the text.
+    /// The field's length in bytes. 0 for `c0`, and for `s`, whose length depends on the text.
     len: usize,
-    /// The number of padding bytes before it.
+    /// The number of padding bytes before the field.
     padding: usize,
 }
 
@@ -86,7 +86,8 @@ impl<'f> Format<'f> {
                 _ => return Err(Failure::Argument(1, format!("invalid format option '{}'", option as char))),
             };
             let alignment = if matches!(option, b'c' | b's' | b'x') { 1 } else { len.min(self.alignment) };
-            // By a mask, as in the original. That matters for lengths such as 3.
+            // Compute the padding with a mask, as the original library does. For a length of 3 bytes a modulo would
+            // differ.
             let mask = alignment.max(1) - 1;
             let padding = (mask + 1 - (position & mask)) & mask;
             return Ok(Some(Field { option, len, padding }));

@@ -39,7 +39,7 @@ pub fn parse_digest(text: &[u8]) -> Option<Digest> {
 /// Which keys a script has used so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It has not run to its end yet.
+    /// The script has not completed a run yet.
     Unknown = 0,
     /// Only declared keys.
     Declared = 1,
@@ -52,7 +52,7 @@ pub enum Reach {
 pub struct SharedReach(AtomicU8);
 
 impl SharedReach {
-    /// What the runs so far have shown.
+    /// Returns which keys the script's runs have used so far.
     pub fn get(&self) -> Reach {
         match self.0.load(Relaxed) {
             0 => Reach::Unknown,
@@ -70,23 +70,23 @@ impl SharedReach {
 /// A script.
 #[derive(Debug)]
 pub struct Script {
-    /// The SHA-1 of its text.
+    /// The SHA-1 of the source code.
     pub digest: Digest,
-    /// Its source code.
+    /// The script's source code.
     pub text: Box<[u8]>,
     /// The flags of its `#!lua` line.
     pub flags: ScriptFlags,
     /// The offset of the code, after a line that names the engine.
     pub(crate) code_at: usize,
-    /// Which keys its runs have used.
+    /// Whether the script's runs have used undeclared keys.
     pub reach: SharedReach,
     /// The id of the [`Texts`] it belongs to. A process may run several nodes.
     of_texts: u64,
     /// Cleared when the script is dropped, because threads may still have it compiled.
     is_known: AtomicBool,
-    /// Whether it comes from SCRIPT LOAD.
+    /// Whether the script comes from SCRIPT LOAD.
     is_loaded: AtomicBool,
-    /// Whether EVALSHA has named it.
+    /// Whether the script was ever called with EVALSHA.
     is_named: AtomicBool,
     /// The value of [`Texts::newest`] at the last use.
     used_at: AtomicU64,
@@ -113,15 +113,16 @@ impl Script {
 /// Bound: `EVALUATED_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
 #[derive(Debug)]
 pub struct Texts {
-    /// Unique in the process.
+    /// An id that is unique in the process, which may run several nodes.
     id: u64,
     by_digest: Mutex<KeyedMap<Digest, Arc<Script>>>,
-    /// Counts the new scripts, as a clock for [`Script::used_at`]. Uses write nothing as long as no script is added.
+    /// Counts the new scripts, as a clock for [`Script::used_at`]. So running a script updates no timestamp unless
+    /// another script was added since its last run.
     newest: AtomicU64,
     evicted: AtomicU64,
     /// The length of all texts.
     len: AtomicU64,
-    /// See [`Texts::must_share`].
+    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see [`Texts::must_share`].
     shared: AtomicU64,
 }
 
@@ -150,8 +151,9 @@ impl Texts {
         self.by_digest.lock().get(digest).cloned()
     }
 
-    /// Records an EVALSHA. Returns whether it is the first of a script from EVAL: its client relies on the digest, so the
-    /// next owner needs the script, too. That holds for `EVALUATED_MAX` scripts, because other nodes never drop them.
+    /// Records an EVALSHA, and returns whether to share the script with the cluster. That is needed at the first
+    /// EVALSHA of a script from EVAL: its client relies on the digest, so the next owner needs the script, too. At most
+    /// `EVALUATED_MAX` scripts are shared, because other nodes never drop them.
     #[inline]
     pub fn must_share(&self, script: &Script) -> bool {
         !script.is_named.load(Relaxed)

@@ -1,23 +1,23 @@
-//! A bucket of the table: one cache line with nine slots. Each slot has a one-byte tag and a 48-bit word.
+//! A bucket of the hash table: one cache line with nine lanes. Each lane has a one-byte tag and a 48-bit word.
 //!
 //! The word holds an entry's address (8-byte aligned, so 45 bits are enough) and three bits of eviction state. So
-//! expiry and eviction can skip most entries without loading them. Compared with seven slots of 64-bit pointers, nine
-//! slots of 48 bits save about 2 bytes per key.
+//! expiry and eviction can skip most entries without loading them. Compared with seven lanes of 64-bit pointers, nine
+//! lanes of 48 bits save about 2 bytes per key.
 //!
 //! All fields are atomics with relaxed ordering. They change only under the shard's lock, but the prefetch pass of a
 //! batch reads them without the lock.
 
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Slots in a bucket.
+/// The number of lanes in a bucket. A lane holds one entry.
 pub(crate) const LANES: usize = 9;
 
 const META_SHIFT: u32 = 45;
 const ADDRESS_MASK: u64 = (1 << META_SHIFT) - 1;
 
-/// Access frequency of a slot, 0 to 3, as S3-FIFO counts it.
+/// The bits that count an entry's accesses for S3-FIFO, from 0 to 3.
 pub(crate) const META_FREQUENCY: u8 = 0b011;
-/// The slot's entry is in the small queue.
+/// The bit that is set while the entry is in S3-FIFO's small queue.
 pub(crate) const META_SMALL: u8 = 0b100;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Bucket {
 const _: () = assert!(std::mem::size_of::<Bucket>() == 64);
 
 impl Bucket {
-    /// The tag of a hash: never 0.
+    /// The hash byte that a lookup compares before it loads an entry. Never 0, which marks an empty lane.
     #[inline]
     pub(crate) fn tag_of(hash: u64) -> u8 {
         (hash as u8).max(1)
@@ -82,7 +82,7 @@ impl Bucket {
         self.high[lane].store((high & 0x1fff) | u16::from(meta) << 13, Relaxed);
     }
 
-    /// Counts an access, up to 3. At 3 it writes nothing, so a hot slot's cache line stays clean.
+    /// Counts an access, up to 3. At 3 it writes nothing, so a hot bucket's cache line stays clean.
     #[inline]
     pub(crate) fn touch(&self, lane: usize) {
         let meta = self.meta(lane);
@@ -96,7 +96,7 @@ impl Bucket {
         self.set_word(lane, (address as u64 >> 3) | u64::from(meta) << META_SHIFT);
     }
 
-    /// Replaces the entry in a slot by another with the same key. Tag and eviction state stay.
+    /// Replaces the entry in a lane by another with the same key. Tag and eviction state stay.
     pub(crate) fn set_address(&self, lane: usize, address: usize) {
         let meta = self.word(lane) & !ADDRESS_MASK;
         self.set_word(lane, (address as u64 >> 3) | meta);

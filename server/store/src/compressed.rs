@@ -1,9 +1,9 @@
-//! The form of a compressed string, and its dictionary.
+//! The in-memory format of a compressed string, and its dictionary.
 //!
 //! ```text
 //! | plain length, 3 bytes | Zstandard frame (RFC 8878) without magic number, dictionary id, length and checksum |
 //! ```
-//! The form never leaves the node's memory, so it has no version.
+//! This format never leaves the node's memory, so it has no version.
 
 use std::{
     cell::RefCell,
@@ -22,7 +22,7 @@ pub(crate) const LEVEL: i32 = 3;
 const LEN_BYTES: usize = 3;
 /// The longest string that is compressed. A read holds the shard while it unpacks, for some 0.1 ms at this length.
 pub(crate) const PLAIN_LEN_MAX: usize = 256 * 1024;
-/// The longest form. It is always inside its entry.
+/// The maximum compressed length. Compressed bytes are always embedded in their entry, whose length field has 16 bits.
 pub(crate) const COMPRESSED_LEN_MAX: usize = u16::MAX as usize;
 
 thread_local! {
@@ -42,11 +42,12 @@ pub(crate) struct Totals {
     pub(crate) dictionaries: AtomicU64,
 }
 
-/// The part of a dictionary that reading needs. Each of its strings holds a reference, so it ends with the last one.
+/// A dictionary for decompression. Each string compressed with it holds a reference, so it is freed with the last such
+/// string.
 pub(crate) struct Dictionary {
     prepared: DDict<'static>,
     totals: Arc<Totals>,
-    /// Whether its strings are to be compressed anew, so that it ends.
+    /// Whether the strings that use this dictionary should be recompressed, so that it can be freed.
     pub(crate) is_withdrawn: AtomicBool,
 }
 
@@ -79,7 +80,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Prepares a trained dictionary. `None`: the library refuses it.
+    /// Prepares a trained dictionary. Returns `None` if Zstandard rejects it.
     pub(crate) fn new(trained: &[u8], totals: &Arc<Totals>) -> Option<Self> {
         let (prepared, for_reading) = (CDict::try_create(trained, LEVEL)?, DDict::try_create(trained)?);
         totals.dictionaries.fetch_add(1, Relaxed);
@@ -146,7 +147,7 @@ fn plain_len(form: &[u8]) -> usize {
     u32::from_le_bytes([form[0], form[1], form[2], 0]) as usize
 }
 
-/// The library writes from a cursor's position on.
+/// Returns a cursor at the end of `out`, so that Zstandard appends instead of overwriting.
 fn at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
     let end = out.len() as u64;
     let mut cursor = Cursor::new(out);
@@ -154,8 +155,8 @@ fn at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
     cursor
 }
 
-/// With `TEST_COMPRESS_STRINGS` in the environment, compresses any string that fits into an entry afterwards. So the
-/// tests of commands show that no command can tell.
+/// With `TEST_COMPRESS_STRINGS` in the environment, compresses any string that fits into an entry afterwards. The
+/// command tests use this to show that compression is invisible to clients.
 #[cfg(feature = "testing")]
 pub(crate) fn compress_for_test(plain: &[u8]) -> Option<(&'static Arc<Dictionary>, Vec<u8>)> {
     use std::sync::LazyLock;

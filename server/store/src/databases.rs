@@ -21,8 +21,8 @@ const ENTRIES_PER_PART: usize = 1024;
 /// Up to this many small values are freed by the thread that has removed them.
 const FREED_INLINE_MAX: usize = 10_000;
 
-/// The keys that a flush has removed, or large collections. Dropping this frees them, which may take long. Do it where
-/// no client waits.
+/// Flushed keys or deleted large collections that are not freed yet. Dropping this value frees them and may take long,
+/// so drop it where no client has to wait.
 #[must_use = "dropping the keys takes time"]
 pub struct Flushed {
     databases: Vec<Db>,
@@ -108,7 +108,8 @@ impl DbSize {
             return;
         }
         self.keys += keys;
-        // If the shard also contains replicated slots, these two are estimates.
+        // These two counts are not kept per slot, so they are estimates if the shard also holds replicas of other
+        // nodes' slots.
         let share = |count: usize| if keys == len { count } else { count * keys / len };
         self.volatile += share(db.volatile);
         self.hashes_with_field_deadlines += share(db.field_deadlines.as_ref().map_or(0, |noted| noted.by_key.len()));
@@ -159,8 +160,8 @@ impl Keyspace<'_> {
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
-        // A whole database is emptied with its shard locked, maybe in a transaction. So its effect is recorded like that
-        // of any other command, in its place among theirs.
+        // A whole database is emptied with its shard locked, maybe in a transaction. So the flush is recorded as an
+        // ordinary effect, in order with those of the other commands.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
         self.for_each_shard_of(db, |shard_index, shard| {
@@ -232,7 +233,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Reports a change to the clients that watch a key of these databases, or wait for it, if it `exists`.
+    /// Notifies the clients that watch or are blocked on a key of these databases, for each key for which `exists`
+    /// returns true.
     fn report_swap(&mut self, dbs: [usize; 2], exists: impl Fn(&Shard, usize, &[u8]) -> bool) {
         let mut ready = Vec::new();
         self.for_each_shard(|_, shard| {
@@ -331,7 +333,7 @@ mod tests {
         assert_eq!(ks.flush(Some(1), &mut SlotMask::all()).len(), 33);
         assert_eq!((ks.db_size(0).keys, ks.db_size(1).keys, ks.db_size(2).volatile), (34, 0, 33));
         assert_eq!(ks.flush(None, &mut SlotMask::all()).len(), 67);
-        // The empty tables stay.
+        // A flush leaves empty tables behind, so ignore their memory.
         let nothing = |size: DbSize| DbSize { table_bytes: 0, ..size } == DbSize::default();
         assert!(nothing(ks.db_size(0)) && nothing(ks.db_size(2)));
     }

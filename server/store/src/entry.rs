@@ -78,11 +78,11 @@ bitflags! {
     /// Marks of the [shield](crate::shield) that a value keeps for as long as it is stored. A SET replaces them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Marks: u8 {
-        /// The key is never due and never stale: it may be a lock.
+        /// The key is never refreshed early and never served after its TTL, because it may be a lock.
         const NEVER_DUE = 1;
-        /// The value may be outdated, so no command can lengthen its life.
+        /// The value may be outdated, so no command can extend its TTL.
         const IN_DOUBT = 1 << 1;
-        /// The TTL is too short for `EARLY`, so the key is not due before its end.
+        /// The TTL is too short for the rule's `EARLY` option, so the key is not refreshed before it expires.
         const BRIEF = 1 << 2;
     }
 }
@@ -166,7 +166,7 @@ impl EntryBox {
         Self::build(key, payload, None, deadline_ms, access)
     }
 
-    /// Builds an entry that is like `old`, with another form of its value.
+    /// Builds an entry with the key and metadata of `old`, and with another encoding of its value.
     pub(crate) fn replacing(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
         Self::new(old.key(), payload, old.deadline_ms(), old.access()).marked(old.marks())
     }
@@ -329,28 +329,28 @@ impl EntryBox {
         Self(block)
     }
 
-    /// The collection, for changes.
+    /// Returns the collection for mutation, or `None` for a string.
     pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
         let view = self.as_ref();
         if view.flags() & KIND_MASK != KIND_OBJECT {
             return None;
         }
-        // SAFETY: the flags say that an `Object` stands at the payload's place, and `&mut self` makes access unique.
+        // SAFETY: the flags say that an `Object` is at the payload offset, and `&mut self` makes access unique.
         Some(unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<Object>() })
     }
 
-    /// A long string's bytes, for changes. They are copied first if a reply still uses them.
+    /// Returns a long string's bytes for mutation. Copies them first if a reply still references them.
     pub(crate) fn shared_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.as_ref();
         if view.kind() != KIND_SHARED {
             return None;
         }
-        // SAFETY: the flags say that a `SharedString` stands at the payload's place, and access is unique.
+        // SAFETY: the flags say that a `SharedString` is at the payload offset, and access is unique.
         let shared = unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<SharedString>() };
         Some(Arc::make_mut(shared).whole_mut())
     }
 
-    /// An embedded string's bytes, for changes in place.
+    /// Returns an embedded string's bytes for mutation in place.
     pub(crate) fn embedded_mut(&mut self) -> Option<&mut [u8]> {
         let view = self.as_ref();
         if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() {
@@ -369,7 +369,7 @@ impl EntryBox {
         match view.kind() {
             KIND_SPLIT if view.shape().is_none() => {}
             KIND_SHARED => {
-                // SAFETY: the flags say that a `SharedString` stands at the payload's place, and access is unique.
+                // SAFETY: the flags say that a `SharedString` is at the payload offset, and access is unique.
                 let shared = unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<SharedString>() };
                 return match Arc::get_mut(shared) {
                     Some(string) if string.len() == bytes.len() => {
@@ -383,8 +383,8 @@ impl EntryBox {
         }
         let (place, embedded_len) = (payload_at(view.flags()), view.value_len());
         let start = place + size_of::<Rest>() + view.key().len();
-        // SAFETY: the flags say that a `Rest` stands at the payload's place, followed by the key and `embedded_len`
-        // bytes of the value. `&mut self` makes access unique.
+        // SAFETY: the flags say that a `Rest` is at the payload offset, followed by the key and `embedded_len` bytes of
+        // the value. `&mut self` makes access unique.
         let (embedded, rest) = unsafe {
             let base = self.0.as_ptr();
             (std::slice::from_raw_parts_mut(base.add(start), embedded_len), &mut *base.add(place).cast::<Rest>())
@@ -482,7 +482,7 @@ impl EntryBox {
         }
         let this = ManuallyDrop::new(self);
         let view = this.as_ref();
-        // SAFETY: the kind says what stands at the payload's place. It is moved out once, and the block is freed without
+        // SAFETY: the kind gives the payload's type. The payload is moved out once, and the block is freed without
         // being dropped.
         unsafe {
             let place = this.0.as_ptr().add(payload_at(view.flags()));
@@ -495,22 +495,23 @@ impl EntryBox {
         }
     }
 
-    /// Allocates those of the entry's blocks anew for which `must_move` holds. It gets a block's address and length.
+    /// Defragments the entry: reallocates each of its blocks for which `must_move(address, length)` returns true.
     pub(crate) fn relocate(mut self, mut must_move: impl FnMut(*const u8, usize) -> bool) -> Self {
         let (kind, size, place) = (self.as_ref().kind(), self.as_ref().block_size(), payload_at(self.as_ref().flags()));
         if kind == KIND_SPLIT {
-            // SAFETY: the kind says that a `Rest` stands at the payload's place, and `self` is owned.
+            // SAFETY: the kind says that a `Rest` is at the payload offset, and `self` is owned.
             let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<Rest>() };
             if !rest.is_empty() && must_move(rest.as_ptr(), rest.len()) {
                 *rest = rest.clone();
             }
         } else if kind == KIND_SHARED {
-            // SAFETY: the kind says that a `SharedString` stands at the payload's place, and `self` is owned.
+            // SAFETY: the kind says that a `SharedString` is at the payload offset, and `self` is owned.
             let shared = unsafe { &mut *self.0.as_ptr().add(place).cast::<SharedString>() };
             Arc::get_mut(shared).into_iter().for_each(|string| string.relocate(&mut must_move));
         }
         let moves = must_move(self.0.as_ptr(), size);
-        // A collection's blocks were mostly allocated with its entry, and have lost their neighbours with it.
+        // A collection's blocks were mostly allocated together with its entry. If the entry's page has become sparse,
+        // theirs probably have too.
         if let Some(object) = self.object_mut().filter(|object| object.is_quick_to_copy())
             && object
                 .typical_block()
@@ -551,8 +552,8 @@ impl Drop for EntryBox {
         let view = self.as_ref();
         let size = view.block_size();
         let place = payload_at(view.flags());
-        // SAFETY: the flags say what stands at the payload's place; it is dropped once, then the block is freed with
-        // the size it was allocated with (a function of its lengths).
+        // SAFETY: the flags give the payload's type. The payload is dropped once, then the block is freed with the size
+        // it was allocated with (a function of its lengths).
         unsafe {
             match view.kind() {
                 KIND_SHARED => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<SharedString>()),
@@ -666,7 +667,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub(crate) fn stored(self) -> Value<'a> {
         let flags = self.flags();
-        // SAFETY: the flags say what stands where.
+        // SAFETY: the flags determine the payload's type and offset.
         unsafe {
             let payload = self.block.as_ptr().add(payload_at(flags));
             match flags & KIND_MASK {
@@ -701,7 +702,7 @@ impl<'a> EntryRef<'a> {
         self.header().load(Relaxed) >> ACCESS_SHIFT
     }
 
-    /// The access clock, and above it the marks, for a replica that is being filled.
+    /// Packs the access clock (low bits) and the shield's marks (high bits), to send them to a new replica.
     pub(crate) fn history(self) -> u32 {
         self.access() | u32::from(self.marks().bits()) << ACCESS_BITS
     }
@@ -715,8 +716,9 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Whether the string stays plain until it is replaced: it was changed in place (APPEND, SETRANGE, SETBIT …), or it
-    /// does not shrink. Its encoding is `raw`, as that of any string that is long enough to be compressed.
+    /// Whether the string stays uncompressed until it is replaced, because it was changed in place (APPEND, SETRANGE,
+    /// SETBIT …) or does not compress well. OBJECT ENCODING reports `raw` for it, as for any string long enough to be
+    /// compressed.
     #[must_use]
     pub fn is_raw(self) -> bool {
         self.flags() & RAW != 0
@@ -742,7 +744,7 @@ impl<'a> EntryRef<'a> {
         Marks::from_bits_truncate((self.flags() >> MARKS_SHIFT) as u8)
     }
 
-    /// Sets the result of [`EntryRef::history`].
+    /// Restores the access clock and the marks that [`EntryRef::history`] packed.
     pub(crate) fn set_history(self, history: u32) {
         self.set_access(history & ACCESS_MAX);
         self.set_marks(Marks::from_bits_truncate((history >> ACCESS_BITS) as u8));
@@ -777,8 +779,8 @@ impl<'a> EntryRef<'a> {
         self.block_size() + behind
     }
 
-    /// As [`EntryRef::memory_usage`], but as if the value were not compressed. A compressed length would let one user
-    /// test guesses about the values of another, from which the dictionary was made.
+    /// As [`EntryRef::memory_usage`], but as if the value were not compressed. The compressed length is a side channel:
+    /// it would let one user test guesses about another user's values, on which the dictionary was trained.
     #[must_use]
     pub fn plain_memory_usage(self) -> usize {
         let Some(compressed) = self.as_compressed() else { return self.memory_usage() };
@@ -945,7 +947,7 @@ impl<'a> Value<'a> {
         matches!(self, Self::Object(object) if object.len() > QUICK_LEN_MAX)
     }
 
-    /// The collection, if it is too large to be encoded while its shard is locked once.
+    /// Returns the collection if it is too large to encode in one go under the shard's lock.
     pub(crate) fn as_large(self) -> Option<&'a Object> {
         const LEN_MAX: usize = 4096;
         const BYTES_MAX: usize = 1024 * 1024;

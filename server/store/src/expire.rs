@@ -29,7 +29,7 @@ const CHUNK_HASHES: usize = 4;
 const CHUNK_FIELDS: usize = 32;
 
 /// The largest number of chunks of one shard in a round. A whole database may have expired keys at all times, and must
-/// not keep the sweep from the other shards.
+/// not starve the other shards.
 const TURN_CHUNKS_MAX: usize = 2048;
 
 /// See [`Swept::expires_soon`].
@@ -143,7 +143,8 @@ impl Sweeper {
                     }
                     Some(deadline_ms) => {
                         sweep.rest_min_ms = sweep.rest_min_ms.min(deadline_ms);
-                        // The value has become stale. If all clients keep it in their own caches, none of them loads it.
+                        // The value has become stale, so invalidate it in client-side caches. Otherwise no client might
+                        // read it from the node and reload it.
                         if let Some(observer) =
                             tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
                         {
@@ -231,7 +232,7 @@ impl Keyspace<'_> {
             _ => false,
         });
         if is_empty && self.remove(key) {
-            // HDEL finds nothing but expired fields at a replica, and would leave an empty hash there.
+            // Replicate a DEL. On a replica, HDEL would find only expired fields and leave an empty hash behind.
             self.queue_effect(key, &[b"DEL", key.bytes]);
             self.changed(key, EventClass::GENERIC, "del");
         }

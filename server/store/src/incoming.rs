@@ -8,8 +8,8 @@ use socket2::{MaybeUninitSlice, SockRef};
 
 use super::string::{LongString, next_piece_len};
 
-/// The memory that is allocated before any bytes have arrived. After that, the room grows with the received bytes, so a
-/// client that only announces a long string costs little memory.
+/// The memory that is allocated before any bytes have arrived. After that, the buffer grows with the received bytes, so
+/// a client that only announces a long string costs little memory.
 const AHEAD_LEN: usize = 128 * 1024;
 
 /// A string that has not been received completely.
@@ -77,8 +77,8 @@ impl IncomingString {
         }
     }
 
-    /// Reads from the socket: first into the string, then into `behind` what follows it. Returns the number of bytes,
-    /// and whether the socket may have more.
+    /// Reads from the socket into the string. Any bytes after the string's end go into `behind`. Returns the number of
+    /// bytes read, and whether the socket may have more.
     pub fn receive(&mut self, socket: &SockRef<'_>, behind: &mut [u8]) -> io::Result<(usize, bool)> {
         self.make_room();
         let mut slices: SmallVec<[MaybeUninitSlice<'_>; 8]> = SmallVec::new();
@@ -93,7 +93,8 @@ impl IncomingString {
         }
         if room == self.missing {
             room += behind.len();
-            // SAFETY: the same bytes under a type that allows less; the system writes only initialised bytes to them.
+            // SAFETY: `MaybeUninit<u8>` has the layout of `u8`, and the kernel writes only initialised bytes to the
+            // slice.
             let behind = unsafe { &mut *(ptr::from_mut(behind) as *mut [MaybeUninit<u8>]) };
             slices.push(MaybeUninitSlice::new(behind));
         }
@@ -103,8 +104,8 @@ impl IncomingString {
         self.missing -= left;
         for piece in &mut self.string.pieces {
             let len = left.min(piece.capacity() - piece.len());
-            // SAFETY: the system has written `received` bytes to the slices in their order, which begin with the spare
-            // capacity of the pieces in theirs.
+            // SAFETY: the kernel has filled the slices in order with `received` bytes. The first slices are the pieces'
+            // spare capacity, in the same order as here.
             unsafe { piece.set_len(piece.len() + len) };
             left -= len;
         }

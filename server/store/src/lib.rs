@@ -64,7 +64,7 @@ pub const SLOTS_PER_SHARD: usize = rondache_protocol::slot::SLOTS as usize / SHA
 /// The number of databases that SELECT accepts.
 pub const DATABASES: usize = 16;
 
-/// Frees keys where no client waits for it.
+/// A callback that frees removed keys in the background, so that no client waits.
 pub type Disposer = Box<dyn Fn(Flushed) + Send + Sync>;
 
 /// How often a thread that waits for a shard checks whether a script holds shards for too long.
@@ -138,7 +138,8 @@ impl Store {
         WholeDatabases::from_bits(self.whole.load(Ordering::Relaxed)).database(db)
     }
 
-    /// Sets who frees the keys of a slot that this node gives up. Without it, the thread that drops the slot does.
+    /// Sets the callback that frees the keys of a slot that this node gives up. Without it, the thread that drops the
+    /// slot does.
     pub fn set_disposer(&self, disposer: Disposer) {
         self.disposer.get_or_init(|| disposer);
     }
@@ -178,7 +179,7 @@ impl Store {
         self.hints[key.shard()].prefetch_bucket(key.hash);
     }
 
-    /// Starts to load the replication state of a slot, before a command writes to it.
+    /// Prefetches the replication state of a slot, before a command writes to it.
     #[inline]
     pub fn prefetch_slot(&self, slot: u16) {
         if self.records_effects() {
@@ -186,7 +187,7 @@ impl Store {
         }
     }
 
-    /// Starts to load the entry of a key. Its bucket must have been prefetched before.
+    /// Prefetches the entry of a key. Its bucket must have been prefetched before.
     #[inline]
     pub fn prefetch_entry(&self, hash: u64, shard: usize, pinned: &crossbeam_epoch::Guard) {
         self.hints[shard].prefetch_entry(hash, pinned);
@@ -202,7 +203,8 @@ impl Store {
         self.records_effects.load(Ordering::Relaxed)
     }
 
-    /// Says whether a script holds shards for too long: commands that wait for one may give up.
+    /// Sets whether a script has held its shards for too long. While it has, commands that wait for a shard may fail
+    /// with `BUSY`.
     pub fn set_overdue(&self, is_overdue: bool) {
         self.is_overdue.store(is_overdue, Ordering::Relaxed);
     }
@@ -212,7 +214,8 @@ impl Store {
         self.stand_in.get_or_init(|| stand_in);
     }
 
-    /// Lets the calling thread do urgent work while it runs an overdue script, or waits for one of its shards.
+    /// Lets the calling thread do urgent work, such as replying `BUSY`, while it runs a script that is over its time
+    /// limit or waits for that script's shards.
     pub fn stand_in(&self) {
         if let Some(stand_in) = self.stand_in.get().filter(|_| self.is_overdue()) {
             stand_in();
@@ -234,7 +237,7 @@ impl Store {
         self.owners.load(Ordering::Relaxed)
     }
 
-    /// This node's part of a limit for the whole cluster. 0 (no limit) stays 0.
+    /// This node's share of a cluster-wide limit. 0 (no limit) stays 0.
     pub(crate) fn share_of(&self, limit: u32) -> u32 {
         limit.div_ceil(self.owners())
     }

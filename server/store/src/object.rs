@@ -20,7 +20,7 @@ pub enum Object {
     ZSet(ZSet),
     /// A map of fields to values.
     Hash(Hash),
-    /// A log of entries. It has its own block, because it is larger than the others.
+    /// A log of entries. It is boxed, because it is larger than the other variants.
     Stream(Box<Stream>),
 }
 
@@ -70,9 +70,9 @@ pub trait Typed: Default {
     const KIND: Kind;
     /// The value, if `object` has this type.
     fn from_object(object: &Object) -> Option<&Self>;
-    /// The value for changes, if `object` has this type.
+    /// The value for mutation, if `object` has this type.
     fn from_object_mut(object: &mut Object) -> Option<&mut Self>;
-    /// Converts the value for an entry.
+    /// Wraps the collection in an `Object`, so that an entry can store it.
     fn into_object(self) -> Object;
     /// Whether the collection is empty. An empty collection must not stay in the store.
     fn is_empty(&self) -> bool;
@@ -116,13 +116,14 @@ impl Typed for Stream {
     fn into_object(self) -> Object {
         Object::Stream(Box::new(self))
     }
-    /// A stream without entries stays: it knows its last id and its consumer groups.
+    /// Always `false`: a stream without entries must keep its last id and its consumer groups.
     fn is_empty(&self) -> bool {
         false
     }
 }
 
-/// Encodes as many elements of a large collection as one lock of its shard allows. Returns their number.
+/// Encodes about 32 KiB of a large collection's elements, which keeps the shard's lock short. Returns the number of
+/// encoded elements.
 pub(crate) fn put_piece<T>(
     out: &mut Vec<u8>,
     mut elements: impl Iterator<Item = T>,
@@ -193,7 +194,8 @@ impl Object {
         self.kind() != Kind::Stream && self.len() <= LEN_MAX && self.memory_usage() <= BYTES_MAX
     }
 
-    /// The block of a collection that has only one, or the largest block of a hash's fields.
+    /// A heap block from which defragmentation judges the whole collection: its only block, or the largest block of a
+    /// hash's fields.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match self {
             Object::List(value) => value.only_block(),

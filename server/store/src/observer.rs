@@ -50,7 +50,7 @@ bitflags! {
 #[derive(Debug, Default)]
 pub struct Interest(AtomicU32);
 
-/// An additional bit beside those of [`EventClass`].
+/// The bit for client-side caching. It shares a word with the bits of [`EventClass`].
 const TRACKING: u32 = 1 << 31;
 
 impl Interest {

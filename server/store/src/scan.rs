@@ -55,7 +55,7 @@ impl SlotCursor {
         Self::unpack(crate::util::number::parse_u64(cursor).unwrap_or(0))
     }
 
-    /// The position that a number of [`Keyspace::scan_slots`] stands for.
+    /// Decodes a cursor that [`Keyspace::scan_slots`] returned. Any other number means the start.
     #[must_use]
     pub fn unpack(number: u64) -> Self {
         if number & Self::FLAG == 0 || number >> 47 != 0 {
@@ -119,7 +119,8 @@ impl Keyspace<'_> {
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
             let (slot, shard) = (at.slot, usize::from(at.slot) % SHARDS);
             let (after, is_held) = (SlotCursor { slot: slot + 1, position: 0 }, self.holds(shard));
-            // One lock for the check and the visit. A slot that left in between would look empty.
+            // Hold the lock across the ownership check and the scan. A slot that moved away in between would look
+            // empty.
             if !is_held {
                 self.hold_one(shard);
             }

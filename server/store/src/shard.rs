@@ -38,7 +38,7 @@ pub struct Db {
     pub(crate) field_deadlines: Option<Box<FieldDeadlines>>,
     /// The number of keys of each of the shard's slots.
     pub(crate) slot_keys: [u32; SLOTS_PER_SHARD],
-    /// Decides the slots of its keys.
+    /// The database, which determines how keys map to slots.
     pub(crate) database: Database,
 }
 
@@ -60,7 +60,8 @@ pub(crate) struct Sweep {
 pub(crate) struct FieldDeadlines {
     /// For each hash a lower bound of its fields' deadlines (Unix time in ms).
     pub(crate) by_key: BTreeMap<Arc<[u8]>, u64>,
-    /// The same, ordered by time. A whole database can have too many hashes to search them, or to rehash a table.
+    /// The entries of `by_key`, ordered by time. A whole database can have too many hashes to search them, or to rehash
+    /// a table.
     pub(crate) by_time: BTreeSet<(u64, Arc<[u8]>)>,
     /// A lower bound of all values in `by_key`.
     pub(crate) min_ms: u64,
@@ -179,12 +180,12 @@ impl Db {
     }
 }
 
-/// A position in one of a shard's databases.
+/// The position of eviction's clock hand within a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hand {
     pub(crate) db: usize,
     pub(crate) bucket: usize,
-    /// Without it, each eviction from a bucket would age the keys before its victim once more.
+    /// The position within the bucket. Without it, each eviction would age the bucket's earlier keys again.
     pub(crate) lane: usize,
 }
 
@@ -206,7 +207,7 @@ pub struct Shard {
     others: Vec<Option<Box<Db>>>,
     seed: u64,
     stagger: u32,
-    /// The position of eviction's hand.
+    /// The position of eviction's clock hand.
     pub(crate) hand: Hand,
     /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
     pub(crate) loads: Option<Box<Records>>,
@@ -300,7 +301,7 @@ impl Shard {
 #[repr(C, align(128))]
 pub(crate) struct ShardCell {
     pub(crate) slots_hint: SlotsHint,
-    /// Here, because each command has loaded this cache line for the lock.
+    /// The stampede detector. It is stored next to the lock, because each command loads that cache line anyway.
     pub(crate) latest_miss: LatestMiss,
     /// Guards everything in the shard. Lock order: shards by ascending index, then the observer's own locks.
     shard: Mutex<Shard>,

@@ -10,8 +10,8 @@ use super::{
     shard::Shard,
 };
 
-/// The slots of a command on all keys. The command removes those that this node does not own when it reaches their
-/// shard, so afterwards the mask has exactly the slots that were covered.
+/// The slots that a keyspace-wide command, such as KEYS or FLUSHALL, has to cover. The command removes those that this
+/// node does not own when it reaches their shard, so afterwards the mask has exactly the slots that were covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMask(Vec<[u8; 2]>);
 
@@ -31,7 +31,7 @@ impl SlotMask {
         Self(vec![[0; 2]; SHARDS])
     }
 
-    /// Reads the beginning of `bytes`. `None`: there are too few.
+    /// Decodes a mask from the beginning of `bytes`. Returns `None` if `bytes` is too short.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(bytes.get(..Self::BYTES)?.as_chunks().0.to_vec()))
@@ -118,7 +118,7 @@ impl Keyspace<'_> {
         counts
     }
 
-    /// Deletes no expired keys, because this node may be a replica.
+    /// Visits a shard's keys with their slots. Deletes no expired keys, because this node may be a replica.
     fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
         let database = self.database();
         let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);

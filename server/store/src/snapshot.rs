@@ -18,14 +18,16 @@ pub const MARKS_FIELD: &str = "rondache-marks";
 /// The store's part of the running snapshot.
 #[derive(Default)]
 pub(crate) struct Running {
-    /// Set while all shards are locked, so a write sees it.
+    /// Whether a snapshot is running. It is set while all shards are locked, so no write can miss it.
     pub(crate) is_on: AtomicBool,
     pub(crate) is_disturbed: AtomicBool,
-    /// Whether it holds keys that a client has flushed.
+    /// Whether the snapshot holds keys that a client has flushed.
     pub(crate) holds_flushed: AtomicBool,
-    /// The keys that writes have saved. A leaf lock. Bound: each key once; the walk takes them at every step.
+    /// The old values that writes have saved ahead of the walk. A leaf lock. Bound: each key once; the walk takes them
+    /// at every step.
     pub(crate) ahead: Mutex<Records>,
-    /// The same for compressed strings, with their databases. Unpacked, they could need many times the node's memory.
+    /// As `ahead`, for compressed strings, with their databases. They stay compressed, or they could need many times
+    /// the node's memory.
     pub(crate) compressed_ahead: Mutex<Vec<(usize, EntryBox)>>,
 }
 
@@ -50,15 +52,16 @@ pub(crate) struct Unsaved {
     pub(crate) written: HashSet<u64>,
     /// The format, and when the snapshot began (Unix time in ms).
     pub(crate) terms: (Format, u64),
-    /// The tables that were flushed since then, with their databases. The walk reads them instead of the new ones.
+    /// The tables that were flushed since the snapshot began, with their databases. The walk reads them instead of the
+    /// new ones.
     pub(crate) flushed: Vec<(usize, Db)>,
-    /// The same for single entries, where only some of a table's slots were flushed.
+    /// The flushed entries of tables in which only some slots were flushed, with their databases.
     pub(crate) removed: Vec<(usize, EntryBox)>,
     /// The large collections of the last bucket, which are saved in pieces, the last one first.
     pub(crate) large: Vec<(usize, Box<[u8]>)>,
-    /// Where its next piece begins.
+    /// Where the next piece of the last collection in `large` begins.
     pub(crate) next_piece: usize,
-    /// All further pieces, if one of these collections was about to change.
+    /// The remaining pieces of the collections in `large`, saved early because a write was about to change one.
     pub(crate) pieces_ahead: Records,
     /// A change of a larger value makes the snapshot fail, because there is no memory for a copy.
     pub(crate) copied_bytes_max: usize,

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A stampede has at least this many loads.
 const LOADS_MIN: u8 = 4;
-/// Misses belong together if no more seconds are between them. For so long such a key keeps its place.
+/// Misses of a key at most this many seconds apart belong to one stampede. For this long, no other key displaces a
+/// repeatedly missed one.
 const MISSES_APART_S: u16 = 1;
 /// A SET counts as a load for this many seconds after the last miss.
 const LOAD_S_MAX: u16 = 10;
@@ -18,7 +19,7 @@ pub(crate) struct LatestMiss(AtomicU64);
 
 #[derive(Clone, Copy)]
 struct Missing {
-    /// The low half of its hash.
+    /// The low half of the key's hash.
     tag: u32,
     /// The time of the last miss. It wraps.
     at_s: u16,
@@ -48,7 +49,7 @@ impl LatestMiss {
         self.0.load(Relaxed) as u32 == hash as u32
     }
 
-    /// Returns whether the key has just missed, and was not stored since.
+    /// Records a miss. Returns whether the same key missed a moment ago, and was not stored since.
     #[inline]
     pub(crate) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
         let (known, is_same) = (self.get(), self.is_of(hash));

@@ -18,7 +18,7 @@ pub type SharedString = Arc<LongString>;
 /// A string is divided if its block would have more unused bytes than 1/32 of its length.
 const UNUSED_SHARE: usize = 32;
 
-/// A shorter rest is not divided.
+/// A remainder shorter than this stays one piece.
 const DIVIDED_LEN_MIN: usize = 4096;
 
 /// The bytes of a long string, in pieces.
@@ -28,7 +28,7 @@ pub struct LongString {
 }
 
 impl LongString {
-    /// Copies bytes.
+    /// Creates a string from a copy of `bytes`.
     #[must_use]
     pub fn copied(bytes: &[u8]) -> Self {
         let (mut pieces, mut rest) = (SmallVec::new(), bytes);
@@ -72,7 +72,7 @@ impl LongString {
         self.pieces.iter().map(Vec::as_slice)
     }
 
-    /// All bytes in one piece, for changes.
+    /// Joins the pieces into one, and returns it for mutation.
     pub fn whole_mut(&mut self) -> &mut Vec<u8> {
         if self.pieces.len() != 1 {
             *self = Self::undivided(self.pieces.concat());
@@ -90,7 +90,8 @@ impl LongString {
         }
     }
 
-    /// Allocates the last piece anew if `must_move` holds for it. The others fill pages of their own.
+    /// Reallocates the last piece if `must_move` returns true for it. The other pieces fill whole pages, so they do not
+    /// fragment memory.
     pub(super) fn relocate(&mut self, must_move: impl FnOnce(*const u8, usize) -> bool) {
         if let Some(piece) =
             self.pieces.last_mut().filter(|piece| !piece.is_empty() && must_move(piece.as_ptr(), piece.len()))

@@ -50,11 +50,12 @@ pub type Ticket = u64;
 /// A client in the queue of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Its command.
+    /// The id of the client's blocked command.
     pub ticket: Ticket,
-    /// Lower turns are served first. A client keeps its turn when the key moves to another node.
+    /// The client's place in the queue. Lower turns are served first. A client keeps its turn when the key moves to
+    /// another node.
     pub turn: u64,
-    /// Whether its command removes what it finds, so that the next client does not get the same.
+    /// Whether the command consumes what it finds, as BLPOP does and XREAD does not.
     pub takes: bool,
 }
 

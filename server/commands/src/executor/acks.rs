@@ -17,7 +17,7 @@ use rondache_store::keyspace::Written;
 
 use super::{execute::Executor, place::Place};
 
-/// Starts with the text of Redis Cluster.
+/// The error for a write without a quorum. It starts with Redis Cluster's text.
 const NO_MAJORITY: CommandError = CommandError::coded(
     "CLUSTERDOWN The cluster is down and only accepts read commands: this node sees no majority of the members, and \
      partition-policy is 'majority'; nothing was executed",
@@ -39,8 +39,8 @@ pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
 }
 
 impl Executor<'_, '_> {
-    /// Whether a write may be executed. Its shards must be locked. `Some`: it must wait, because one of its slots has
-    /// too few replicas and a new one is being made.
+    /// Checks whether a write may be executed. Its shards must be locked. Returns `Some` if the write must wait,
+    /// because one of its slots has too few replicas and a new one is being made.
     #[cold]
     pub(super) fn check_write(
         &mut self,
@@ -108,8 +108,8 @@ impl Executor<'_, '_> {
         spec.is_flush() && slot_of_database(self.ks.database(), spec).is_none()
     }
 
-    /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. `invalidates`: also
-    /// with `write-acks 0`, for the slots that have a replica.
+    /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. If `invalidates`
+    /// is set, it waits even with `write-acks 0`, for the slots that have a replica.
     #[cold]
     pub(super) fn await_acks_of_flush(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
@@ -131,15 +131,17 @@ impl Executor<'_, '_> {
         if !self.ks.take_invalidating() || !self.terms.is_clustered {
             return false;
         }
-        // The batch's replies wait together, apart from the strings that they refer to.
+        // Copy long strings into the buffer. The batch's replies now wait for a replica, and only the buffer is kept
+        // meanwhile.
         if let Some(long) = self.long.take().filter(|long| !long.is_empty()) {
             long.copy_into(out);
         }
         true
     }
 
-    /// Gives each slot that the last writes left unchanged an effect for [`Executor::await_acks`] to wait for. A DEL may find
-    /// nothing because of a write that no replica has yet, or because this node has lost the slot without knowing it.
+    /// Appends a no-op effect to each slot that the last writes left unchanged, so that [`Executor::await_acks`] has
+    /// something to wait for. A DEL may find nothing because of a write that no replica has yet, or because this node
+    /// has lost the slot without knowing it.
     #[cold]
     pub(super) fn confirm_unchanged<'a>(
         &mut self,
@@ -184,7 +186,7 @@ impl Executor<'_, '_> {
         });
     }
 
-    /// Answers a retry with the reply of the first attempt. It waits for the same acknowledgements.
+    /// Sends the first attempt's stored reply for a retried write. The reply waits for the same acknowledgements.
     #[cold]
     pub(super) fn recalled(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
         let from = out.len();

@@ -77,19 +77,19 @@ pub enum BatchEnd {
 /// What the next command of a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// The replies of the earlier requests: it must be alone in its batch.
+    /// The replies to all earlier requests, because the command must be alone in its batch.
     Replies,
-    /// The turns of the worker's other connections.
+    /// The worker's other connections, which run first so that a long pipeline cannot starve them.
     Turn,
     /// The end of CLIENT PAUSE.
     Pause,
-    /// This time: it has no reply yet.
+    /// A pause of this length, after which the pending command is retried.
     Pending(Duration),
     /// The process was frozen. The node must first find out whether it still owns its slots.
     Thaw,
 }
 
-/// The pause before a pending request runs again, if it has waited for this time. A read is late by a quarter at most.
+/// The pause before a pending request is retried: a quarter of the time that it has waited, from 1 to 100 ms.
 pub fn pause_after(waited_ms: u32) -> Duration {
     Duration::from_millis((waited_ms / 4).clamp(1, 100).into())
 }
@@ -117,7 +117,7 @@ struct Parsed {
     /// The first key's argument index. 0 if there is no key.
     key_index: u16,
     hash: u64,
-    /// The range of its keys, if there are several. Otherwise empty.
+    /// The range of the request's keys in `Batch::keys`, if there are several. Otherwise empty.
     keys_from: u32,
     keys_to: u32,
 }
@@ -200,7 +200,8 @@ impl Batch {
                     }
                 }
                 Some(Err(error)) if error.needs_authentication() && session.login.is_authenticated => {
-                    // The client has authenticated in this batch, after the request was parsed.
+                    // The request was parsed under the limits for unauthenticated clients, but an earlier command of
+                    // the batch has logged in. Parse it again.
                     parser.set_limits(session.request_limits(executor.settings));
                     parser.restart();
                 }
@@ -215,8 +216,8 @@ impl Batch {
         }
     }
 
-    /// Finds the reads at the end of the buffer, which may wait for other clients' loads: they hold up nothing else.
-    /// `None`: none of the parsed requests is among them.
+    /// Returns the offset at which the buffer's trailing run of reads begins. Only those reads may wait for another
+    /// client's load, because they delay no other command. Returns `None` if the last parsed request is not a read.
     fn find_last_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
@@ -235,7 +236,8 @@ impl Batch {
         Some(if at == buf.len() { reads_from } else { buf.len() })
     }
 
-    /// How a request that has these bytes of the buffer can wait.
+    /// Decides how the request at offset `begin` may wait for another client's load: by blocking, by retries, or not at
+    /// all.
     fn patience(&self, request: &Parsed, begin: usize, buf_len: usize) -> Patience {
         let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else { return Patience::None };
         let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
@@ -252,8 +254,8 @@ impl Batch {
         self.requests.len() == 1 && self.args.iter().any(|arg| arg.end.saturating_sub(arg.start) as usize >= len)
     }
 
-    /// Parses the requests, and starts to load the buckets of their keys. Returns what follows them. `None`: the batch is
-    /// full.
+    /// Parses the requests, and prefetches the buckets of their keys. Returns the parser result that ended the batch,
+    /// or `None` if the batch is full.
     fn parse(
         &mut self,
         executor: &Executor<'_, '_>,
@@ -371,8 +373,8 @@ fn is_read(command: u16) -> bool {
     })
 }
 
-/// Executes a request, or adds it to those for other nodes. `raw` contains its bytes if it came as an array. `None`: the
-/// batch goes on.
+/// Executes a request, or adds it to those for other nodes. `raw` contains its bytes if it came as an array. Returns
+/// `None` if the batch continues.
 #[inline(always)]
 fn run_one(
     executor: &mut Executor<'_, '_>,
@@ -475,7 +477,7 @@ fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys:
     }
 }
 
-/// Hashes all keys of a command with several consecutive keys, and starts to load their buckets.
+/// Hashes all keys of a command with several consecutive keys, and prefetches their buckets.
 fn plan_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
     let store = &executor.node.store;
     for index in spec.legacy_keys.indexes(args.len()) {
@@ -532,7 +534,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Registers its counters with the node.
+    /// Creates a runner, and registers its counters with the node.
     pub fn new(node: &Node) -> Self {
         let tools = Tools::counting(secret_u64(), node.stats.register());
         Self { long: None, batch: Batch::default(), settings: node.settings.view(), tools }
@@ -599,7 +601,7 @@ pub fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, u
 /// Collects the remote requests of a batch.
 pub trait Collector {
     /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
-    /// batch's local replies. `None`: the batch goes on.
+    /// batch's local replies. Returns `None` if the batch continues.
     fn join(
         &mut self,
         executor: &mut Executor<'_, '_>,
@@ -611,13 +613,13 @@ pub trait Collector {
     ) -> Option<BatchEnd>;
 }
 
-/// The treatment of a batch's requests for other nodes.
+/// How a batch handles requests for slots that other nodes own.
 pub enum BatchMode<'a> {
-    /// A client's, on a single node: it executes all of them.
+    /// A client's batch on a single node: all requests run locally.
     Alone,
-    /// A client's: requests for other nodes are collected.
+    /// A client's batch in a cluster: requests for other nodes are collected for forwarding.
     Collect(&'a mut dyn Collector),
-    /// Another node's: requests for a third node are refused. The end of each reply is recorded.
+    /// A batch from another node: requests for a third node are refused. The end of each reply is recorded.
     Serve(&'a mut Served),
 }
 
@@ -628,8 +630,8 @@ impl BatchMode<'_> {
         !matches!(self, Self::Alone)
     }
 
-    /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, for another
-    /// node its request.
+    /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, and another
+    /// node says so in its request.
     pub(crate) fn reads_replicas(&self, read_from: ReadFrom) -> bool {
         match self {
             Self::Alone => false,

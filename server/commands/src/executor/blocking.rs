@@ -46,7 +46,8 @@ pub(super) fn enroll(
     spec: BlockSpec,
 ) -> Blocked {
     let client = match executor.terms.caller == Caller::Link {
-        // The reader needs a client of its own, by which its wait can be ended.
+        // Many remote clients share one link. Give this one its own client entry, so that its wait can be ended
+        // individually.
         true => executor.node.clients.standing_in(executor.ks.circumstances().reader.id, &session.client),
         false => session.client.clone(),
     };
@@ -75,7 +76,7 @@ pub(super) fn enroll(
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
 
-/// Answers the commands that wait for keys which the node has removed by itself: they had expired, or were evicted.
+/// Serves the commands that are blocked on keys which have expired or were evicted.
 pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     if !ks.has_ready() {
         return;
@@ -83,7 +84,7 @@ pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     let settings = node.settings.load();
     let mut tools = Tools::new(fastrand::u64(..));
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
-    // The key may exist again, and then the commands do what they always do.
+    // The key may exist again, so the blocked commands may write. They need the usual ownership and replica checks.
     executor.terms.is_clustered = node.cluster.routing.is_clustered();
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_ready(&mut executor);
@@ -113,7 +114,7 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
     for ticket in line {
         let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.needs_keys) else { continue };
         let mut answer = waiting.answer.lock();
-        // A client that was killed takes nothing, although its task may not have ended the wait yet.
+        // A killed client must not consume an element, even if its task has not left the queue yet.
         if answer.is_none() || waiting.client.mailbox.is_closing() {
             continue;
         }
@@ -132,9 +133,9 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
 
 /// The result of running a waiting command again.
 enum Served {
-    /// Its reply.
+    /// The command has completed with this reply.
     Answered(Answer),
-    /// It still finds nothing.
+    /// The command still finds nothing, and stays blocked.
     WaitsOn,
     /// The key does not exist any more, so most of the following clients in the queue would find nothing either.
     NothingLeft,

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::handlers::{ctx::Command, scripting, server::debug, subcommand};
 
-/// Commands that CLIENT PAUSE … WRITE delays.
+/// The flags of commands that CLIENT PAUSE … WRITE delays.
 const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
 
 impl Executor<'_, '_> {
@@ -57,7 +57,7 @@ impl Executor<'_, '_> {
             }
             return Err(refusal);
         }
-        // In a cluster the requests for the slots that are being loaded wait instead.
+        // Only a single node replies `LOADING`. In a cluster, requests wait until their slot is loaded.
         let is_loading = self.node.snapshots.is_loading() && !self.terms.is_clustered;
         if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
             return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
@@ -206,7 +206,8 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Checks a command of a user with restrictions, and any command that the audit log lists. Returns whether it does.
+    /// Checks the permissions for a restricted user's command, or for an audited command. Returns whether the command
+    /// belongs in the audit log.
     pub(crate) fn check_access(
         &mut self,
         session: &Session,
@@ -215,12 +216,13 @@ impl Executor<'_, '_> {
     ) -> Result<bool, CommandError> {
         self.check_login(session, command.spec)?;
         if !command.spec.subcommands.is_empty() && args.len() > 1 {
-            // Libraries probe for newer subcommands. That is no matter for ACL LOG.
+            // Reject an unknown subcommand before the ACL check. Client libraries probe for newer ones, which should
+            // not fill ACL LOG.
             subcommand(command.spec, args)?;
         }
         let call = Call::new(command.index, args, session.queueing_db());
         if !call.spec().accepts(args.len()) {
-            // The permissions would look for keys that are missing.
+            // Check the arity first, or the ACL check would look for keys in missing arguments.
             return Err(CommandError::Arity(call.name()));
         }
         if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted)
@@ -232,7 +234,7 @@ impl Executor<'_, '_> {
         Ok(call.spec().flags.contains(Flags::AUDITED) && !self.terms.caller.is_node())
     }
 
-    /// Adds a command for operators to the audit log, after it has run or was sent to other nodes.
+    /// Adds an administrative command to the audit log, after it has run or was sent to other nodes.
     #[inline]
     pub(crate) fn audit(&self, session: &mut Session, planned: &Planned<'_>) {
         if std::mem::take(&mut session.login.is_audited) {

@@ -45,18 +45,18 @@ use crate::handlers::{
 /// The result of a command.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// Its reply is written. The next command may run.
+    /// The command's reply is written. The next command may run.
     Done,
-    /// It is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
+    /// The command is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
     Blocked(Blocked),
-    /// It was not executed, because CLIENT PAUSE delays it.
+    /// The command was not executed, because CLIENT PAUSE delays it.
     Paused,
-    /// It has no reply yet, and must run again a little later: another client is loading its value, or it has further
-    /// steps.
+    /// The command has no reply yet, and must run again a little later: another client is loading its value, or it has
+    /// further steps.
     Pending,
-    /// It was not executed, because it belongs to other nodes.
+    /// The command was not executed, because other nodes have to run it.
     Remote(Detour),
-    /// It is a retry of a write, and it is unknown whether the first attempt was executed.
+    /// The command is a retry of a write, and it is unknown whether the first attempt was executed.
     Unknown,
 }
 
@@ -65,9 +65,9 @@ pub(crate) enum Outcome {
 pub struct Detour {
     /// Where the request has to run.
     pub place: Place,
-    /// Whether it is a read that a replica may serve.
+    /// Whether the request is a read that a replica may serve.
     pub reads_replica: bool,
-    /// Whether it could run here, except that its slot has too few replicas.
+    /// Whether the request could run here, except that its slot has too few replicas.
     pub lacks_replicas: bool,
 }
 
@@ -102,7 +102,7 @@ pub struct Executor<'e, 's> {
     pub(crate) served: Option<ServedRequest>,
 }
 
-/// What holds for all commands of a batch.
+/// The conditions that apply to all commands of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     /// Where the requests come from.
@@ -122,9 +122,9 @@ pub(crate) struct Terms {
 /// A request of another node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServedRequest {
-    /// Its index among the requests of its group.
+    /// The request's index in the group that the other node sent.
     pub(crate) nth: usize,
-    /// Set if an owner may have executed it before: its age in ms.
+    /// Set for a retry that an owner may already have executed: the time since the first attempt in ms.
     pub(crate) retry: Option<u32>,
 }
 
@@ -154,7 +154,7 @@ impl Scratch {
 /// A command that was looked up, with its hashed keys.
 #[derive(Clone, Copy)]
 pub struct Planned<'a> {
-    /// The request's words.
+    /// The command's name and arguments.
     pub args: Args<'a>,
     /// The command's index in the table. `None`: its name is unknown.
     pub index: Option<u16>,
@@ -179,7 +179,7 @@ impl<'e, 's> Executor<'e, 's> {
         Self { node, settings, ks, stats, timer, scratch, long: None, terms, served: None }
     }
 
-    /// The circumstances of a session's next command.
+    /// The keyspace context (database, client, time) for a session's next command.
     #[inline(always)]
     pub(super) fn circumstances_of(&self, session: &Session) -> Circumstances {
         let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
@@ -192,8 +192,8 @@ impl<'e, 's> Executor<'e, 's> {
         self.served?.retry
     }
 
-    /// Executes a command that [`Keyspace::begin`] has begun, and appends its reply to `out`. Messages for the client may
-    /// precede and follow it.
+    /// Executes a command that [`Keyspace::begin`] has begun, and appends its reply to `out`. Push messages for the
+    /// client may precede and follow it.
     #[inline(always)]
     pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
@@ -244,8 +244,8 @@ impl<'e, 's> Executor<'e, 's> {
         match self.admit(session, spec, planned, out) {
             Ok(None) => {}
             Ok(Some(outcome)) => return outcome,
-            // The error would mean that nothing was executed. But the first attempt may have been, by this node or
-            // another.
+            // An error would tell the client that nothing was executed. But this is a retry, and its first attempt may
+            // have run, here or on another node.
             Err(_) if self.retry().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
             Err(error) => return self.fail(session, Some(index), error, out),
         }
@@ -349,7 +349,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.begin(Circumstances { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
     }
 
-    /// See [`Keyspace::remember_unchanged`].
+    /// Stores the reply of a remote write that has changed nothing: see [`Keyspace::remember_unchanged`].
     #[inline(always)]
     fn remember_if_unchanged(
         &mut self,
@@ -367,7 +367,7 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Discards the beginning of the reply of a command that will run again.
+    /// Discards the partial reply of a command that will run again.
     #[cold]
     fn put_off(
         &mut self,
@@ -405,8 +405,8 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// The steps after a command that was executed. Its reply starts at `reply_from`. `answered`: its arguments, unless it
-    /// is blocked.
+    /// Runs the steps that follow an executed command. Its reply starts at `reply_from`. `answered` holds its
+    /// arguments, unless it is blocked.
     #[inline(always)]
     fn follow_up(
         &mut self,
@@ -453,7 +453,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.select(session.db);
         let bytes_before = self.reply_bytes(out);
         let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_atomic();
-        // One write can serve thousands of blocked readers before any of their replies is sent.
+        // Limit the memory: one write can unblock thousands of readers before any of their replies is sent.
         if waiting == Waiting::Served && is_repeatable && self.node.memory.is_batch_too_large() {
             return (Err(CommandError::ReplyTooLarge), None);
         }
@@ -590,7 +590,7 @@ impl<'e, 's> Executor<'e, 's> {
         Outcome::Done
     }
 
-    /// Removes everything from `reply_from` on.
+    /// Discards the reply bytes and long strings from offset `reply_from` on.
     #[cold]
     fn take_back(&mut self, reply_from: usize, out: &mut Vec<u8>) {
         out.truncate(reply_from);
@@ -609,7 +609,8 @@ impl<'e, 's> Executor<'e, 's> {
     pub(super) fn apply_reply_mode(&mut self, session: &mut Session, reply_from: usize, out: &mut Vec<u8>) {
         if take_silence(session) {
             self.take_back(reply_from, out);
-            // Such a reply is empty while it waits for replicas, and no error may replace it.
+            // A suppressed reply gets an empty range, so that no error is sent in its place if the replicas do not
+            // acknowledge.
             let of_it = self.scratch.unacked.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
             of_it.for_each(|write| write.reply = reply_from..reply_from);
         }
@@ -695,7 +696,8 @@ fn may_read_replicas(session: &Session) -> bool {
     session.pushes.tracking.is_none() && session.watch.is_none() && session.remote.watched == Slots::None
 }
 
-/// The steps after a command of a connection with special state.
+/// Runs after a command on a connection with special state, such as tracking: resets CLIENT CACHING and delivers push
+/// messages.
 #[cold]
 fn settle(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
     let configures =
@@ -715,7 +717,7 @@ fn settle(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &m
     }
 }
 
-/// What an [`Executor`] borrows from its thread.
+/// The counters and buffers that an [`Executor`] borrows from its thread.
 pub struct Tools {
     /// The counters of this thread.
     pub stats: Arc<CachePadded<WorkerStats>>,
@@ -725,7 +727,8 @@ pub struct Tools {
 }
 
 impl Tools {
-    /// `seed` determines the commands' random choices. The commands do not count in the node's statistics.
+    /// Creates tools whose `seed` determines the commands' random choices. The commands do not count in the node's
+    /// statistics.
     pub fn new(seed: u64) -> Self {
         Self::counting(seed, Arc::default())
     }
@@ -744,15 +747,15 @@ pub struct Served {
     pub ends: Vec<(Status, usize)>,
     /// The id of the first request. The others have consecutive ids, except in a transaction, where all share it.
     pub first: WriteId,
-    /// Whether the requests run as one unit.
+    /// Whether the requests run as one transaction.
     pub is_unit: bool,
     /// Whether the requests may have been executed before, by this node or by an earlier owner.
     pub is_retry: bool,
     /// The time since the entry node first sent the requests.
     pub age_ms: u32,
-    /// Whether this node may execute them on its replica.
+    /// Whether this node may execute the requests on its replica.
     pub reads_replica: bool,
-    /// The client that reads, for the shield.
+    /// The remote client's identity and its ability to wait, as the shield needs them.
     pub reader: ReadingClient,
     /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
     /// again.
@@ -784,7 +787,8 @@ impl Served {
     }
 }
 
-/// Names a client of another node at this one. It differs from the ids of this node's own clients, which are small.
+/// Builds a local id for a client of another node. The top bit keeps it distinct from the ids of this node's own
+/// clients.
 pub fn reader_id(link: u64, client: u64) -> u64 {
     1 << 63 | link << 32 ^ client
 }

@@ -168,7 +168,8 @@ fn show(effect: &ToldEffect) -> String {
     effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Executes a command on a node and returns its reply. Of the circumstances, the time, the role and the write id count.
+/// Executes a command on a node and returns its reply. Only the time, the role and the write id of `circumstances` are
+/// used.
 pub fn run_on(
     node: &Arc<Node>,
     session: &mut Session,

@@ -12,7 +12,7 @@
 //! | [`blocking`] | serves commands that wait for keys |
 //! | `foreign` | requests in other protocols |
 //!
-//! Requests for other nodes go on in the server's `remote/`.
+//! Requests for other nodes are handled in the server's `remote/`.
 
 pub(crate) mod acks;
 pub mod batch;

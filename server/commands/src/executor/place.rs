@@ -15,7 +15,7 @@ use rondache_store::scan::SlotCursor;
 use super::execute::{Executor, Planned};
 use crate::handlers::{generic, server::info};
 
-/// Begins with the text of Redis Cluster, which clients check.
+/// The error for keys in several slots. It begins with Redis Cluster's text, which clients check.
 pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
     "CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {user:1}, or use a \
      whole database (by default 8 to 15), where any keys go together",
@@ -32,13 +32,13 @@ pub enum Place {
     Unit(u16),
     /// At the owners of several slots, as one transaction for each.
     Units,
-    /// In one part per slot.
+    /// Split into one request per slot, as for MGET.
     Split(Split),
     /// At the owner of the first key that has an element.
     FirstReady,
     /// On every node.
     Everywhere(Merge),
-    /// Once for each slot.
+    /// At all owners, so that each slot is covered exactly once.
     AllSlots(Merge),
 }
 
@@ -99,7 +99,7 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Notes a command of a single node if a cluster would refuse it. A script reports itself, with its name.
+    /// On a single node, records a command that a cluster would refuse. Scripts are recorded separately, by name.
     #[inline(never)]
     pub(super) fn check_as_cluster(&self, session: &mut Session, spec: &'static CommandSpec, planned: &Planned<'_>) {
         let always_works = matches!(spec.spread, Spread::Split(_) | Spread::FirstReady | Spread::AllNodes(_));
@@ -117,7 +117,7 @@ impl Executor<'_, '_> {
         let mut names_a_database = false;
         spec.databases.for_each(args.len(), |index| args.get(index), |_| names_a_database = true);
         let cause = match spec.flags.contains(Flags::WHOLE_KEYSPACE) {
-            // Its arguments were wrong.
+            // WAIT is refused only for invalid arguments, which has nothing to do with the cluster.
             _ if spec.waits_for_replicas() => return,
             _ if names_a_database => Cause::NeedsOneNode,
             false => Cause::SeveralSlots,
@@ -128,7 +128,8 @@ impl Executor<'_, '_> {
         self.node.note_obstacle(session, session.queueing_db(), spec.name, cause);
     }
 
-    /// Places commands that use keys which they do not name. `None`: place the command by its keys.
+    /// Decides where a command runs that uses keys it does not name, such as KEYS. Returns `None` if it is routed by
+    /// its keys as usual.
     fn place_walk(
         &self,
         db: Database,
@@ -163,11 +164,12 @@ impl Executor<'_, '_> {
         Ok(Some(place))
     }
 
-    /// Decides where a transaction runs. `slots` are those of its keys and of the keys that the client watches, which
-    /// are `watched`.
+    /// Decides where a transaction runs. `slots` covers its keys and the client's watched keys. `watched` covers only
+    /// the watched keys.
     pub(crate) fn place_unit(&self, slots: Slots, watched: Slots) -> Result<Place, CommandError> {
         match slots {
-            // One unit decides for all whether watched keys have changed.
+            // The watched keys must share a slot, because one owner decides for the whole transaction whether they have
+            // changed.
             Slots::Many if watched == Slots::Many || self.terms.caller.is_node() => Err(CROSS_SLOT),
             Slots::Many => Ok(Place::Units),
             Slots::One(slot) if !self.runs(slot, false) => Ok(Place::Unit(slot)),

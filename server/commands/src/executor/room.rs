@@ -8,11 +8,12 @@ use rondache_system::clock;
 
 use super::blocking::with_keyspace;
 
-/// The memory for which one step evicts keys.
+/// The number of bytes that one eviction step makes room for.
 const STEP_BYTES: usize = 128 * 1024;
 
 /// Called before a buffer of this size stops counting as memory in flight. Its content may be in the store now, and the
-/// next write of any client would have to evict for all of it. So it counts on, and a task lowers that in steps.
+/// next write of any client would have to evict for all of it. So the bytes stay charged as in flight, and a task
+/// releases the charge in steps, evicting after each.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     if bytes <= SMALL_BYTES_MAX
         || !node.memory.is_limited()
@@ -22,7 +23,7 @@ pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     }
     let (node, mut charge) = (node.clone(), node.memory.charge(bytes));
     tokio::spawn(async move {
-        // The task that takes over the content counts it first.
+        // Yield, so that the task that takes over the buffer's content can account for it first.
         tokio::task::yield_now().await;
         while charge.bytes() > 0 && !node.pause.holds_writes(clock::unix_ms()) {
             charge.set(charge.bytes().saturating_sub(STEP_BYTES));

@@ -62,12 +62,13 @@ impl Executor<'_, '_> {
             has_own_part |= own == Slots::None && concerns_entry_node(queued.command.spec);
         }
         if has_own_part && slots != Slots::None && !self.terms.caller.is_node() {
-            // The commands without keys form a unit that runs here.
+            // Commands that must run on the entry node form a separate part, so treat the transaction as spanning
+            // several slots.
             slots = Slots::Many;
         }
         let place = self.place_unit(slots, watched)?;
         if place == Place::Units {
-            // They were checked when they were queued, but the node may have been alone then.
+            // Check the commands again: the node may have joined a cluster since they were queued.
             for queued in looked_up(transaction, self.node.store.database(session.db)) {
                 self.check_queued(queued.db, queued.command.spec, &queued.args)?;
             }
@@ -82,7 +83,7 @@ impl Executor<'_, '_> {
         };
         session.refresh_mode();
         let executed = match self.exec_queue(session, &transaction, out) {
-            // The first attempt may have been executed.
+            // An error would mean that nothing ran, but this is a retry, and its first attempt may have been executed.
             Err(_) if self.retry().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
             executed => executed,
         };
@@ -134,7 +135,8 @@ impl Executor<'_, '_> {
             db = selected_db(command.spec, args).unwrap_or(db);
         }
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
-            // Before the transaction's shards are locked, because WAIT needs the shards of earlier writes.
+            // Compute WAIT's reply before the transaction locks its shards, because that needs the shards of earlier
+            // writes.
             self.ks.release();
             session.remote.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
         }
@@ -240,8 +242,8 @@ impl Executor<'_, '_> {
         Ok(None)
     }
 
-    /// Locks the shards of all queued commands and watched keys: all shards where one of them walks the keyspace, and on a node
-    /// that is alone for scripts, which may use any keys there.
+    /// Locks the shards of all queued commands and watched keys. Locks all shards if a command walks the keyspace, or
+    /// if a script runs on a single node, where it may use any key.
     fn lock_queue(&mut self, session: &Session, commands: &[Queued<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {

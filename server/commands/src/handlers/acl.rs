@@ -20,7 +20,7 @@ use super::{
     help, subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[("acl", acl)];
 
 const HELP: &[(&str, &str)] = &[
@@ -132,7 +132,7 @@ fn path(path: &str) -> Result<&str, CommandError> {
 
 /// The largest password that ACL GENPASS makes.
 const GENPASS_BITS_MAX: usize = 4096;
-/// The usual one.
+/// The default size of a password from ACL GENPASS.
 const GENPASS_BITS: usize = 256;
 
 /// `ACL WHOAMI`
@@ -217,7 +217,7 @@ fn cat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The names of a category's commands. A command with subcommands is not one itself.
+/// The names of a category's commands. For a command with subcommands, only the subcommands are listed.
 fn commands_of(category: AclCategories) -> Vec<String> {
     let names = |spec: &'static CommandSpec| {
         let subcommands = spec.subcommands.iter().filter(move |subcommand| subcommand.acl.contains(category));
@@ -269,7 +269,7 @@ fn dryrun(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether a command has the subcommand in its first argument, if it needs one.
+/// Whether the first argument is a known subcommand. Also true if the command has no subcommands or no arguments.
 fn names_subcommand(spec: &CommandSpec, words: &Args<'_>) -> bool {
     spec.subcommands.is_empty() || words.len() < 2 || spec.subcommand(words.get(1)).is_some()
 }

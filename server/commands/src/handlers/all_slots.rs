@@ -1,4 +1,5 @@
-//! One node's part of a command on all keys. The entry node names the slots, and the reply says which were covered:
+//! One node's part of a keyspace-wide command, such as KEYS. The entry node names the slots, and the reply says which
+//! were covered:
 //!
 //! | command | reply to the entry node |
 //! |---|---|
@@ -18,7 +19,7 @@ impl Ctx<'_, '_> {
         SlotMask::from_bytes(&self.session.remote.preface.as_ref()?.slots)
     }
 
-    /// Runs a read with [`Ctx::named_slots`], and puts those that it has covered before its reply.
+    /// Runs a read with [`Ctx::named_slots`], and prepends the mask of the covered slots to its reply.
     pub(crate) fn read_slots(&mut self, read: impl FnOnce(&mut Self, Option<&mut SlotMask>)) {
         let Some(mut slots) = self.named_slots() else { return read(self, None) };
         self.reply.bulk(slots.as_bytes());
@@ -30,8 +31,8 @@ impl Ctx<'_, '_> {
     }
 }
 
-/// Returns the slots that a part has covered, and what follows them: the ordinary reply of a read, or the number of a
-/// flush. `None`: it is an error, or a read of release 0.1.
+/// Splits one node's reply into the slots that it covered and the rest: a read's ordinary reply, or the number of
+/// deleted keys. Returns `None` for an error, or for a read from a node of release 0.1.
 pub fn split_part(part: &[u8], is_flush: bool) -> Option<(SlotMask, &[u8])> {
     let (string, reply) = part.starts_with(b"$").then(|| split_value(part))??;
     let bytes = header(string)?.1.strip_suffix(b"\r\n")?;

@@ -66,20 +66,20 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// Whether the command is part of something larger, during which no client can wait.
+    /// Whether the command runs inside a transaction or a script, where it must not block.
     pub(crate) const fn is_atomic(self) -> bool {
         matches!(self, Self::Never | Self::Scripted)
     }
 }
 
-/// The wait of a blocked command.
+/// What a blocked command waits for, and for how long.
 #[derive(Debug)]
 pub struct BlockSpec {
     /// A change of any of these keys repeats the command.
     pub keys: Vec<Box<[u8]>>,
     /// The time to wait, in ms from now. `None`: for ever.
     pub(crate) timeout_ms: Option<u64>,
-    /// The reply when the time is over.
+    /// The reply to send on timeout.
     pub(crate) on_timeout: TimeoutReply,
     /// Whether the command also runs again when a key is deleted or gets another type, to return an error.
     pub(crate) needs_keys: bool,
@@ -87,9 +87,10 @@ pub struct BlockSpec {
     /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
     /// another node later.
     pub(crate) resolved: Option<OwnedArgs>,
-    /// Set if it waits for a value that another client is loading. Anything that the client sends ends such a wait.
+    /// Set if the command waits for a value that another client is loading. Anything that the client sends ends such a
+    /// wait.
     pub load: Option<Wait>,
-    /// Ends the wait before its time, with the same reply.
+    /// Cancelling this token ends the wait early, with the timeout's reply.
     pub until: Option<CancellationToken>,
 }
 
@@ -104,8 +105,8 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The strings at the keys from argument `from` on, `None` for a missing key. Joining one may need far more memory
-    /// than it has in the store, so callers join one at a time.
+    /// The strings at the keys from argument `from` on, `None` for a missing key. A contiguous, uncompressed copy may
+    /// need far more memory than the stored string, so callers copy one at a time.
     ///
     /// # Errors
     /// A key has another type.
@@ -117,10 +118,11 @@ impl Ctx<'_, '_> {
         (from..args.len()).map(|index| Ok(self.ks.read_string(&self.key(args, index))?)).collect()
     }
 
-    /// Checks a value that grows from `old_len` to `len` bytes, which may be far more than its request has.
+    /// Checks that there is memory for a value that grows from `old_len` to `len` bytes. A small request, such as
+    /// SETRANGE, can add a lot.
     ///
     /// # Errors
-    /// No eviction could make room. A replica follows its owner in any case.
+    /// No eviction could make room. Replicated writes are never refused.
     pub(crate) fn check_growth(&self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
         if self.session.caller == Caller::Replication {
             return Ok(());
@@ -135,7 +137,7 @@ impl Ctx<'_, '_> {
     /// Checks the move of a key, or of one `member` of it, to another name or database.
     ///
     /// # Errors
-    /// It would become a kept key, and those have no room for it.
+    /// The destination is a kept key, and the memory for kept keys is used up.
     pub(crate) fn check_move(&self, from: &Key<'_>, to_db: usize, to: &[u8], member: Option<&[u8]>) -> CommandResult {
         let keep = &self.settings.keep;
         if !keep.has(to_db, to) || keep.has(self.session.db, from.bytes) || self.session.caller == Caller::Replication {
@@ -223,11 +225,11 @@ pub(crate) type Handler = fn(&mut Ctx<'_, '_>, &Args<'_>) -> CommandResult;
 /// A command with its handler.
 #[derive(Clone, Copy)]
 pub struct Command {
-    /// Its index in the command table.
+    /// The command's index in the command table.
     pub index: u16,
-    /// Its table entry.
+    /// The command's entry in the command table.
     pub spec: &'static CommandSpec,
-    /// Its handler.
+    /// The function that executes the command.
     pub handler: Handler,
 }
 
@@ -273,7 +275,7 @@ impl Ctx<'_, '_> {
         result
     }
 
-    /// Replaces a reply that is too large with an error. What the command has changed stays.
+    /// Replaces a reply that is too large with an error. The command's changes are not undone.
     #[cold]
     fn drop_reply(&mut self, reply_from: usize) {
         self.reply.buf().truncate(reply_from);

@@ -37,8 +37,8 @@ impl Ctx<'_, '_> {
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
     }
 
-    /// The deadline of a cached value. A point in time, and a TTL from a script, get no jitter. The command must record
-    /// the result as its effect, so that all replicas have the same deadline.
+    /// The deadline of a cached value. An absolute time, and a TTL from a script, get no jitter. The command must
+    /// record the result as its effect, so that all replicas have the same deadline.
     pub(super) fn jittered_deadline_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
         let ttl_ms = match expiry {
             Expiry::After(ttl_ms @ 1..) if self.waiting != Waiting::Scripted => ttl_ms.unsigned_abs(),
@@ -46,7 +46,8 @@ impl Ctx<'_, '_> {
         };
         let settings = self.settings;
         let percent = match settings.shield.of(key.bytes).map(|rule| rule.options.jitter_percent) {
-            // The keys were spread when they were first stored. More jitter would only cost loads.
+            // A refresh needs no jitter: the deadlines were spread when the keys were first stored, and shorter TTLs
+            // would only cause more loads.
             Some(_) if self.ks.is_being_renewed(key) => 0,
             of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
         };

@@ -39,7 +39,7 @@ impl ExpireForm {
 pub(super) enum TtlChange<'a> {
     None,
     Persist,
-    /// The time is not parsed yet.
+    /// A new expiry time, whose argument is not parsed yet.
     Expire(ExpireForm, &'a [u8]),
 }
 

@@ -11,7 +11,7 @@ use super::{
     expire_args::{ExpireForm, Expiry},
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("expire", expire),
     ("expireat", expireat),
@@ -52,7 +52,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_past(&key);
         } else if condition.admits(Some(u64::MAX), 0) {
-            // It could have shortened a TTL.
+            // On the other side of a partition the key may exist, and this command could have shortened its TTL.
             ctx.ks.note_absent(&key);
         }
         ctx.reply.integer(0);
@@ -86,11 +86,11 @@ fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(in crate::handlers) struct Condition {
     /// `NX`: the key has no deadline.
     absent: bool,
-    /// `XX`: the key has one.
+    /// `XX`: the key has a deadline.
     present: bool,
-    /// `GT`: the new one is later.
+    /// `GT`: the new deadline is later.
     later: bool,
-    /// `LT`: the new one is earlier.
+    /// `LT`: the new deadline is earlier.
     earlier: bool,
 }
 
@@ -121,7 +121,8 @@ impl Condition {
         Ok(condition)
     }
 
-    /// A key without a deadline counts as having the latest possible one.
+    /// Whether the condition allows the new deadline. A key without a deadline counts as having the latest possible
+    /// one.
     pub(in crate::handlers) fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
         !(self.absent && old_ms.is_some()
             || self.present && old_ms.is_none()
@@ -137,7 +138,7 @@ fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `PTTL key`
 fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    // A stale key has 1 ms left. Tools pass the reply to RESTORE, for which 0 means no TTL.
+    // Report at least 1 ms, even for a stale key. Tools pass the reply to RESTORE, for which 0 means no TTL.
     answer(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
 }
 

@@ -21,7 +21,7 @@ use super::{
     string::peek_string,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList =
     &[("pfadd", pfadd), ("pfcount", pfcount), ("pfdebug", pfdebug), ("pfmerge", pfmerge), ("pfselftest", pfselftest)];
 

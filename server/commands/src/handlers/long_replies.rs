@@ -20,7 +20,7 @@ impl LongReplies {
         self.strings.is_empty()
     }
 
-    /// The sum of their lengths.
+    /// The total length of the strings in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -44,7 +44,7 @@ impl LongReplies {
         self.strings.drain(..)
     }
 
-    /// Copies the strings into their buffer.
+    /// Copies the strings into the reply buffer `out`, each at its offset.
     #[cold]
     pub(crate) fn copy_into(&mut self, out: &mut Vec<u8>) {
         let mut whole = Vec::with_capacity(out.len() + self.bytes);

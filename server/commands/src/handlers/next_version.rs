@@ -1,4 +1,4 @@
-//! Stands for a later release in the tests of upgrades: it speaks cluster version 3, which has an effect of its own.
+//! Simulates a later release in the tests of upgrades: it speaks cluster version 3, which has an effect of its own.
 //! `Control::Next` is its message, and `next-setting` its setting.
 
 use std::sync::Once;
@@ -17,7 +17,8 @@ pub(super) fn replace_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     }
 }
 
-/// The index of the command that applies such an effect. A replica may get one before it has learnt of the new version.
+/// The index of the command that applies an effect of the simulated release. A replica may get one before it has learnt
+/// of the new version.
 pub fn command_of(name: &[u8], settings: &Settings) -> Option<u16> {
     static ARRIVED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;

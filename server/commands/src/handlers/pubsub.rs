@@ -12,7 +12,7 @@ use super::{
     help, subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("psubscribe", psubscribe),
     ("publish", publish),
@@ -88,7 +88,7 @@ fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> Comman
     Ok(())
 }
 
-/// The number in a confirmation. Shard channels are counted separately.
+/// The subscription count that a confirmation reports. Shard channels are counted separately.
 fn shown_count(own: &Subscriptions, kind: Kind) -> usize {
     match kind {
         Kind::Shard => own.len_of(Kind::Shard),

@@ -75,7 +75,7 @@ impl<'a> ScanArgs<'a> {
 /// Parses a cursor.
 ///
 /// # Errors
-/// It is not a valid one.
+/// The argument is not a valid cursor.
 pub(crate) fn cursor(args: &Args<'_>, index: usize) -> Result<u64, CommandError> {
     number::parse_u64(args.get(index)).ok_or(CommandError::coded("ERR invalid cursor"))
 }

@@ -17,7 +17,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 
-/// Whether a command runs as at the main port.
+/// Whether the sentinel port runs this command with the main port's ordinary handler.
 #[cold]
 pub(crate) fn is_shared(args: &Args<'_>) -> bool {
     let is_any = |at, names: &str| names.split(' ').any(|name| args.is(at, name));
@@ -25,7 +25,7 @@ pub(crate) fn is_shared(args: &Args<'_>) -> bool {
         || args.is(0, "client") && is_any(1, "id getname setname setinfo")
 }
 
-/// Runs any other command.
+/// Runs a command for which `is_shared` is false.
 #[cold]
 pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
     let settings = node.settings.load();
@@ -77,7 +77,8 @@ struct Sentinel<'a> {
     name: &'a str,
     servers: &'a [Server<'a>],
     id: &'a str,
-    /// From the main port to the sentinel port. Members do not gossip theirs, so it is taken to hold for all.
+    /// The sentinel port minus the main port. Members do not gossip their sentinel ports, so all are assumed to use
+    /// this offset.
     port_offset: u16,
     epoch: u64,
     down_after_ms: u64,
@@ -129,7 +130,8 @@ impl Sentinel<'_> {
         servers.iter().for_each(|server| self.describe(server, role, reply));
     }
 
-    /// Libraries parse all of these fields, also the timers that have no meaning here.
+    /// Writes the description of one server. Client libraries parse every field, so timers without a meaning here are
+    /// included.
     fn describe(&self, (member, addr): &Server<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
         let (Self { name, epoch, down_after_ms, .. }, id) = (self, &member.id);
         let (others, master) = (self.servers.len() - 1, self.servers[0].1);

@@ -13,7 +13,7 @@ use rondache_system::clock;
 /// If the slow log's threshold is below this (in µs), every command is measured individually.
 const PRECISE_BELOW_US: i64 = 1000;
 
-/// FAST commands of a batch: consecutive equal counters, each with the number of commands.
+/// The FAST commands of a batch, run-length encoded as (counter index, number of consecutive commands).
 pub(crate) type SharedRuns = Vec<(u16, u32)>;
 
 /// Measures one batch.
@@ -25,7 +25,7 @@ pub(crate) struct BatchTimer<'w> {
     is_tracking: bool,
     /// The time of individually measured commands in ns.
     single_ns: u64,
-    /// A buffer of the worker.
+    /// The commands that share the rest of the batch's time. The worker reuses this buffer.
     shared: &'w mut SharedRuns,
 }
 
@@ -71,7 +71,8 @@ impl<'w> BatchTimer<'w> {
         ns
     }
 
-    /// Called after the batch. Distributes the rest of its time.
+    /// Called after the batch. Divides its remaining time evenly among the commands that were not measured
+    /// individually.
     pub(crate) fn finish(self, stats: &WorkerStats) {
         let count: u64 = self.shared.iter().map(|(_, count)| u64::from(*count)).sum();
         if count == 0 {
@@ -97,7 +98,7 @@ pub(crate) fn tell(
     let us = ns / 1000;
     let is_slow = us >= settings.slow_log.amount_min();
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
-    // A command for operators may have changed the thresholds. The new ones apply to it.
+    // An administrative command may just have changed the thresholds, so check it against the new ones.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         tell_slow(node, session, spec, args, us);
     }

@@ -12,7 +12,7 @@ use rondache_store::waiters::KeyOf;
 
 use super::ctx::{Ctx, HandlerList};
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList =
     &[("discard", discard), ("exec", exec), ("multi", multi), ("unwatch", unwatch), ("watch", watch)];
 

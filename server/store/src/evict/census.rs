@@ -18,21 +18,21 @@ use crate::{
 
 /// A census is reused for this long.
 const AGE_MAX_MS: u64 = 100;
-/// It is also renewed when a quarter of its keys may have been evicted, but not before this many uses.
+/// A census is also renewed when a quarter of its keys may have been evicted, but not before this many uses.
 const USES_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;
 /// After this many random shards without a victim, all shards are searched in order.
 pub(super) const DRAWS_MAX: usize = 64;
 
-/// The numbers of keys at one moment.
+/// The number of eviction candidates in each shard at one moment.
 #[derive(Debug)]
 pub struct Census {
-    /// The keys in the candidates' slots, with or without a TTL.
+    /// The number of all keys in the slots from which candidates are taken, with or without a TTL.
     pub keys: usize,
     /// All keys of the node, those of replicas included.
     pub held_keys: usize,
-    /// For each shard, the candidates in it and in all lower shards.
+    /// Prefix sums: for each shard, the number of candidates in it and in all lower shards.
     sums: Vec<usize>,
 }
 
@@ -70,7 +70,7 @@ impl Census {
     }
 }
 
-/// A census that may be reused.
+/// A cached census, with the limits for reusing it.
 #[derive(Debug)]
 pub(super) struct Recent {
     of: (Scope, Option<Identity>),
@@ -85,7 +85,7 @@ impl Recent {
     }
 }
 
-/// Recognises the candidates of a locked shard.
+/// Decides which keys of a locked shard may be evicted.
 #[derive(Clone, Copy)]
 pub(super) struct Filter<'k> {
     keep: &'k Keep,
@@ -103,7 +103,8 @@ impl<'k> Filter<'k> {
         }
     }
 
-    /// The number of candidates in a database. An upper bound if only keys with a TTL count, or prefixes are kept.
+    /// The number of candidates in a database. It is an upper bound if only keys with a TTL count, or prefixes are
+    /// kept.
     pub(super) fn count(self, (db, content): (usize, &Db)) -> usize {
         match self.scope {
             _ if self.keep.has_database(db) => 0,
@@ -163,7 +164,8 @@ impl Keyspace<'_> {
         found
     }
 
-    /// Evicts the first candidate of a complete search. So an outdated census never causes an OOM error.
+    /// Searches all shards and evicts the first candidate. This fallback keeps an outdated census from causing an OOM
+    /// error.
     pub(super) fn evict_any(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let first = rng.usize(..SHARDS);
         (first..SHARDS).chain(0..first).any(|shard| {
@@ -172,7 +174,7 @@ impl Keyspace<'_> {
         })
     }
 
-    /// Evicts the victim of a locked shard. Returns whether there is one.
+    /// Evicts `victim`, if any, and unlocks its shard. Returns whether a key was evicted.
     pub(super) fn evict_and_release(&mut self, shard: usize, victim: Option<(usize, Location)>) -> bool {
         if let Some((db, place)) = victim {
             self.evict_at(shard, db, place);

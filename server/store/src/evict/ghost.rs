@@ -6,7 +6,7 @@ const LANE_BITS: u32 = 12;
 const LANE_MASK: u64 = (1 << LANE_BITS) - 1;
 const BUCKET_MASK: u64 = (1 << (LANES * LANE_BITS)) - 1;
 
-/// Fingerprints of keys, in buckets of one word each.
+/// The ghost queue of S3-FIFO: fingerprints of evicted keys, in buckets of one word each.
 #[derive(Debug, Default)]
 pub(super) struct Ghost {
     buckets: Vec<u64>,

@@ -5,7 +5,7 @@ use crate::{DATABASES, SHARDS, Store};
 /// The buckets that one step of a [`Tally`] reads under a shard's lock.
 const STEP_BUCKETS: usize = 16;
 
-/// Names the kept keys.
+/// The databases and prefixes whose keys are never evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     /// One bit for each database whose keys are all kept.
@@ -39,11 +39,11 @@ impl Keep {
 /// miss one long queue among millions of keys.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// For each shard that was visited: its bytes, and the steps that it took.
+    /// For each visited shard: the bytes of its kept keys, and the number of steps that measuring them took.
     shards: Vec<(u64, u64)>,
-    /// Their sums.
+    /// The bytes and steps summed over `shards`.
     total: (u64, u64),
-    /// The same for the present shard so far.
+    /// The bytes and steps so far in the shard that is being measured.
     partial: (u64, u64),
     /// The shard, the database, and the position in its table.
     cursor: (usize, usize, u32),

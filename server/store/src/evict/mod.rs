@@ -1,7 +1,7 @@
 //! Eviction: which key is removed when memory is short.
 //!
 //! The default follows S3-FIFO (Yang et al., *FIFO queues are all you need for cache eviction*, SOSP 2023), adapted to
-//! a table with three spare bits per slot:
+//! a table with three spare bits per entry:
 //! - A new key enters the *small queue*, a `ring` of eight-byte records for about 12 % of the entries. When it reaches
 //!   the head, it joins *main* if it was read since. Otherwise it is evicted, and its fingerprint is remembered in the
 //!   `ghost`.
@@ -60,7 +60,7 @@ use super::{
 /// The command by which replicas learn of an eviction. A client's deletion is always a DEL.
 pub const EVICTION_EFFECT: &[u8] = b"UNLINK";
 
-/// The number of domains.
+/// The number of independently locked parts of the eviction state.
 const DOMAINS: usize = 4;
 /// The small queue's share of the entries, in percent.
 pub(crate) const SMALL_PERCENT: usize = 12;
@@ -70,7 +70,7 @@ pub(crate) const SMALL_PERCENT_MAX: usize = 50;
 const SMALL_LEN_MIN: usize = 64;
 /// The largest number of keys that one batch moves from the small queue to main, which limits the delay of a batch.
 const AGED_PER_BATCH_MAX: usize = 256;
-/// The initial frequency of a new key that the ghost remembers.
+/// The initial frequency of a new key that was evicted recently, according to the ghost queue.
 pub(crate) const FREQUENCY_GHOST_HIT: u8 = 1;
 
 /// The number of keys that the ghost remembers, relative to the number of entries.
@@ -85,14 +85,14 @@ pub enum Scope {
     Volatile,
 }
 
-/// The keys among which a policy chooses. They are always in slots that this node owns.
+/// The keys that an eviction policy may choose from. They are always in slots that this node owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidates<'k> {
-    /// Whether they need a TTL.
+    /// Whether only keys with a TTL may be evicted.
     pub scope: Scope,
-    /// If set, only keys of the slots that have this node as a replica.
+    /// If set, only keys of slots that are replicated to the given node may be evicted.
     pub replica: Option<Identity>,
-    /// The keys that are no candidates.
+    /// The kept keys, which must not be evicted.
     pub keep: &'k Keep,
 }
 
@@ -107,11 +107,11 @@ impl Candidates<'static> {
 struct Domain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.
     queues: Mutex<Queues>,
-    /// The number of records in the ring.
+    /// The length of this domain's small queue.
     ring_len: AtomicUsize,
     /// The number of entries in the domain's shards.
     entries: AtomicUsize,
-    /// The hand's shard, counted within the domain.
+    /// The shard that the clock hand points at, as an index among this domain's shards.
     hand: AtomicUsize,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct Evictor {
     is_on: AtomicBool,
     volatile_only: AtomicBool,
     domains: [CachePadded<Domain>; DOMAINS],
-    /// At most one for each kind of candidates. No other lock is taken while it is held.
+    /// The cached candidate counts, at most one per kind of candidates. No other lock is taken while this one is held.
     censuses: Mutex<Vec<Recent>>,
     /// See [`Store::has_evicted_data`].
     has_evicted_data: AtomicBool,
@@ -140,7 +140,7 @@ impl Evictor {
         self.is_on.load(Relaxed)
     }
 
-    /// Records a new key. Returns the eviction state for its slot. The key's shard must be locked.
+    /// Records a new key. Returns the eviction state to store in its bucket. The key's shard must be locked.
     pub(super) fn admit(&self, shard: usize, hash: u64, is_volatile: bool) -> u8 {
         self.domains[shard % DOMAINS].entries.fetch_add(1, Relaxed);
         if !is_volatile && self.volatile_only.load(Relaxed) {
@@ -190,12 +190,13 @@ impl Evictor {
         self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / DOMAINS);
     }
 
-    /// The domain with a key's ring and ghost. Neither the table nor the ghost uses these bits of the hash.
+    /// The eviction domain that holds a key's small queue and ghost queue. Neither the table nor the ghost uses these
+    /// bits of the hash.
     fn domain_of(&self, hash: u64) -> &Domain {
         &self.domains[(hash >> 24) as usize % DOMAINS]
     }
 
-    /// Of two random domains, the one with the longer ring.
+    /// Picks two random domains, and returns the one with the longer small queue.
     fn fuller(&self, random: u64) -> usize {
         let (a, b) = (random as usize % DOMAINS, (random >> 32) as usize % DOMAINS);
         std::cmp::max_by_key(a, b, |&domain| self.domains[domain].ring_len.load(Relaxed))
@@ -203,12 +204,13 @@ impl Evictor {
 }
 
 impl Store {
-    /// Whether a list, a stream or a key without a TTL was evicted since the start. Often no origin has these.
+    /// Whether a list, a stream or a key without a TTL was evicted since the start. Such keys often cannot be reloaded
+    /// from an origin.
     pub fn has_evicted_data(&self) -> bool {
         self.evictor.has_evicted_data.load(Relaxed)
     }
 
-    /// Turns eviction on or off, when `maxmemory` is set or cleared. Existing keys count as part of main.
+    /// Turns eviction on or off, when `maxmemory` is set or cleared. Existing keys count as part of the main queue.
     pub fn set_evicting(&self, on: bool, scope: Scope) {
         self.evictor.volatile_only.store(scope == Scope::Volatile, Relaxed);
         if self.evictor.is_on.swap(on, Release) == on {
@@ -239,11 +241,12 @@ impl Store {
         }
     }
 
-    /// Moves the oldest new keys to main if the small queue is too long, which happens while memory fills. No shard may
-    /// be locked by the caller. Returns whether more are due.
+    /// Moves the oldest new keys to the main queue if the small queue is too long, which happens while memory fills. No
+    /// shard may be locked by the caller. Returns whether more keys need moving.
     pub fn age_newcomers(&self) -> bool {
         let evictor = &self.evictor;
-        // The calling thread may be the one whose script holds the shards.
+        // Do not lock while a script is over its time limit: this thread may be running that script, and would
+        // deadlock.
         if !evictor.is_on.load(Acquire) || self.is_overdue() {
             return false;
         }

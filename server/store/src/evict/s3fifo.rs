@@ -14,17 +14,18 @@ use crate::{
     table::Location,
 };
 
-/// After this many entries of main, the hand stops searching for frequency zero and evicts the least used one of its
-/// present step.
+/// After this many entries of the main queue, the clock hand stops searching for frequency zero and evicts the least
+/// used entry of its current step.
 const WALK_LEN_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
 const POPS_MAX: usize = 4096;
-/// The largest number of steps of a domain's hand for one random choice.
+/// The maximum number of steps that a domain's clock hand takes before another shard is drawn.
 const STEPS_MAX: usize = 32;
 /// A shard is large if it has more than this many candidates, and this many times those of an average shard.
 const LARGE_FACTOR: usize = 64;
 
-/// Whether the domain's hand skips the shard. It would stay there for so long that no other shard lost a key.
+/// Whether the shard is so large that the domain's clock hand skips it. Otherwise the hand would stay there for long,
+/// and evict from no other shard meanwhile.
 fn is_large(census: &Census, shard: usize) -> bool {
     census.count(shard) > LARGE_FACTOR * census.total().div_ceil(SHARDS)
 }
@@ -75,7 +76,8 @@ impl Keyspace<'_> {
         evicted.is_some()
     }
 
-    /// Moves the hand that is responsible for a random candidate, until a hand finds a key to evict.
+    /// Evicts from the main queue: draws a random candidate's shard and advances its clock hand, until a key is
+    /// evicted.
     fn evict_main(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let census = self.census(candidates);
         let mut seen = 0;
@@ -89,7 +91,7 @@ impl Keyspace<'_> {
         })
     }
 
-    /// Moves the hand of a domain by some steps. Returns whether it has evicted a key.
+    /// Moves the clock hand of a domain by some steps. Returns whether it has evicted a key.
     fn move_domain_hand(
         &mut self,
         domain: usize,
@@ -115,8 +117,8 @@ impl Keyspace<'_> {
 }
 
 impl Shard {
-    /// Moves the shard's hand by one step, or up to a key to evict. After the last bucket it is at the start again.
-    /// `seen` counts the candidates that were spared.
+    /// Moves the shard's clock hand by one step, or up to a key to evict. After the last bucket it is at the start
+    /// again. `seen` counts the candidates that were spared.
     fn move_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
         let filter = Filter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
@@ -140,7 +142,7 @@ impl Shard {
     }
 }
 
-/// Decrements the frequencies of keys in main, up to the key to evict.
+/// Decrements the frequencies of keys in the main queue until it finds one to evict, and returns that key's location.
 fn age(content: &Db, places: impl Iterator<Item = Location>, seen: &mut usize) -> Option<Location> {
     let mut least: Option<(u8, Location)> = None;
     for place in places {

@@ -73,6 +73,6 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
     };
     assert_eq!(read_used(&mut ks), 5000);
     assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
-    // A table that shrinks moves a few keys before the hand again.
+    // Allow a few losses: shrinking a table moves some keys in front of the clock hand a second time.
     assert!(read_used(&mut ks) > 4950);
 }

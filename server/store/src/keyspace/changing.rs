@@ -3,7 +3,8 @@
 use super::*;
 
 impl<'s> Keyspace<'s> {
-    /// Finds a key for a change. Deletes it first if it has expired. Every write begins here, also that of a new key.
+    /// Finds a key for a write, and deletes it first if it has expired. Every write must begin here, even one that
+    /// creates the key.
     #[inline]
     pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Location> {
         if self.store.snapshot.is_on() {
@@ -100,7 +101,7 @@ impl<'s> Keyspace<'s> {
         self.db_mut(key).forget_field_deadlines(key.bytes);
     }
 
-    /// A string's bytes, for changes that keep its length. `None` if there is no such key.
+    /// Returns a string's bytes for mutations that keep its length. `None` if there is no such key.
     ///
     /// # Errors
     /// The key holds a collection.
@@ -170,7 +171,7 @@ impl<'s> Keyspace<'s> {
             _ => false,
         };
         if is_empty && self.remove(key) {
-            // For the change list this is no deletion. Another side of a partition may have added elements.
+            // Do not record a deletion in the change list: the other side of a partition may have added elements.
             self.touched(key);
             self.sample_change(key, EventClass::GENERIC, "del");
             self.event(key, EventClass::GENERIC, "del");
@@ -186,7 +187,7 @@ impl<'s> Keyspace<'s> {
         match self.locate(key) {
             None => {
                 self.note_absent(key);
-                // A larger cache might have had it.
+                // Tell the hit-ratio simulation anyway: a larger cache might still hold the key.
                 self.sample_change(key, EventClass::GENERIC, "del");
                 false
             }
@@ -231,7 +232,8 @@ impl<'s> Keyspace<'s> {
         true
     }
 
-    /// Sets what a replica's entry has from its owner, apart from the value: see `Entry::access` in the protocol.
+    /// Sets the access clock and the shield's marks that a replica received from the owner. See `Entry::access` in the
+    /// protocol.
     pub fn set_history(&mut self, key: &Key<'_>, history: u32) {
         if let Some(entry) = self.peek(key) {
             entry.set_history(history);

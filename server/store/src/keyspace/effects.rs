@@ -15,18 +15,18 @@ use crate::replicate::{
 /// The effects of a keyspace on their way to the replicas' streams.
 #[derive(Default)]
 pub(crate) struct Effects {
-    /// Those of the running command.
+    /// The effects of the running command, which are not yet in the streams.
     pending: PendingEffects,
     /// Replication senders to wake at the end of the batch.
     pub(crate) wakes: Wakes,
     /// Whether a transaction is running. Its effects must stay together.
     pub(super) is_transaction: bool,
-    /// The slots that were written to since this was last taken, with their positions.
+    /// The slots written since this list was last taken, with their replication positions.
     written: Vec<Written>,
 }
 
 impl<'s> Keyspace<'s> {
-    /// Records an effect, which replaces the command's own words. Several calls append several effects.
+    /// Records an effect that is replicated instead of the command itself. Several calls append several effects.
     ///
     /// A handler needs this if the command is not deterministic (relative TTLs, random choices), or if it writes to
     /// keys of several slots. Then it must record one effect per key.
@@ -42,7 +42,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Adds a change of a key to the slot's change list. Without a client it is a lapse.
+    /// Adds a change of a key to the slot's change list. A change that no client made is recorded as
+    /// `ChangeKind::Lapse`.
     #[inline]
     pub(crate) fn list_change(&mut self, key: &Key<'_>, kind: ChangeKind) {
         if !self.store.records_effects() {
@@ -50,7 +51,8 @@ impl<'s> Keyspace<'s> {
         }
         let kind = if self.circumstances.client_id == 0 { ChangeKind::Lapse } else { kind };
         let (store, at_ms, db) = (self.store, self.change_time_ms(), self.circumstances.db as u8);
-        // An owner counts the effect after the command, and a replica before.
+        // An owner advances the slot's sequence number after the command, so add 1 here. A replica has already advanced
+        // it.
         let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
@@ -65,16 +67,16 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Records that a client has deleted or changed a key or a field that is not there. A node that this one is cut off from may
-    /// still have it.
+    /// Records that a client tried to delete or change a missing key or field. A node on the other side of a partition
+    /// may still have it.
     pub fn note_absent(&mut self, key: &Key<'_>) {
         if self.circumstances.role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
             self.list_change(key, ChangeKind::Absent);
         }
     }
 
-    /// Records that a client has shortened the TTL of a key or a field. A node that this one is cut off from would keep
-    /// the value for too long.
+    /// Records that a client has shortened the TTL of a key or a field. A node on the other side of a partition would
+    /// otherwise keep the value for too long.
     pub fn note_shortened(&mut self, key: &Key<'_>) {
         self.list_change(key, ChangeKind::Absent);
     }
@@ -148,13 +150,14 @@ impl<'s> Keyspace<'s> {
         self.flush_effects(Some(reply));
     }
 
-    /// Keeps the effects together of the commands that a running command runs. Returns whether a transaction does that already.
+    /// Starts to group the effects of nested commands, such as a script's, into one unit. Returns whether a transaction
+    /// is already grouping them.
     pub fn begin_nested(&mut self) -> bool {
         std::mem::replace(&mut self.effects.is_transaction, true)
     }
 
-    /// Ends what [`Keyspace::begin_nested`] began, which returned `was_transaction`. The effects are sent when the running command
-    /// ends, which has none of its own.
+    /// Ends the grouping. `was_transaction` is the result of [`Keyspace::begin_nested`]. The effects are sent when the
+    /// outer command ends. That command itself is not replicated.
     pub fn end_nested(&mut self, was_transaction: bool) {
         self.effects.is_transaction = was_transaction;
         if !was_transaction {
@@ -169,8 +172,8 @@ impl<'s> Keyspace<'s> {
         self.effects.pending.bytes()
     }
 
-    /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked. With a `reply`, they
-    /// are those of the running command, and carry its id.
+    /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked. If `reply` is
+    /// given, the effects belong to the running command and carry its write id.
     #[inline]
     pub(crate) fn flush_effects(&mut self, reply: Option<&[u8]>) {
         if !self.effects.pending.is_empty() {
@@ -218,7 +221,8 @@ impl<'s> Keyspace<'s> {
         self.flush_effects(None);
     }
 
-    /// Appends an effect that follows the running command's, and that no retry of the command must find.
+    /// Appends an extra effect after those of the running command. It carries no write id, so a retry of the command
+    /// cannot match it.
     pub(super) fn append_own_effect(&mut self, slot: u16, words: &[&[u8]]) {
         if !self.records_effects() {
             return;
@@ -236,7 +240,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// The slots that were written to since this was last taken or cleared, with their positions.
+    /// The slots written since this list was last taken or cleared, with their replication positions.
     #[inline]
     pub fn written(&self) -> &[Written] {
         &self.effects.written
@@ -278,7 +282,7 @@ impl<'s> Keyspace<'s> {
         self.holds(shard) && self.shard(shard).has_full_replica(slot)
     }
 
-    /// The fate of a remote write that is retried, and was first sent `age_ms` ago. The slot's shard must be
+    /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be
     /// locked.
     #[must_use]
     pub fn retried(&self, slot: u16, id: WriteId, age_ms: u32) -> Retried {
@@ -287,7 +291,7 @@ impl<'s> Keyspace<'s> {
         slots.map_or(Retried::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))
     }
 
-    /// Whether this node decides that the key has expired. The key's shard must be locked.
+    /// Whether this node may expire the key, which only the slot's owner does. The key's shard must be locked.
     #[inline]
     pub(crate) fn decides_on(&self, key: &Key<'_>) -> bool {
         self.circumstances.role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)

@@ -8,7 +8,7 @@ use crate::{
     slots::SlotMask,
 };
 
-/// The work of one step, in visited entries. It takes about 100 µs if none of them is in a cache.
+/// The work of one step, in visited entries. It takes about 100 µs if none of them is in the CPU cache.
 const STEP_ENTRIES: usize = 384;
 
 /// A deletion, and the visit of a shard, cost as much as this many visited entries.
@@ -32,7 +32,7 @@ impl Invalidation {
         Self { prefix: prefix.into(), shard: 0, position: None, slots, deleted: 0 }
     }
 
-    /// Its prefix.
+    /// The prefix of the keys to delete.
     #[must_use]
     pub fn prefix(&self) -> &[u8] {
         &self.prefix
@@ -44,7 +44,7 @@ impl Invalidation {
         self.deleted
     }
 
-    /// The slots that it has covered at its end.
+    /// The slots that the invalidation has covered. Final only after the last step.
     #[must_use]
     pub fn slots(&self) -> &SlotMask {
         &self.slots
@@ -53,7 +53,7 @@ impl Invalidation {
 
 impl Keyspace<'_> {
     /// Does one step in the selected database, and returns whether it was the last. No shard may be locked, except that
-    /// of a whole database, which stays so.
+    /// of a whole database, which stays locked.
     pub fn invalidate(&mut self, walk: &mut Invalidation) -> bool {
         let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
         if walk.shard == 0 && walk.position.is_none() {
@@ -109,8 +109,8 @@ impl Keyspace<'_> {
         work
     }
 
-    /// A node that this one is cut off from may have further keys with the prefix. A change list cannot name a prefix, so
-    /// for that node it is a flush.
+    /// Records the invalidation as a flush, because a change list cannot hold a prefix. A node on the other side of a
+    /// partition may have more keys with the prefix.
     fn list_flush(&mut self, shard: usize, slots: ShardSlots) {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;

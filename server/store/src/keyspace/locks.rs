@@ -14,7 +14,7 @@ enum Held<'s> {
     #[default]
     None,
     One(usize, ShardGuard<'s>),
-    /// Sorted by shard.
+    /// Several locked shards, sorted by index.
     Many(Vec<(usize, ShardGuard<'s>)>),
 }
 
@@ -39,15 +39,15 @@ pub(super) struct Locks<'s> {
 /// The shards to lock.
 #[derive(Debug)]
 pub enum Shards<'a> {
-    /// Exactly this one.
+    /// Exactly this shard.
     One(usize),
-    /// Exactly these. They need not be sorted or distinct.
+    /// Exactly these shards. They need not be sorted or distinct.
     Many(&'a mut Vec<usize>),
-    /// All of them.
+    /// All shards.
     All,
 }
 
-/// A script has held one of the shards for too long. None is locked.
+/// Locking failed because a script has held one of the shards for too long. The caller now holds no shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
@@ -118,7 +118,7 @@ impl<'s> Keyspace<'s> {
         self.holds(shard)
     }
 
-    /// As [`Keyspace::try_hold_one`], but waits for the shard this long.
+    /// As [`Keyspace::try_hold_one`], but waits up to `patience` for the lock.
     pub fn try_hold_one_for(&mut self, shard: usize, patience: Duration) -> bool {
         self.release();
         self.locks.held = self.store.lock_for(shard, patience).map_or(Held::None, |guard| Held::One(shard, guard));
@@ -178,7 +178,7 @@ impl<'s> Keyspace<'s> {
     /// Releases all shards, then frees large values.
     #[inline]
     pub fn release(&mut self) {
-        // Effects that do not belong to a command: evictions and expiries.
+        // Send the effects that belong to no command (evictions and expiries) while their shards are still locked.
         self.flush_effects(None);
         match std::mem::replace(&mut self.locks.held, Held::None) {
             Held::None => {}

@@ -84,7 +84,7 @@ pub enum ExpiryRole {
     Replica,
 }
 
-/// The record that an access leaves for eviction.
+/// How an access to a key is recorded for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessPolicy {
     /// The 24-bit clock contains the second of the last access.
@@ -98,7 +98,7 @@ pub enum AccessPolicy {
     },
 }
 
-/// Everything that belongs to one command: see [`Keyspace::begin`].
+/// The context of one command, such as its database, time and client: see [`Keyspace::begin`].
 #[derive(Clone, Copy, Debug)]
 pub struct Circumstances {
     /// The database that the client selected.
@@ -113,12 +113,12 @@ pub struct Circumstances {
     pub role: ExpiryRole,
     /// The id of a remote write. Its reply is remembered under this id, for retries.
     pub write_id: Option<WriteId>,
-    /// The client, for the shield.
+    /// The client's connection and its ability to wait, as the shield needs them.
     pub reader: ReadingClient,
 }
 
 impl Circumstances {
-    /// Those of the node's own work in database 0, at a Unix time in ms.
+    /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
     #[must_use]
     pub const fn at(now_ms: u64) -> Self {
         let (role, reader) = (ExpiryRole::Owner, ReadingClient::IMPATIENT);
@@ -126,16 +126,16 @@ impl Circumstances {
     }
 }
 
-/// What is the same for all commands of a keyspace.
+/// The options that apply to all commands of a keyspace.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'s> {
-    /// The record that an access leaves.
+    /// How an access to a key is recorded for eviction.
     pub access_policy: AccessPolicy,
     /// How long remote writes are remembered.
     pub retention: Retention,
     /// Whether large collections are freed by the store's disposer.
     pub frees_lazily: bool,
-    /// The rules of the shield. `None`: it takes no part, as on a replica.
+    /// The rules of the shield. `None`: the shield is off, as on a replica.
     pub rules: Option<&'s Rules>,
     /// A random word for probabilistic counters and for tokens.
     pub random: u64,
@@ -153,7 +153,7 @@ impl Default for Options<'_> {
 pub struct KeyspaceCounts {
     /// Reads that found their key.
     pub hits: u64,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: u64,
     /// Changes to keys.
     pub changes: u64,
@@ -176,10 +176,10 @@ pub struct Written {
     pub at: SlotPosition,
 }
 
-/// What reads record, although they change no key.
+/// The counters and flags that reads update. They are cells, because reads take `&self`.
 #[derive(Default)]
 struct Lookups {
-    /// Whether accesses are counted in the slots' two frequency bits (S3-FIFO).
+    /// Whether accesses are counted in the entries' two frequency bits (S3-FIFO).
     counts_frequency: bool,
     random: Cell<u64>,
     hits: Cell<u64>,
@@ -239,13 +239,13 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Begins a command. Nothing of the circumstances of the one before remains.
+    /// Begins a command, and replaces the whole context of the previous one.
     #[inline]
     pub fn begin(&mut self, circumstances: Circumstances) {
         self.circumstances = circumstances;
     }
 
-    /// The circumstances of the running command.
+    /// The context of the running command.
     #[inline]
     #[must_use]
     pub fn circumstances(&self) -> &Circumstances {
@@ -279,12 +279,12 @@ impl<'s> Keyspace<'s> {
         self.counts.changes
     }
 
-    /// Takes back the count of one change.
+    /// Decrements the change counter.
     pub fn forget_change(&mut self) {
         self.counts.changes -= 1;
     }
 
-    /// Counts keys and fields that a command has deleted by a deadline in the past.
+    /// Counts keys and fields that a command has deleted by setting a deadline in the past.
     pub fn count_expired(&mut self, keys: u64, fields: u64) {
         self.counts.expired += keys;
         self.counts.expired_fields += fields;
@@ -377,7 +377,7 @@ impl<'s> Keyspace<'s> {
         let selected = std::mem::replace(&mut self.circumstances.db, db);
         let entry = self.take_at(&key, place);
         self.store.evictor.note_evicted(entry.as_ref());
-        // Not in the background, because a write waits for this memory.
+        // Do not free the entry in the background: a write is waiting for this memory.
         self.locks.garbage.push(entry);
         self.counts.evicted += 1;
         self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
@@ -424,14 +424,14 @@ impl<'s> Keyspace<'s> {
         entry.set_access(access);
     }
 
-    /// Only the upper half is random.
+    /// Returns a cheap pseudo-random number. Only its upper 32 bits are well distributed.
     fn next_random(&self) -> u64 {
         let random = self.lookups.random.get().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         self.lookups.random.set(random);
         random
     }
 
-    /// Tells the compactor of some of the reads of compressed strings.
+    /// Reports a random sample of the reads of compressed strings, so that the compactor can find hot ones.
     #[cold]
     fn note_compressed_read(&self, key: &Key<'_>) {
         if self.next_random() < u64::MAX / REPORT_EVERY {
@@ -507,13 +507,13 @@ impl<'s> Keyspace<'s> {
         Some(entry)
     }
 
-    /// Whether a stored key no longer exists. This is the same for all commands.
+    /// Whether an entry is past its TTL and any `STALE` period. All commands treat such a key as missing.
     #[inline]
     pub(crate) fn has_expired(&self, entry: EntryRef<'_>) -> bool {
         entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms) && self.has_ended(entry)
     }
 
-    /// A string.
+    /// Reads a string. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// The key holds a collection.
@@ -650,7 +650,7 @@ impl<'s> Keyspace<'s> {
         std::mem::take(&mut self.ready)
     }
 
-    /// Whether [`Keyspace::take_ready`] has something.
+    /// Whether [`Keyspace::take_ready`] would return any key.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
@@ -671,8 +671,8 @@ impl<'s> Keyspace<'s> {
     }
 }
 
-/// The effect of a keyspace event on earlier strings or hashes of its key. A key that expires
-/// during a client's command was given a deadline in the past.
+/// Classifies a keyspace event for the change list, by what it does to the key's earlier string or hash. `expired`
+/// during a client's command means that the client set a deadline in the past.
 #[inline]
 fn kind_of_event(event: &str) -> ChangeKind {
     match event {

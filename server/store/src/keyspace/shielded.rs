@@ -1,9 +1,10 @@
 //! Reads and writes of keys that the [shield](crate::shield) protects.
 //!
 //! Without rules, a command pays for one comparison with [`Keyspace::is_shielding`]. With rules, a read looks further
-//! only if the key is missing, or so near its end that it may be due.
+//! only if the key is missing, or so near expiry that it may be due.
 //!
-//! FETCH also works for keys without a rule. So once a client has used it, changes of such keys make their tokens void.
+//! FETCH also works for keys without a rule. So once a client has used it, changes of such keys invalidate their lease
+//! tokens.
 
 use std::sync::atomic::Ordering;
 
@@ -26,22 +27,23 @@ const REPLACED_MAX: usize = 256;
 /// The client that stores a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// A client that has loaded it, or has changed the origin.
+    /// A client that has loaded the value from the origin, or has just changed the origin.
     Client,
-    /// A client that stores only what is missing. Unless the key is being loaded, this is a lock.
+    /// A client that stores only if the key is missing (SET NX). Unless the key is being loaded, the shield assumes
+    /// that the client is taking a lock.
     Adding,
-    /// A script. Nothing is known of its purpose, so it gets exactly what it asks for.
+    /// A script. Its purpose is unknown, so its value is stored exactly as requested.
     Script,
 }
 
-/// The client that runs a command, for the shield.
+/// The shield's view of the client that runs a command.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadingClient {
-    /// Names its connection. 0: unknown.
+    /// The id of the client's connection, or 0 if unknown.
     pub id: u64,
-    /// Whether it can wait for another client's load, and how.
+    /// Whether the client can wait for another client's load, and how.
     pub patience: Patience,
-    /// How long its request has already waited (ms).
+    /// How long the request has already waited (ms).
     pub waited_ms: u32,
 }
 
@@ -54,14 +56,14 @@ pub struct Protected {
     pub marks: Marks,
 }
 
-/// The request of a client that uses tokens.
+/// The options of a FETCH command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fetch {
     /// How long to wait for another client's load (ms). `None`: as long as the key's rule says.
     pub wait_ms: Option<u32>,
-    /// Whether it wants a new value although the present one is not due.
+    /// Whether the client wants to reload the value although it is not due yet.
     pub renews: bool,
-    /// If another client got its lease longer ago than this (ms), it is over.
+    /// Another client's lease counts as expired once it is older than this (ms).
     pub lease_ms: Option<u32>,
 }
 
@@ -70,15 +72,16 @@ impl ReadingClient {
     pub const IMPATIENT: Self = Self { id: 0, patience: Patience::None, waited_ms: 0 };
 }
 
-/// What a keyspace keeps for the shield.
+/// The shield's state in a keyspace.
 pub(super) struct Shield<'s> {
-    /// A key that lives longer than this is not near its end. 0: there are no rules.
+    /// A key with more TTL left than this cannot be due under any rule. 0 means that the shield is off.
     near_end_ms: u64,
-    /// The protected keys that the running transaction has deleted, with their memory from before.
+    /// The protected keys that the running transaction has deleted, with their load records from before the deletion.
     pub(super) replaced: Vec<(u64, Load)>,
     /// See [`Keyspace::take_invalidating`].
     pub(super) is_invalidating: bool,
-    /// The rule with a limit on loads under which a lease has ended last.
+    /// The rule under which a lease ended most recently, among rules that limit concurrent loads. Its queued keys are
+    /// offered the free lease.
     offering: Option<&'s Rule>,
 }
 
@@ -99,7 +102,7 @@ impl<'s> Keyspace<'s> {
         self.shield.near_end_ms != 0
     }
 
-    /// Whether the shield may have another reply to a read than what was found.
+    /// Whether the shield may change a read's reply, because the key is missing, near expiry or possibly outdated.
     #[inline]
     #[must_use]
     pub fn is_shield_concerned(&self, key: &Key<'_>, found: Option<EntryRef<'_>>) -> bool {
@@ -107,7 +110,7 @@ impl<'s> Keyspace<'s> {
             return false;
         }
         let Some(entry) = found else { return true };
-        // The count begins anew with each batch, which may have only one read.
+        // Add a random offset: the hit count restarts with each batch, and a batch may have only one read.
         if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_SAMPLED) {
             self.count_sampled_hit(key);
         }
@@ -128,7 +131,7 @@ impl<'s> Keyspace<'s> {
         self.options.rules?.protecting(key.bytes)
     }
 
-    /// The rule for a client with a token.
+    /// The rule that applies to a FETCH of the key. A key without a rule gets the default one.
     fn rule_of_fetched(&self, key: &Key<'_>) -> Option<&'s Rule> {
         Some(self.options.rules?.of_fetched(key.bytes))
     }
@@ -144,7 +147,7 @@ impl<'s> Keyspace<'s> {
         loads
     }
 
-    /// The memory of a key, if there is one.
+    /// Returns the shield's load record for a key, if there is one.
     fn load_of(&mut self, key: &Key<'_>) -> Option<&mut Load> {
         let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
         let load = self.shard_mut(key.shard()).loads.as_mut()?.get(name_of(db, key))?;
@@ -152,7 +155,7 @@ impl<'s> Keyspace<'s> {
         Some(load)
     }
 
-    /// The memory of a key, which is created if there is none. `None`: there is no room.
+    /// Returns the shield's load record for a key, and creates it if needed. Returns `None` if there is no room for it.
     fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut Load> {
         let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.moment());
         let name = name_of(db, key);
@@ -164,20 +167,21 @@ impl<'s> Keyspace<'s> {
         Some(load)
     }
 
-    /// Whether an entry is beyond its TTL and its `STALE`.
+    /// Whether an entry is past both its TTL and its rule's `STALE` period.
     #[cold]
     pub(super) fn has_ended(&self, entry: EntryRef<'_>) -> bool {
         end_ms(self.options.rules, entry).is_some_and(|end_ms| end_ms <= self.now_ms())
     }
 
-    /// Whether the key exists only because of `STALE`.
+    /// Whether the key is past its TTL, but still within its rule's `STALE` period.
     #[cold]
     pub(super) fn is_stale(&self, key: &Key<'_>) -> bool {
         let is_late = |entry: EntryRef<'_>| entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms());
         self.is_shielding() && self.stored(key).is_some_and(|entry| is_late(entry) && !self.has_ended(entry))
     }
 
-    /// Records that a reply shows that the key exists. Returns whether that matters, because a GET might have hidden it.
+    /// Records that a client was told that the key exists, as by EXISTS. Returns whether a GET might soon have returned
+    /// nil for the key to trigger a reload.
     pub fn note_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
         let soon = self.find_at(key, &rule.options, self.now_ms() + u64::from(SHOWN_MS));
@@ -189,7 +193,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Called when a GET has returned a stale value. Clients that always ask first whether the key exists never get a
-    /// lease. They load only a key that is gone, so it expires if no load has begun one `LEASE` after its TTL.
+    /// lease. They reload only a missing key, so expire the key if no load has begun one `LEASE` after its TTL.
     pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
         let stale_ms =
@@ -201,7 +205,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Ends the `STALE` of a key that is beyond its TTL.
+    /// Expires a key now if it is past its TTL and only kept by its rule's `STALE` period.
     pub fn expire_if_stale(&mut self, key: &Key<'_>) {
         if self.rule_of(key).is_some_and(|rule| rule.options.stale_ms > 0)
             && self.holds(key.shard())
@@ -214,7 +218,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// What a read of a protected key finds. `None`: a fresh value, or one of another type.
+    /// Classifies the value of a protected key. Returns `None` if the value is fresh or is not a string.
     fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<Found> {
         self.find_at(key, options, self.now_ms())
     }
@@ -230,14 +234,14 @@ impl<'s> Keyspace<'s> {
         (left_ms <= early_ms).then_some(Found::Due)
     }
 
-    /// Decides what a client gets that reads a protected key. `None`: what was found.
+    /// Decides the reply to a read of a protected key. Returns `None` if the normal reply applies.
     pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<Verdict> {
         let rule = self.rule_of(key)?;
         let found = self.find(key, &rule.options)?;
         self.read_under(rule, key, found, client, None)
     }
 
-    /// As [`Keyspace::read_protected`], for a client that uses tokens. The key need not have a rule.
+    /// As [`Keyspace::read_protected`], for FETCH. The key need not have a rule.
     pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: Fetch) -> Option<Verdict> {
         self.use_tokens();
         let rule = self.rule_of_fetched(key)?;
@@ -249,13 +253,14 @@ impl<'s> Keyspace<'s> {
         self.read_under(rule, key, found, client, Some(fetch))
     }
 
-    /// From now on a change makes tokens void, also a change by a later command of this batch.
+    /// Turns on the tracking of lease tokens. From now on a change of a key invalidates its tokens, even later in this
+    /// batch.
     fn use_tokens(&mut self) {
         self.store.has_tokens.store(true, Ordering::Relaxed);
         self.shield.near_end_ms = self.shield.near_end_ms.max(1);
     }
 
-    /// `fetch`: set if the client uses tokens.
+    /// Decides the reply to a read of a key under `rule`. `fetch` is set if the command is FETCH.
     fn read_under(
         &mut self,
         rule: &Rule,
@@ -303,7 +308,7 @@ impl<'s> Keyspace<'s> {
         Some(verdict)
     }
 
-    /// Takes back the count of lookups of a read that will run again.
+    /// Subtracts the hits and misses of a read that will be retried, so that they are not counted twice.
     pub fn forget_lookups(&self, hits: u64, misses: u64) {
         self.lookups.hits.set(self.lookups.hits.get().saturating_sub(hits));
         self.lookups.misses.set(self.lookups.misses.get().saturating_sub(misses));
@@ -321,7 +326,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Records that a client found a key missing, without a lease. It may load the value and store it all the same.
-    /// `is_get`: by a GET in a transaction or a script.
+    /// `is_get` means that the read was a GET in a transaction or a script.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
         match self.load_or_new(key, rule) {
@@ -344,7 +349,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// What a read would find, if a client is loading a value to replace it.
+    /// Returns the state of the key's value if a client is loading a replacement for it.
     fn being_replaced(&mut self, key: &Key<'_>) -> Option<Found> {
         let (rule, now) = (self.rule_of(key)?, self.moment());
         let found = self.find(key, &rule.options).filter(|found| *found != Found::Nothing)?;
@@ -357,21 +362,22 @@ impl<'s> Keyspace<'s> {
         self.being_replaced(key).is_some()
     }
 
-    /// As [`Keyspace::is_being_replaced`], if the present value has lived for its whole TTL.
+    /// As [`Keyspace::is_being_replaced`], but only if the reason for the reload is that the value is due.
     #[must_use]
     pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
         self.being_replaced(key) == Some(Found::Due)
     }
 
-    /// Whether a client may be loading a protected key. Then SET NX stores its value, and is no lock.
+    /// Whether a client may be loading a protected key. If so, a SET NX stores a loaded value rather than taking a
+    /// lock.
     #[must_use]
     pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
         self.load_of(key).is_some_and(|load| load.may_be_loading_string(rule.times().lease_ms, now))
     }
 
-    /// Decides how to store a value of a protected key, just before that happens. `None`: the key has no rule.
-    /// `value` is compared with the present one; `None` counts as another.
+    /// Decides how to store a value of a protected key, just before that happens. `None`: the key has no rule. `value`
+    /// is compared with the present one; `None` counts as a different value.
     pub fn fill_protected(
         &mut self,
         key: &Key<'_>,
@@ -387,7 +393,7 @@ impl<'s> Keyspace<'s> {
         let (times, now) = (rule.times(), self.moment());
         self.shield.is_invalidating |= self.peek(key).is_some();
         let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(times.lease_ms, now));
-        // `LEASE auto` does not cover the slowest loads.
+        // `LEASE auto` follows a percentile of the load times, so a very slow load can still deliver an outdated value.
         let is_outdated =
             rule.options.lease_ms.is_none() && self.load_of(key).is_some_and(|load| load.expects_outdated(now));
         let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
@@ -413,7 +419,7 @@ impl<'s> Keyspace<'s> {
         old.is_some_and(|old| old.equals(value))
     }
 
-    /// Shortens the life of a value that may be outdated. `doubt_ms`: see [`Fill`].
+    /// Shortens the TTL of a value that may be outdated. `doubt_ms`: see [`Fill`].
     fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> Protected {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
@@ -425,8 +431,8 @@ impl<'s> Keyspace<'s> {
         Protected { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
     }
 
-    /// Called when a command has written a hash, and its effects are recorded. Shortens the life of the whole hash if the
-    /// write may come from a load that a deletion has overtaken.
+    /// Called when a command has written a hash, and its effects are recorded. Shortens the TTL of the whole hash if
+    /// the write may come from a load that began before the key was last deleted.
     pub fn protect_hash(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
         self.undo_removal(key);
@@ -457,7 +463,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// The deadline that a key gets if a client wants this one. The life of a value in doubt cannot be lengthened.
+    /// Returns the deadline to set when a client asks for `wanted_ms`. The TTL of a possibly outdated value cannot be
+    /// extended.
     #[must_use]
     pub fn admitted_deadline_ms(&self, key: &Key<'_>, wanted_ms: Option<u64>) -> Option<u64> {
         if !self.is_shielding() {
@@ -471,7 +478,7 @@ impl<'s> Keyspace<'s> {
     /// Records that a client deletes a key, whether it exists or not: another client may be loading it.
     ///
     /// A transaction that deletes a key and then writes it only replaces the value. Many clients store what they have
-    /// loaded in this way, and would put each of their own loads in doubt.
+    /// loaded in this way, and counting the deletion would mark each of their loads as possibly outdated.
     #[cold]
     pub fn note_removal(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return self.note_unprotected_change(key) };
@@ -497,14 +504,14 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Makes the token void that a client may have for a key without a rule.
+    /// Invalidates any lease token that FETCH has issued for a key without a rule.
     fn note_unprotected_change(&mut self, key: &Key<'_>) {
         let now = self.moment();
         self.load_of(key).into_iter().for_each(|load| load.note_change(Times::default(), now));
     }
 
-    /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should have
-    /// that before the client gets its reply, or a failover could revive the old value.
+    /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should
+    /// have that write before the client gets its reply, or a failover could revive the old value.
     #[inline]
     pub fn take_invalidating(&mut self) -> bool {
         std::mem::take(&mut self.shield.is_invalidating)
@@ -518,7 +525,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// As [`Keyspace::offer_free_lease`], for this rule from now on. Leases also become free by time, so call it regularly.
+    /// As [`Keyspace::offer_free_lease`], and makes `rule` the rule whose leases are offered. Call it regularly,
+    /// because leases also time out.
     pub fn offer_leases_of(&mut self, rule: &'s Rule) {
         if rule.options.loads_max > 0 {
             self.shield.offering = Some(rule);
@@ -526,8 +534,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Makes the key ready that has waited longest for a lease, if one has become free. Call it again after serving that
-    /// key: its clients may be gone or may have their value, and then the lease is still free.
+    /// If a lease is free, marks the key that has waited longest for one as ready to be served. Call it again after
+    /// serving that key: its clients may be gone or may have their value, and then the lease is still free.
     pub fn offer_free_lease(&mut self) {
         let Some(rule) = self.shield.offering else { return };
         let share = self.store.share_of(rule.options.loads_max);
@@ -540,7 +548,8 @@ impl<'s> Keyspace<'s> {
         self.load_of(key).map(|load| load.token())
     }
 
-    /// Decides how to store a value that was loaded with a token. `None`: the token is void, and its lease ends.
+    /// Decides how to store a value that was loaded with a token. `None`: the token is no longer valid, and its lease
+    /// ends.
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<Protected> {
         let (rule, now) = (self.rule_of_fetched(key)?, self.moment());
         let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times(), now) else {
@@ -561,15 +570,16 @@ impl<'s> Keyspace<'s> {
         self.shield.is_invalidating = true;
     }
 
-    /// Ends a load without a value, so that another client can load. `absent_ms`: remembers for this time that the origin
-    /// has no value, and deletes an old one. Returns `false` if the token is void for that, or otherwise if it is not that of the present lease.
+    /// Ends a load without a value, so that another client can load. With `absent_ms`, deletes any old value and
+    /// remembers for that long that the origin has none (negative caching). Returns `false` if the token is no longer
+    /// valid or, without `absent_ms`, does not belong to the current lease.
     pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
         let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
             return false;
         };
         let gap_ms = self.lag_gap_ms(rule, key, token.leased());
         let Some(load) = self.load_of(key) else { return false };
-        // An origin that is behind may lack a new row.
+        // A lagging origin may not have a new row yet, so cache the absence only briefly.
         let doubt_ms = load.token_doubt_ms(token, rule.times(), now).max(gap_ms);
         let absent_ms = absent_ms.map(|ms| if doubt_ms > 0 { ms.min(doubt_ms) } else { ms });
         let lease = load.release(token);

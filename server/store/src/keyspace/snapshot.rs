@@ -24,9 +24,9 @@ use crate::{
     snapshot::{Unsaved, name_of, put},
 };
 
-/// One step reads at most this many buckets …
+/// The maximum number of buckets that one step reads.
 const STEP_BUCKETS: usize = 16;
-/// … and encodes this many bytes. The last bucket may exceed that.
+/// A step ends once it has encoded this many bytes. Its last bucket may exceed the limit.
 const STEP_BYTES: usize = 32 * 1024;
 
 /// A snapshot that is being taken. A store has at most one at a time.
@@ -42,7 +42,7 @@ pub struct Snapshot<'s> {
     pub has_field_deadlines: bool,
 }
 
-/// The snapshot could not keep the keys as they were. It has to be taken again.
+/// The snapshot could not preserve its point-in-time view. It has to be taken again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "SWAPDB has interrupted the snapshot, or there was no memory for the old values of keys that have changed meanwhile"
@@ -139,7 +139,8 @@ impl Snapshot<'_> {
         Ok(true)
     }
 
-    /// Exchanges empty records for those of the keys that writes have saved.
+    /// Swaps `empty` with the old values that writes have saved ahead of the walk. Does nothing in the middle of a
+    /// large collection.
     pub fn take_ahead(&self, empty: &mut Records) {
         if !self.is_inside_value {
             std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);
@@ -157,7 +158,7 @@ impl Drop for Snapshot<'_> {
 }
 
 impl Store {
-    /// Makes a snapshot fail that holds flushed keys, so that their memory becomes free. Returns whether there is one.
+    /// Aborts the running snapshot if it holds flushed keys, to free their memory. Returns whether it did.
     pub fn release_flushed_keys(&self) -> bool {
         let holds_some = self.snapshot.is_on() && self.snapshot.holds_flushed.load(Relaxed);
         if holds_some {
@@ -198,7 +199,7 @@ impl Shard {
         true
     }
 
-    /// Returns `false` if no large collection waits.
+    /// Saves the next piece of a queued large collection. Returns `false` if none is queued.
     fn save_piece(&self, unsaved: &mut Unsaved, records: &mut Records) -> bool {
         let Some((db, key)) = unsaved.large.last() else { return false };
         let entry = unsaved.flushed(*db).or(self.db(*db)).and_then(|content| content.get(key));
@@ -208,7 +209,8 @@ impl Shard {
         true
     }
 
-    /// Called before a key of a database is changed or removed. `None`: any of its keys.
+    /// Call before a key is changed or removed, so that the snapshot keeps a large collection that it has not finished.
+    /// A `key` of `None` means any key of the database.
     #[cold]
     pub(crate) fn save_pieces_ahead(&mut self, db: usize, key: Option<&[u8]>) {
         let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);
@@ -228,7 +230,7 @@ impl Shard {
         self.db_mut(db).table.reserve(keys);
     }
 
-    /// Frees the room that [`Shard::reserve`] has made in vain.
+    /// Frees the capacity from [`Shard::reserve`] that was not used.
     pub fn shrink(&mut self) {
         for db in 0..self.db_count() {
             if self.db(db).is_some() {
@@ -256,7 +258,7 @@ mod tests {
     type Content = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
 
     fn write_at_random(ks: &mut Keyspace<'_>, rng: &mut fastrand::Rng, content: &mut Content) {
-        // Database 9 is whole, so its walk has many steps.
+        // Database 9 has all its keys in one shard, so walking that shard takes many steps.
         let (db, name) = ([0, 1, 9][rng.usize(..3)], format!("k{}", rng.u32(..9000)).into_bytes());
         ks.select(db);
         if rng.u16(..4000) == 0 {

@@ -66,7 +66,7 @@ struct Decoder<'d, 'a> {
 
 /// Called for each element.
 type Visit<'v, 'b> = &'v mut dyn FnMut(Item<'b>) -> Result<(), Malformed>;
-/// Decodes one of the packed sequences.
+/// A decoder for one of the packed formats, such as listpack or ziplist.
 type Unpack = for<'v, 'b> fn(&'b [u8], Visit<'v, 'b>) -> Result<(), Malformed>;
 
 /// A node that is not packed is a sequence of one element.
@@ -171,7 +171,7 @@ impl Decoder<'_, '_> {
         Ok(hash)
     }
 
-    /// The listpack has field, value and deadline in turn. 0 is no deadline.
+    /// Decodes a hash from a listpack of (field, value, deadline) triples. A deadline of 0 means none.
     fn packed_hash_with_deadlines(&mut self, kind: u8) -> Result<Hash, Malformed> {
         if kind == kind::HASH_DEADLINES_LISTPACK {
             self.input.time()?;

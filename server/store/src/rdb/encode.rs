@@ -10,7 +10,7 @@ use crate::{
 
 /// The deadline of a field that never expires.
 const NO_DEADLINE: i64 = -1;
-/// A longer text is not a 32-bit integer.
+/// The maximum length of a 32-bit integer in decimal, with its sign.
 const INT_TEXT_LEN_MAX: usize = 11;
 
 /// Appends the type, the key if there is one, and the value. Returns the version of the format that a reader must support, or `None` for a hash without
@@ -67,8 +67,8 @@ pub(super) fn copy(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
     Some(VERSION_PLAIN)
 }
 
-/// As [`value`] for a large collection, in pieces. Appends the piece that begins at `from`, and returns where the next one
-/// begins. Expired fields are included, because counting the others would take too long.
+/// As [`value`] for a large collection, in pieces. Appends the piece that begins at `from`, and returns where the next
+/// one begins. Expired fields are included, because counting the live ones would take too long.
 pub(super) fn piece(out: &mut Vec<u8>, key: &[u8], object: &Object, format: Format, from: usize) -> Option<usize> {
     let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest_ms| (format, earliest_ms));
     if from == 0 {
@@ -115,7 +115,7 @@ fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_
     Some(earliest.map_or(VERSION_PLAIN, |_| format.version()))
 }
 
-/// `earliest`: the format and the earliest deadline, if a field has one.
+/// Appends a hash's header. `earliest` holds the format and the earliest field deadline, if any field has one.
 fn begin_hash(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, u64)>) {
     match earliest {
         None => begin(out, kind::HASH, key),
@@ -139,12 +139,12 @@ fn field(out: &mut Vec<u8>, (field, value, deadline_ms): (&[u8], &[u8], Option<u
     }
 }
 
-/// A length.
+/// Appends a length.
 pub(super) fn len(out: &mut Vec<u8>, len: usize) {
     number(out, len as u64);
 }
 
-/// A number, in the format of lengths: 6, 14, 32 or 64 bits.
+/// Appends a number in RDB's length encoding: 6, 14, 32 or 64 bits.
 pub(super) fn number(out: &mut Vec<u8>, number: u64) {
     match number {
         0..0x40 => out.push(number as u8),
@@ -166,7 +166,7 @@ fn item(out: &mut Vec<u8>, item: Item<'_>) {
     text(out, item.as_bytes(&mut itoa::Buffer::new()));
 }
 
-/// A byte string. The text of a 32-bit integer is encoded as the integer.
+/// Appends a byte string. The text of a 32-bit integer is encoded as the integer.
 pub(super) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     let integer = if bytes.len() <= INT_TEXT_LEN_MAX { number::parse_i64(bytes) } else { None };
     if let Some(integer) = integer {

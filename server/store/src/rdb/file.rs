@@ -29,11 +29,11 @@ pub(super) mod opcode {
     pub(super) const DEADLINE_S: u8 = 253;
     pub(super) const SELECT: u8 = 254;
     pub(super) const END: u8 = 255;
-    /// Lower bytes are types of values.
+    /// The lowest opcode. Lower bytes are value types.
     pub(super) const FIRST: u8 = 240;
 }
 
-/// Earlier versions have no checksum.
+/// The first RDB version whose files end with a checksum.
 const VERSION_WITH_CHECKSUM: u16 = 5;
 
 /// A part of a file.
@@ -41,9 +41,9 @@ const VERSION_WITH_CHECKSUM: u16 = 5;
 pub enum Record<'a> {
     /// A field that any reader may ignore.
     Aux {
-        /// Its name.
+        /// The field's name.
         name: &'a [u8],
-        /// Its content.
+        /// The field's value.
         value: &'a [u8],
     },
     /// About how many keys a database has. It may be wrong.
@@ -57,20 +57,20 @@ pub enum Record<'a> {
     Library(&'a [u8]),
     /// A key. Its deadline may have passed.
     Key {
-        /// Its database, which may be one that does not exist here.
+        /// The key's database number, which may be out of range for this node.
         db: usize,
-        /// Its name.
+        /// The key's name.
         key: &'a [u8],
-        /// Unix time in ms.
+        /// When the key expires (Unix time in ms).
         deadline_ms: Option<u64>,
-        /// Its value.
+        /// The key's value.
         value: Restored<'a>,
     },
     /// Data that only a module can read.
     Module {
         /// The name of the module's type.
         name: String,
-        /// `None`: the data belongs to no key, as the definition of an index.
+        /// The key that holds the data. `None` for data without a key, such as an index definition.
         key: Option<&'a [u8]>,
     },
 }
@@ -78,37 +78,37 @@ pub enum Record<'a> {
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// It has another header.
+    /// The file does not begin with an RDB header.
     #[error("it is not an RDB file")]
     Foreign,
-    /// It ends before its last record.
+    /// The file is truncated.
     #[error("it is cut off")]
     Cut,
     /// A record does not follow the format.
     #[error("it is damaged")]
     Damaged,
-    /// Its bytes have changed since it was written.
+    /// The checksum does not match the file's content.
     #[error("its checksum is wrong")]
     Checksum,
-    /// A record has this first byte. The length of such a record is unknown, so nothing after it can be read.
+    /// A record has this unknown type byte. The length of such a record is unknown, so nothing after it can be read.
     #[error("it is damaged, or has a type of data that does not exist here ({0})")]
     Type(u8),
-    /// The source has failed.
+    /// Reading from the source failed.
     #[error(transparent)]
     Io(io::Error),
 }
 
-/// A fault and its place.
+/// An error in an RDB file, with its location.
 #[derive(Debug, thiserror::Error)]
 #[error("{fault}{place}")]
 pub struct FileError {
-    /// The fault.
+    /// What is wrong with the file.
     pub fault: Fault,
-    /// The byte and the key, as the end of a sentence.
+    /// The byte offset and the key, worded to complete the error message.
     place: String,
 }
 
-/// A key as it appears in messages.
+/// Quotes, escapes and truncates a key for an error message.
 #[must_use]
 pub fn shown(key: &[u8]) -> String {
     const LEN_MAX: usize = 100;
@@ -256,7 +256,7 @@ fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
     }
 }
 
-/// Encoded records. They name their database themselves, so they can follow any others.
+/// A buffer of encoded records. It selects its own database, so it can be written after any other buffer.
 #[derive(Debug, Default)]
 pub struct Records {
     bytes: Vec<u8>,
@@ -265,7 +265,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Their length in bytes.
+    /// The length of the encoded records in bytes.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
         self.bytes.len()
@@ -346,7 +346,7 @@ impl<W: Write> Writer<W> {
     /// Writes the header. Without a format both Redis 7.2 and Valkey read the file, and no hash may have field deadlines.
     ///
     /// # Errors
-    /// The sink's.
+    /// Writing to the sink has failed.
     pub fn begin(sink: W, format: Option<Format>) -> io::Result<Self> {
         let header = match format.map_or(VERSION, Format::version) {
             version if format == Some(Format::Valkey) => format!("VALKEY{version:03}"),
@@ -357,10 +357,10 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Writes the records, and empties them.
+    /// Writes the records, and clears the buffer.
     ///
     /// # Errors
-    /// The sink's.
+    /// Writing to the sink has failed.
     pub fn write(&mut self, records: &mut Records) -> io::Result<()> {
         self.put(&records.bytes)?;
         self.keys += std::mem::take(&mut records.keys);
@@ -371,16 +371,16 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// The number of keys so far.
+    /// The number of keys written so far.
     #[must_use]
     pub fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Writes the end, and returns the sink.
+    /// Writes the end marker and the checksum, and returns the sink.
     ///
     /// # Errors
-    /// The sink's.
+    /// Writing to the sink has failed.
     pub fn finish(mut self) -> io::Result<W> {
         self.put(&[opcode::END])?;
         self.sink.write_all(&self.checksum.finalize().to_le_bytes())?;
@@ -445,7 +445,7 @@ mod tests {
         for at in 0..whole.len() {
             assert!(matches!(records(&whole[..at]).unwrap_err().fault, Fault::Cut), "{at}");
         }
-        // An earlier version in the header has no checksum.
+        // Skip the header: a flipped bit there could select an old version that has no checksum.
         for bit in 9 * 8..whole.len() * 8 {
             let mut changed = whole.clone();
             changed[bit / 8] ^= 1 << (bit % 8);

@@ -8,7 +8,7 @@ use std::{
 use super::{lzf, reader::Malformed};
 use crate::util::crc64;
 
-/// The longest string of a file. No server writes a longer one, so the length is damaged.
+/// The longest string of a file. No server writes a longer one, so a larger length means corruption.
 const STRING_LEN_MAX: usize = u32::MAX as usize;
 /// The bytes that are read from a stream at once.
 const READ_LEN: usize = 256 * 1024;
@@ -49,7 +49,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Waits for no byte that it does not need, so the source may be a socket.
+    /// Decodes from `source`. Never blocks for more bytes than it needs, so the source may be a socket.
     pub(super) fn of_stream(source: &'a mut dyn Read) -> Self {
         let stream = Some(Stream { source, checksum: crc64::digest(), passed: 0, failure: None });
         Self { buffer: Cow::Owned(Vec::new()), at: 0, end: 0, stream, expansion_left: Some(usize::MAX) }
@@ -86,7 +86,7 @@ impl<'a> Input<'a> {
         Ok(&self.buffer[self.at - len..self.at])
     }
 
-    /// Reads until `len` bytes are there. The buffer grows only with bytes that have arrived.
+    /// Reads until `len` bytes are buffered. The buffer grows only with bytes that have arrived.
     #[cold]
     fn fill(&mut self, len: usize) -> Result<(), Malformed> {
         let stream = self.stream.as_mut().filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
@@ -124,17 +124,17 @@ impl<'a> Input<'a> {
         Ok(byte)
     }
 
-    /// A Unix time in ms. `None`: it is negative.
+    /// Reads a Unix time in ms. Returns `None` if it is negative.
     pub(super) fn time(&mut self) -> Result<Option<u64>, Malformed> {
         Ok(u64::try_from(i64::from_le_bytes(self.array()?)).ok())
     }
 
-    /// A number of elements. Do not allocate memory for it before the elements are read.
+    /// Reads an element count. The count is untrusted, so do not preallocate memory for it.
     pub(super) fn len(&mut self) -> Result<usize, Malformed> {
         usize::try_from(self.number()?).map_err(|_| Malformed)
     }
 
-    /// A number in the format of lengths.
+    /// Reads a number in RDB's length encoding.
     pub(super) fn number(&mut self) -> Result<u64, Malformed> {
         match self.length()? {
             Length::Plain(number) => Ok(number),
@@ -142,7 +142,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Skips so many numbers.
+    /// Skips `count` numbers.
     pub(super) fn skip_numbers(&mut self, count: usize) -> Result<(), Malformed> {
         (0..count).try_for_each(|_| self.number().map(drop))
     }
@@ -160,7 +160,7 @@ impl<'a> Input<'a> {
         })
     }
 
-    /// A byte string, which may be encoded as an integer or compressed.
+    /// Reads a byte string, which may be encoded as an integer or compressed.
     pub(super) fn string(&mut self) -> Result<Cow<'_, [u8]>, Malformed> {
         let integer = match self.length()? {
             Length::Plain(len) => {

@@ -5,7 +5,7 @@ use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, 
 /// The limit for all decompressed texts together.
 const EXPANDED_LEN_MAX: usize = 16 * 1024 * 1024;
 
-/// The texts of libraries as a payload.
+/// Encodes the libraries' source code as a FUNCTION DUMP payload.
 pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for text in texts {
@@ -16,7 +16,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     payload
 }
 
-/// The texts of the libraries in a payload.
+/// Decodes the libraries' source code from a FUNCTION DUMP payload.
 ///
 /// # Errors
 /// See [`RestoreError`].

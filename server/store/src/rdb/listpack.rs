@@ -7,7 +7,7 @@
 use super::reader::{Malformed, Reader};
 use crate::types::item::Item;
 
-/// The header does not contain the number of entries, because it is at least this high.
+/// The header's entry count if the real count does not fit below this value.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 const END: u8 = 0xff;
 const HEADER_LEN: usize = 6;
@@ -43,7 +43,7 @@ impl<'a> Items<'a> {
         Ok(Self { reader, count: Some(count).filter(|count| *count != COUNT_UNKNOWN), read: 0 })
     }
 
-    /// The next entry. `None`: the listpack has ended, as it must. Do not call it again then.
+    /// Returns the next entry, or `None` at the listpack's valid end. Do not call it again after `None`.
     pub(super) fn next(&mut self) -> Result<Option<Item<'a>>, Malformed> {
         let first = self.reader.byte()?;
         if first == END {
@@ -69,7 +69,7 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// The next entry, which must be a number of things. Do not allocate memory for it before these are read.
+    /// Reads the next entry as a count. The count is untrusted, so do not preallocate memory for it.
     pub(super) fn count(&mut self) -> Result<usize, Malformed> {
         usize::try_from(self.integer()?).map_err(|_| Malformed)
     }
@@ -149,7 +149,7 @@ impl Listpack {
             len @ 0x40..0x1000 => self.entries.extend_from_slice(&(0xe000 | len as u16).to_be_bytes()),
             len => {
                 self.entries.push(0xf0);
-                // A stream's entry has less than 4 GiB.
+                // The cast is lossless, because a stream entry is smaller than 4 GiB.
                 self.entries.extend_from_slice(&(len as u32).to_le_bytes());
             }
         }

@@ -4,7 +4,7 @@
 //! three bits of length (7: another byte of length follows), then 13 bits of distance backwards. Two is added to the
 //! length.
 
-/// One repetition of three bytes yields at most 264.
+/// An upper bound for the expansion factor: a back-reference of three bytes yields at most 264 bytes.
 const EXPANSION_MAX: usize = 264;
 
 /// Decompresses to exactly `len` bytes. `None` if the data is malformed or has another length.

@@ -37,9 +37,9 @@ const VERSION_REDIS_MAX: u16 = 14;
 /// Redis and Valkey store hashes with field deadlines in different ways, and neither reads the other's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// That of Redis from 7.4 on.
+    /// The format of Redis 7.4 and later.
     Redis,
-    /// That of Valkey from 9 on.
+    /// The format of Valkey 9 and later.
     Valkey,
 }
 
@@ -52,7 +52,7 @@ impl Format {
         }
     }
 
-    /// `None`: the version is unknown.
+    /// Returns the format of an RDB version, or `None` if the version is unknown.
     fn of_version(version: u16) -> Option<Self> {
         match version {
             ..=VERSION_REDIS_MAX => Some(Self::Redis),
@@ -96,7 +96,8 @@ mod kind {
     /// The release candidates of Redis 7.4: deadlines, fields and values.
     pub(super) const EARLY_HASH_DEADLINES: u8 = 22;
     pub(super) const EARLY_HASH_DEADLINES_LISTPACK: u8 = 23;
-    /// Redis 7.4: the same after the earliest deadline. In the first type the others are relative to it.
+    /// Redis 7.4: as in its release candidates, but preceded by the earliest deadline. In `HASH_DEADLINES` the fields'
+    /// deadlines are relative to that one.
     pub(super) const HASH_DEADLINES: u8 = 24;
     pub(super) const HASH_DEADLINES_LISTPACK: u8 = 25;
     /// Redis 8.6: with the ids by which it detects repeated entries.
@@ -115,7 +116,7 @@ pub enum Restored<'a> {
 }
 
 impl Restored<'_> {
-    /// The value, as the store would show it.
+    /// Borrows the decoded value as a `Value`.
     #[must_use]
     pub fn as_value(&self) -> Value<'_> {
         match self {
@@ -134,7 +135,7 @@ pub enum RestoreError {
     /// The checksum is right, but the value is malformed or has an unknown type.
     #[error("ERR Bad data format")]
     Format,
-    /// The value exceeds a lowered [`Checks::expanded_len_max`], which is given.
+    /// The decompressed value exceeds a lowered [`Checks::expanded_len_max`]. The field is that limit.
     #[error("the payload has more than {0} bytes when it is decompressed")]
     TooLarge(usize),
 }
@@ -172,8 +173,8 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Gives a payload of a later Redis or Valkey the latest known version, so that its type decides whether it can be read.
-/// `None`: its version is known, or it is damaged.
+/// Relabels a payload from a newer Redis or Valkey with the latest known version, so that only its type byte decides
+/// whether it can be read. Returns `None` if the version is already known or the payload is corrupt.
 #[must_use]
 pub fn with_known_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
@@ -233,12 +234,12 @@ pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Resul
     value.filter(|_| input.rest().is_empty()).ok_or(RestoreError::Format)
 }
 
-/// The bytes before a valid footer, and their format.
+/// Validates the footer. Returns the bytes before it, and their format.
 fn checked_body(payload: &[u8], checks: Checks) -> Result<(&[u8], Format), RestoreError> {
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let format = Format::of_version(u16::from_le_bytes(*version));
-    // The new types of an unknown version may mean anything.
+    // In an unknown version, type bytes beyond those of Redis 7.2 may mean anything.
     if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }

@@ -52,7 +52,7 @@ pub(super) fn put_node(out: &mut Vec<u8>, node: &Node) {
     out.extend_from_slice(&listpack);
 }
 
-/// Appends all that follows the nodes.
+/// Appends the stream's metadata and consumer groups, which follow its nodes.
 pub(super) fn put_end(out: &mut Vec<u8>, stream: &Stream) {
     let log = &stream.log;
     encode::len(out, log.len());
@@ -124,7 +124,7 @@ fn id_bytes(id: Id) -> [u8; size_of::<Id>()] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-/// Decodes the value of one of the five types.
+/// Decodes a stream in any of its five RDB types.
 pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Result<Stream, Malformed> {
     let mut stream = Stream::default();
     let mut cells = CellBuf::default();
@@ -139,7 +139,7 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
     }
     (log.last_id, log.added) = (last_id, len as u64);
     if kind != kind::STREAM {
-        // The first id follows from the entries.
+        // Skip the first id: it can be derived from the entries.
         decode_id(input)?;
         (log.max_removed_id, log.added) = (decode_id(input)?, input.number()?);
         if log.added < len as u64 || log.max_removed_id > last_id {
@@ -228,7 +228,7 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
         _ => Some(input.number()?).filter(|read| *read != UNKNOWN),
     };
     let mut group = Group::new(last_id, entries_read);
-    // Whose they are follows with the consumers.
+    // The pending entries come without their consumers. Each consumer lists its ids further on.
     let mut pending = BTreeMap::new();
     for _ in 0..input.len()? {
         let (id, delivered_ms, deliveries) = (id_of(input.array()?), time(input)?, input.number()?);
@@ -252,7 +252,8 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
             group.assign(id, Pending { consumer, delivered_ms, deliveries });
         }
     }
-    // XNACK has released these. Redis shows them with an empty name as their consumer's, and any consumer may claim them.
+    // XNACK has released these pending entries. Redis shows them with an empty consumer name, and any consumer may
+    // claim them.
     for _ in 0..if kind >= kind::STREAM_5 { input.len()? } else { 0 } {
         let id = id_of(input.array()?);
         let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;

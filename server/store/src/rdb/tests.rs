@@ -217,7 +217,7 @@ fn encoded_stream_is_decoded_unchanged() {
     for ms in 1_700_000_000_002..1_700_000_000_300_u64 {
         let value = if ms % 100 == 0 { &long[..] } else { b"4097" };
         let pairs: [(&[u8], &[u8]); 2] = [(b"a", value), (b"b", b"-129")];
-        // Some have other fields than those around them.
+        // Give every seventh entry other fields than its neighbours.
         let count = if ms % 7 == 0 { 1 } else { 2 };
         before.log.append(Id { ms, seq: ms % 3 }, pairs[..count].iter().copied(), limit);
     }

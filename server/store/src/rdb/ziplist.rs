@@ -6,7 +6,7 @@
 use super::reader::{Malformed, Reader};
 use crate::types::item::Item;
 
-/// The header does not contain the number of entries, because it is at least this high.
+/// The header's entry count if the real count does not fit below this value.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 const END: u8 = 0xff;
 /// The previous entry's length does not fit into a byte. Four bytes with it follow.

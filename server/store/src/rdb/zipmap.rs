@@ -26,7 +26,7 @@ pub(super) fn for_each<'a>(
     if reader.is_at_end() { Ok(()) } else { Err(Malformed) }
 }
 
-/// `None`: the zipmap ends.
+/// Reads a length. Returns `None` at the end of the zipmap.
 fn length(reader: &mut Reader<'_>) -> Result<Option<usize>, Malformed> {
     Ok(match reader.byte()? {
         END => None,

@@ -53,15 +53,15 @@ pub(crate) struct Forwarded<'a> {
 /// Consecutive effects of one slot, which are appended together.
 struct Span<'a> {
     slot: u16,
-    /// The slot's number of effects before them.
+    /// The slot's sequence number before these effects.
     before: u64,
     at: SlotPosition,
-    /// The remote write that caused them. It is sent with the last effect.
+    /// The remote write that caused these effects. It is sent with the last effect.
     write: Option<Write<'a>>,
 }
 
 impl Span<'_> {
-    /// Each effect with its words.
+    /// Iterates over the effects: each one's header and encoded arguments.
     fn effects<'a>(&'a self, pending: &'a PendingEffects) -> impl Iterator<Item = (EffectHead<'a>, &'a [u8])> + Clone {
         pending.items().iter().filter(|item| item.slot == self.slot).zip(self.before + 1..).map(|(item, seq)| {
             let write = if seq == self.at.seq { self.write } else { None };
@@ -113,7 +113,8 @@ impl Shard {
 
     /// Remembers a remote write that has no effect, here and at the slot's replicas.
     pub(crate) fn append_unchanged(&mut self, slot: u16, forwarded: Forwarded<'_>, now_ms: u64, wakes: &mut Wakes) {
-        // Without its reply a retry could only fail. To run it again is better.
+        // Do not remember a write whose reply is too long to store: its retry would get an error, and running it again
+        // is better.
         let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
         let write = Write { id: forwarded.id, reply: Some(forwarded.reply) };
         slots.recent.put(slot, forwarded.retention, &write);
@@ -180,7 +181,7 @@ impl Shard {
     }
 }
 
-/// Appends to the streams of all replicas of a shard that one database, or all, was emptied.
+/// Replicates a flush of one database (`None`: of all) to the replicas of a shard's slots.
 pub(crate) fn append_flush(
     shard: &mut Shard,
     (shard_index, slots): (usize, super::ShardSlots),
@@ -201,8 +202,8 @@ pub(crate) fn append_flush(
 }
 
 impl ReplicaLink {
-    /// Appends effects. Returns `false` if the stream has overflowed. Then the replica is lost, and the event was
-    /// queued.
+    /// Appends effects. Returns `false` if the stream has overflowed. Then the replica is lost, and `StreamEvent::Lost`
+    /// is queued.
     #[inline]
     fn append_or_tell(
         &mut self,

@@ -23,23 +23,24 @@ use crate::{
     DATABASES, SHARDS, Store, entry::EntryRef, keyspace::Written, shard::Shard, shield::load::Moment, table::hash_key,
 };
 
-/// A shard may always list this many changes …
+/// A shard's change list may always hold this many changes, whatever the memory limit.
 const LEN_MIN: usize = 16;
-/// … and never more than this many, which one command may have to go through.
+/// The maximum length of a shard's change list. One command may have to scan the whole list.
 const LEN_MAX: usize = 256 * 1024;
 
-/// A replacement protects a key only if it is this much later than the other node's change. Ages come from a coarse
-/// clock, and shrink each time their slot moves. If the order of two changes is in doubt, the key has to go.
+/// After a partition, a key survives the other node's change only if this node overwrote it at least this much later.
+/// Ages come from a coarse clock, and shrink each time their slot moves. If the order of two changes is uncertain, the
+/// key is deleted.
 const MARGIN_MS: u64 = 1000;
 
-/// Marks a count of confirmed effects that may not grow any more.
+/// The flag bit that freezes a slot's count of confirmed effects.
 const SEALED: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listed {
     pub(crate) hash: u64,
     pub(crate) seq: u64,
-    /// By a clock that never goes back. It wraps after 49 days.
+    /// When the change happened, on a monotonic clock that wraps after 49 days.
     pub(crate) at_ms: u32,
     pub(crate) slot: u16,
     pub(crate) db: u8,
@@ -55,8 +56,8 @@ pub struct ChangeLimits {
     /// The capacity of all lists in entries, and its limit.
     capacity: AtomicUsize,
     capacity_max: AtomicUsize,
-    /// For each slot, up to which effect clients may have got replies. `write-acks 0` waits for nothing, and does not
-    /// raise it.
+    /// For each slot, the sequence number of the last effect that may have been confirmed to a client. Writes under
+    /// `write-acks 0` wait for no replica, and do not raise it.
     confirmed: Box<[AtomicU64]>,
     waits_for_replicas: AtomicBool,
     /// Whether a change that outdates other values was ever dropped from a list: here, or at a member that is gone.
@@ -87,7 +88,7 @@ impl ChangeLimits {
         self.kept_ms.store(u32::try_from(now_ms.saturating_sub(kept_from_ms)).unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// Sets the memory of all lists together, and whether replies to writes wait for replicas.
+    /// Sets the memory limit of all lists together, and whether replies to writes wait for replicas.
     pub fn configure(&self, bytes_max: usize, waits_for_replicas: bool) {
         self.capacity_max.store(bytes_max / size_of::<Listed>(), Relaxed);
         self.waits_for_replicas.store(waits_for_replicas, Relaxed);
@@ -99,19 +100,19 @@ impl ChangeLimits {
     }
 
     /// Records that replicas have confirmed a write. Returns `false` if its client must not get the reply, because this
-    /// node has reported the write to a rival as unconfirmed.
+    /// node has reported the write to a competing owner as unconfirmed.
     pub fn confirm(&self, written: Written) -> bool {
         let raise = |known: u64| (known < written.at.seq).then_some(written.at.seq);
         let known = self.confirmed[usize::from(written.slot)].fetch_update(Relaxed, Relaxed, raise);
         known.err().is_none_or(|known| written.at.seq <= known & !SEALED)
     }
 
-    /// Whether only this node knows that some slots had changes which no list shows any more.
+    /// Whether changes that outdate keys were dropped from a change list, on this node or on a member that is gone.
     pub fn has_dropped(&self) -> bool {
         self.has_dropped_here.load(Relaxed) || self.has_dropped_remotely.load(Relaxed)
     }
 
-    /// Records that a member is gone for which that was so. Any slot may have had such changes.
+    /// Records that a member that is now gone had dropped changes from its lists. They may belong to any slot.
     pub fn note_dropped_remotely(&self) {
         self.has_dropped_remotely.store(true, Relaxed);
     }
@@ -121,7 +122,7 @@ impl ChangeLimits {
     }
 }
 
-/// The age of something at a time of a clock that wraps. 0 if it is later.
+/// The time from `at_ms` to `now_ms` on a wrapping clock, or 0 if `at_ms` is later.
 fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
     now_ms.wrapping_sub(at_ms).cast_signed().max(0).cast_unsigned()
 }
@@ -133,7 +134,7 @@ impl Shard {
         self.slots.as_deref().map_or(0, |slots| slots.changes.as_ptr_range().end.addr())
     }
 
-    /// Lists a change. Several reports of one change become one entry.
+    /// Appends a change to the change list. Several reports of one change become one entry.
     #[inline]
     pub(crate) fn list_change(&mut self, change: Listed, limits: &ChangeLimits) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
@@ -154,7 +155,7 @@ impl Shard {
         }
     }
 
-    /// Frees a third of the list at least, so that this is rare.
+    /// Drops changes or grows the list until at least a third of it is free, so that this slow path runs rarely.
     #[cold]
     fn make_room_for_changes(&mut self, limits: &ChangeLimits) {
         let whole = self.whole_databases();
@@ -215,7 +216,7 @@ impl Shard {
         (0..DATABASES).filter(|db| self.database(*db).whole_slot().is_some()).fold(0, |bits, db| bits | 1 << db)
     }
 
-    /// Visits the slot's keys whose hashes have this high half.
+    /// Visits the slot's keys whose hash has `position` as its upper 32 bits.
     pub(super) fn visit_at(&self, slot: u16, (db, position): (u8, u32), mut visit: impl FnMut(EntryRef<'_>)) {
         let Some(content) = self.db(db.into()) else { return };
         content.table.scan(position, |entry| {
@@ -272,7 +273,8 @@ impl Slots {
 }
 
 impl Listed {
-    /// Lets this entry stand for another one, too. That may be older, if it is from another node.
+    /// Merges `other` into this entry, keeping the later sequence number and time. `other` may be older if it came from
+    /// another node.
     fn cover(&mut self, other: &Self) {
         self.seq = self.seq.max(other.seq);
         self.at_ms = self.at_ms.wrapping_add(age_ms(other.at_ms, self.at_ms));
@@ -296,8 +298,8 @@ fn is_whole(whole: u16, db: u8) -> bool {
     whole.checked_shr(db.into()).is_some_and(|bits| bits & 1 == 1)
 }
 
-/// Keeps only the latest `len` changes, and a flush for each slot in which others have outdated keys. Returns each
-/// slot's last effect that is not listed any more.
+/// Truncates the list to its latest `len` changes. Dropped changes that outdate keys are replaced by one flush entry
+/// per slot. Returns each slot's highest dropped sequence number.
 fn cut(changes: &mut Vec<Listed>, len: usize, whole: u16) -> HashMap<u16, u64> {
     let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
     for change in changes.drain(..changes.len().saturating_sub(len)) {
@@ -328,13 +330,14 @@ impl SlotControl<'_> {
         &self.limits().confirmed[usize::from(self.slot)]
     }
 
-    /// Lets no further write of the slot count as confirmed, or lets them again.
+    /// Seals or unseals the slot. While it is sealed, no further write counts as confirmed.
     pub(super) fn seal(&mut self, is_sealed: bool) {
         let confirmed = self.confirmed_seq();
         _ = if is_sealed { confirmed.fetch_or(SEALED, Relaxed) } else { confirmed.fetch_and(!SEALED, Relaxed) };
     }
 
-    /// Whether this node has yielded to a rival, and has not been taken in, or dropped its data, since.
+    /// Whether this node has yielded the slot to a competing owner, and has since neither rejoined as a replica nor
+    /// dropped its data.
     pub fn is_sealed(&self) -> bool {
         self.confirmed_seq().load(Relaxed) & SEALED != 0
     }
@@ -356,8 +359,8 @@ impl SlotControl<'_> {
         self.shard.changes_of(self.slot, &self.store.changes, len_max, now_boot_ms as u32)
     }
 
-    /// What clients have replaced or deleted in this slot, for another cluster into which this one merges. A flush
-    /// stands for changes that are not listed any more.
+    /// Returns the slot's overwrites and deletions, for the cluster into which this one merges. If changes were dropped
+    /// from the list, a flush entry replaces them.
     pub fn changes_for_other_cluster(&mut self, now_boot_ms: u64) -> Vec<Change> {
         let mut changes = self.changes(SENT_CHANGES_MAX, now_boot_ms).changes;
         changes.retain(|change| change.kind.outdates());
@@ -395,8 +398,8 @@ impl SlotControl<'_> {
         }
     }
 
-    /// Deletes the keys that the changes of another node have outdated, here and at the replicas. These
-    /// changes are this node's from now on, because it may lose the slot to a third. Returns the number of keys.
+    /// Deletes the keys that the changes of another node have outdated, here and at the replicas. Adds those changes to
+    /// this node's list, because it may later lose the slot to a third node. Returns the number of deleted keys.
     pub fn merge(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
         if self.role() != Role::Owner {
             return 0;
@@ -406,7 +409,8 @@ impl SlotControl<'_> {
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<Listed> = Vec::new();
-        // A key that this node has replaced later is left out. A replica would report it as a deletion after that.
+        // Skip keys that this node overwrote later. Otherwise a replica would report them as deleted after that
+        // overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         for change in theirs.beyond(&mine).filter(|change| change.kind.outdates()).filter(counts) {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };

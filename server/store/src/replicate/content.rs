@@ -61,9 +61,9 @@ impl Shard {
 
     /// A digest of the keys of a slot, with their values and deadlines. It does not depend on encodings or order.
     ///
-    /// A whole database is too large for one lock. Its digest has the number of keys, and the keys in one range of
-    /// hashes. The range follows from the slot's position, which owner and replica share.
-    /// `None`: one of the values is too large for one lock.
+    /// A whole database is too large to digest under one lock. So its digest covers the number of keys, and only the
+    /// keys in one range of hashes. The range is derived from the slot's replication position, which owner and replica
+    /// share. Returns `None` if a value is too large to digest under the lock.
     pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
         let (mut digest, mut has_large) = (0, false);
         for index in 0..self.db_count() {
@@ -199,7 +199,8 @@ fn digest_content(value: Value<'_>, now_ms: u64) -> u128 {
     digest_parts(&[value.kind().name().as_bytes(), &content.to_le_bytes()])
 }
 
-/// Leaves out when consumers last asked for entries: that is not replicated if they got none.
+/// A digest of a stream. It omits when consumers last asked for entries, because a read that returns nothing is not
+/// replicated.
 fn digest_stream(stream: &Stream) -> u128 {
     let mut hasher = Xxh3::new();
     let mut add = |part: &[u8]| {

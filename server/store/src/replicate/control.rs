@@ -23,7 +23,7 @@ use crate::{
     shield::load::Moment,
 };
 
-/// A slot whose shard is locked.
+/// A handle for changing a slot's replication state while its shard is locked.
 pub struct SlotControl<'a> {
     pub(super) slot: u16,
     pub(super) shard: &'a mut Shard,
@@ -92,7 +92,7 @@ impl SlotControl<'_> {
         self.state().role
     }
 
-    /// The slot's position on this node.
+    /// The slot's replication position on this node.
     pub fn position(&mut self) -> SlotPosition {
         self.state().at
     }
@@ -109,7 +109,7 @@ impl SlotControl<'_> {
         self.drop_slots(ShardSlots::of(self.slot), db);
     }
 
-    /// Deletes the keys of all discarded slots of this slot's shard.
+    /// Deletes the leftover keys of all slots of this shard that were discarded earlier.
     pub fn sweep(&mut self) {
         if let Some(slots) = self.shard.slots.as_mut().filter(|slots| slots.discarded != 0) {
             let discarded = ShardSlots(std::mem::take(&mut slots.discarded));
@@ -134,14 +134,16 @@ impl SlotControl<'_> {
         self.count_missing_keys();
     }
 
-    /// The keys that are missing count as one effect, which no list shows.
+    /// Records a loss of keys as one effect that is not in the change list. So no node can catch up across the loss by
+    /// comparing lists.
     fn count_missing_keys(&mut self) {
         let state = self.state();
         state.at.seq += 1;
         state.listed_from = state.at.seq;
     }
 
-    /// Sets whether this node's ownership is provisional. Its replicas count for nothing then.
+    /// Sets whether this node's ownership is provisional. While it is, its replicas do not count towards
+    /// acknowledgements.
     pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
         self.state().is_in_doubt = is_in_doubt;
     }
@@ -186,8 +188,8 @@ impl SlotControl<'_> {
         }
     }
 
-    /// Follows another owner. `is_replica`: its row names this node as a replica. If this node owns the slot, that is a
-    /// handoff. Returns whether it is a replica in sync now.
+    /// Starts to follow another owner. `is_replica` says whether the new slot table row lists this node as a replica.
+    /// If this node owned the slot, this is a handoff. Returns whether this node is now an in-sync replica.
     pub fn follow(&mut self, epoch: u64, is_replica: bool, now_ms: u64) -> bool {
         self.shard.raise_watchers_of(ShardSlots::of(self.slot));
         let state = self.state();
@@ -196,7 +198,7 @@ impl SlotControl<'_> {
         unlisted.retain(|link| !link.is_listed);
         self.let_go(unlisted, own_epoch, now_ms);
         let state = self.state();
-        // A replica that no row has named yet stays until its owner sends a message that it has to stop.
+        // A new replica that is not yet in the slot table keeps replicating until its owner sends a message to stop.
         let is_coming = !state.is_listed && state.at.epoch >= epoch;
         state.epoch_min = epoch;
         state.is_listed |= is_replica;
@@ -250,16 +252,17 @@ impl SlotControl<'_> {
         self.add_link(outgoing, None, now_ms).then_some(true)
     }
 
-    /// Starts to send a node the keys in which it differs. `fill` sends them. `row` is passed on to that node. Returns
-    /// `false` if the lists do not show the keys, or the stream is full.
+    /// Starts a partial resync: the rejoining node gets only the keys in which it differs, which `fill` sends. `row` is
+    /// passed on to that node. Returns `false` if the change lists do not cover the difference, or the stream is full.
     pub fn admit(&mut self, outgoing: &Arc<Outgoing>, theirs: &ChangeList, row: &[u8], now_ms: u64) -> bool {
-        // Ages do not matter here.
+        // Any time will do, because the comparison ignores the changes' ages.
         let mine = self.changes(usize::MAX, 0);
         let Some(differences) = mine.differences(theirs) else { return false };
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
         keys.sort_unstable();
         keys.dedup();
-        // That node may refuse earlier records of the slot, and a refusal names only a frame.
+        // Start a new frame. The rejoining node may refuse earlier records of the slot, and a refusal identifies only
+        // the frame.
         outgoing.close_frame();
         self.add_link(outgoing, Some(Rejoin { from: theirs.at, keys, row }), now_ms)
     }
@@ -362,7 +365,8 @@ impl SlotControl<'_> {
         self.state().replicas = replicas;
     }
 
-    /// Parks the slot until a rival takes this node in, or yields. No further write counts as confirmed.
+    /// Parks the slot until a competing owner accepts this node as a replica, or yields itself. No further write counts
+    /// as confirmed.
     pub fn yield_to_rival(&mut self) {
         if matches!(self.role(), Role::Owner | Role::Parked) {
             self.set_role(Role::Parked);
@@ -410,8 +414,8 @@ impl SlotControl<'_> {
         matches!(state.role, Role::Owner | Role::Parked) && state.holds(written)
     }
 
-    /// The number of replicas that could take the slot over and have the write at a position. Without a position: those
-    /// that have everything.
+    /// The number of replicas that could take the slot over and have the write at a position. With `None`, counts the
+    /// replicas that have all writes.
     pub fn confirmed(&mut self, written: Option<SlotPosition>) -> usize {
         if written.is_some_and(|at| !self.holds(at)) {
             return 0;
@@ -425,7 +429,7 @@ impl SlotControl<'_> {
         listed.filter_map(|link| link.has_confirmed(seq, slot_seq).then_some(())).count()
     }
 
-    /// The streams of the slot's complete replicas, listed or not.
+    /// The streams of the slot's complete replicas, whether or not the slot table lists them.
     pub fn streams(&mut self) -> Vec<Arc<Outgoing>> {
         self.state().complete().map(|link| link.outgoing.clone()).collect()
     }

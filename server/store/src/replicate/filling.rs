@@ -42,7 +42,7 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// The position of the fill. The replica has everything before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FillCursor {
-    /// 32 bits, because every slot has room for a cursor.
+    /// The database. Only 32 bits, because every slot's state reserves space for a cursor.
     pub(crate) db: u32,
     pub(crate) position: u32,
 }
@@ -72,12 +72,12 @@ impl ReplicaLink {
     }
 }
 
-/// The needs of a replica that is being filled, for one effect.
+/// What to send for one effect to a replica that is still being filled.
 #[derive(Clone, Debug)]
 pub(crate) enum Needs {
     /// The effect itself.
     Effect,
-    /// Nothing: its key will be sent later.
+    /// Nothing: the effect's key will be sent later.
     Nothing,
     /// The present values of these keys. The effect also uses keys that were not sent yet, so the replica cannot
     /// execute it.
@@ -87,21 +87,22 @@ pub(crate) enum Needs {
 /// The result of one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillStep {
-    /// There is more. This many bytes were sent.
+    /// More chunks follow. The field is the number of bytes sent.
     More(usize),
-    /// The replica has everything. This many bytes were sent.
+    /// The fill is complete. The field is the number of bytes sent.
     Done(usize),
     /// The replica is no longer wanted, or is lost.
     Gone,
 }
 
 impl Shard {
-    /// Returns the needs of a replica that is being filled, for the effects of one command or transaction.
+    /// Decides what to send for the effects of one command or transaction to a replica that is still being filled.
     ///
     /// This runs after the command. If one key must be sent with its present value, that value already includes all
     /// effects, and applying them again would be wrong. So then all keys are sent with their present values.
     ///
-    /// Large collections among them are deferred again. Also returns the keys whose pieces must follow at once.
+    /// Large collections among these keys are queued again to be sent in pieces. Also returns the keys whose pieces
+    /// must follow at once.
     pub(super) fn needs<'w>(
         &self,
         link: &mut ReplicaLink,
@@ -133,7 +134,8 @@ impl Shard {
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
             needs[last] = Needs::Keys(keys);
         }
-        // Two large lists between which elements move would otherwise defer each other for ever.
+        // At the end of the fill, send the pieces at once. Otherwise two large lists between which elements move would
+        // restart each other's transfer for ever.
         let is_ending = link.stage == Stage::Filling(END);
         (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }
@@ -263,7 +265,7 @@ pub(super) fn put_table_entry(buf: &mut Vec<u8>, place: (u16, u64, usize), entry
     put_value(buf, place, entry, entry.value(), entry.deadline_ms());
 }
 
-/// Writes an entry with another value and deadline.
+/// Writes a record with the key and access clock of `entry`, but with the given value and deadline.
 pub(super) fn put_value(
     buf: &mut Vec<u8>,
     (slot, epoch, db): (u16, u64, usize),
@@ -293,8 +295,8 @@ fn encoding_bits(entry: EntryRef<'_>) -> u32 {
     }
 }
 
-/// The limits under which a record's collection gets its owner's encoding from the first member on. A conversion on the
-/// way would sort the members, and a cursor of the owner would then skip some.
+/// Returns encoding limits that give the record's collection the same encoding as on its owner, from the first member
+/// on. A conversion while decoding would reorder the members, and a scan cursor from the owner would then skip some.
 #[must_use]
 pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimits {
     let mut limits = *own;
@@ -308,7 +310,7 @@ pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimit
     limits
 }
 
-/// The keys that an effect uses, with their databases. Empty: it concerns the whole slot.
+/// The keys that an effect uses, with their databases. The result is empty if the effect concerns the whole slot.
 fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<KeyName> {
     let arg = |index: usize| words.get(index).copied().unwrap_or_default();
     let Some(spec) = command::lookup(arg(0)).map(command::spec) else { return Vec::new() };

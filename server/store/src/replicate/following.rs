@@ -54,7 +54,7 @@ impl Shard {
 
 impl SlotControl<'_> {
     /// Starts a new replica. `is_owners`: the sender owns the slot, as far as this node knows. Only such a sender may
-    /// replace data. Data that is behind stays until the owner has its changes.
+    /// replace data. Data in the role `Behind` is kept until the owner has received its change list.
     pub fn fill_begins(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {
@@ -84,7 +84,7 @@ impl SlotControl<'_> {
         Ok(())
     }
 
-    /// Completes the replica: it has everything now.
+    /// Marks the initial copy as complete, so that this node becomes a full replica of the slot.
     pub fn fill_ends(&mut self, at: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Filling || state.at.epoch != at.epoch {
@@ -98,7 +98,7 @@ impl SlotControl<'_> {
         Ok(())
     }
 
-    /// A new owner starts its epoch at the position `before`. The replica must have the same position.
+    /// Handles a new owner that starts its epoch at the position `before`. The replica must have the same position.
     pub fn lead(&mut self, epoch: u64, before: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Replica {
@@ -130,7 +130,7 @@ impl SlotControl<'_> {
         Ok(())
     }
 
-    /// Whether records of this epoch belong to the replica that this node has.
+    /// Whether this node accepts replication records of `epoch` for the slot.
     pub fn follows(&mut self, epoch: u64) -> bool {
         let state = self.state();
         epoch == state.at.epoch && epoch >= state.epoch_min
@@ -148,8 +148,8 @@ impl SlotControl<'_> {
         (at, true)
     }
 
-    /// Abandons a replica of this epoch. Unless `listed` is set, only one that the slot table does not list. Returns
-    /// whether there was one.
+    /// Stops replicating the slot if the replica belongs to `epoch`. A replica that is in the slot table stops only if
+    /// `listed` is set. Returns whether it stopped.
     pub fn abandon_replica(&mut self, epoch: u64, listed: bool) -> bool {
         let state = self.state();
         state.at.epoch == epoch && (listed || !state.is_listed) && self.abandon(false).1
@@ -167,7 +167,7 @@ impl SlotControl<'_> {
         if self.shard.digest_slot(self.slot).is_none_or(|own| own == digest) { Ok(()) } else { Err(Refusal::Diverged) }
     }
 
-    /// Remembers a remote write whose effect the replica does not need.
+    /// Remembers a remote write's id and reply for retries, when the replica gets no effect for that write.
     pub fn note_write(&mut self, epoch: u64, retention: Retention, write: &Write<'_>) {
         let slot = self.slot;
         if self.state().at.epoch == epoch {

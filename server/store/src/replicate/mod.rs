@@ -46,33 +46,33 @@ pub(crate) use self::append::append_flush;
 use self::{filling::FillCursor, outgoing::Outgoing, recent::RecentWrites};
 use super::{SHARDS, SLOTS_PER_SHARD, Store, prefetch::prefetch_read, shard::Shard};
 
-/// The only word of an effect that changes nothing.
+/// The command that is replicated as a no-op effect.
 pub const EMPTY_EFFECT: &[u8] = b"PING";
 
 /// This node's role in a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It executes the slot's commands.
+    /// This node executes the slot's commands.
     #[default]
     Owner,
-    /// It owns the slot. The slot's commands wait for a handoff, or for a rival's word.
+    /// This node owns the slot, but commands wait until a handoff or a conflict with another owner has ended.
     Parked,
-    /// It is a replica: it has the same data as the owner, except for effects that are on their way.
+    /// This node is a replica: it has the same data as the owner, except for effects that are on their way.
     Replica,
-    /// It has the data from its time as owner or replica, and gets no effects.
+    /// This node still has the data from its time as owner or replica, and gets no effects.
     Behind,
-    /// It is becoming a replica. Its keys have the owner's values, but some are missing.
+    /// This node is becoming a replica. Its keys have the owner's values, but some are missing.
     Filling,
-    /// It has no data of the slot.
+    /// This node has no data of the slot.
     Nothing,
 }
 
 /// How much of a slot a replica was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The keys before the cursor.
+    /// The keys before the cursor were sent.
     Filling(FillCursor),
-    /// Everything.
+    /// All keys were sent.
     Complete,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct ReplicaLink {
     /// Whether the slot table lists the replica. Only then may it take the slot over, and only then do writes wait for
     /// it.
     pub(crate) is_listed: bool,
-    /// Boxed, because writes do not need it.
+    /// Rarely used state. It is boxed to keep the fields that every write reads compact.
     pub(crate) rare: Option<Box<Rare>>,
 }
 
@@ -103,13 +103,13 @@ pub(crate) struct Rare {
     deferred: pieces::Deferred,
 }
 
-/// How far a replica has come, for WAIT. Acknowledgements contain stream positions and not counts of effects. And a
-/// slot that is written to all the time never has all of its effects acknowledged.
+/// A replica's progress in effects, for WAIT. It needs separate tracking: acknowledgements contain stream positions,
+/// not effect counts, and a constantly written slot never has all of its effects acknowledged.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waited {
     /// The replica has the slot's effects up to this one.
     confirmed_seq: u64,
-    /// A count of effects, and the stream position at which the replica has them.
+    /// The next checkpoint: an effect count, and the stream position whose acknowledgement confirms it.
     next: Option<(u64, u64)>,
 }
 
@@ -140,10 +140,10 @@ impl ReplicaLink {
     }
 }
 
-/// The replicas of a slot. The first one is stored inline.
+/// The links to a slot's replicas. The first one is stored inline.
 pub(crate) type ReplicaLinks = SmallVec<[ReplicaLink; 1]>;
 
-/// This node's knowledge about a slot.
+/// The replication state of a slot on this node.
 ///
 /// Every write reads and changes it, and consecutive writes use different slots. The fields that a write needs are in
 /// the first [`HOT_LINES`] cache lines, which a batch prefetches.
@@ -154,25 +154,25 @@ pub(crate) struct SlotState {
     /// Whether the slot table has listed this node as a replica since it became one.
     pub(crate) is_listed: bool,
     /// Whether this node's ownership is provisional. It may then have to return the slot to its former owner, which
-    /// does not know the present replicas, so they count for nothing.
+    /// does not know the present replicas, so they do not count towards acknowledgements.
     pub(crate) is_in_doubt: bool,
     /// Whether a change that outdates other values has ever been dropped from the change list.
     has_dropped_changes: bool,
-    /// The slot's position on this node.
+    /// The slot's replication position on this node.
     pub(crate) at: SlotPosition,
-    /// The epoch of the row that this node follows. Records with a lower one are refused.
+    /// The epoch of the slot table row that this node follows. Records with a lower one are refused.
     pub(crate) epoch_min: u64,
     /// The slot's replicas, if this node owns it. At most those in the slot table, plus those that are being filled.
     pub(crate) replicas: ReplicaLinks,
     /// The count of effects at which the present epoch began.
     start_seq: u64,
-    /// The change list has the keys of all effects after this one.
+    /// The change list has the keys of all effects after this sequence number.
     listed_from: u64,
-    /// `None`: the data has had one epoch.
+    /// The slot's earlier epochs and last handoff. `None` if the data has had only one epoch.
     earlier: Option<Box<Earlier>>,
 }
 
-/// The past of a slot's data.
+/// The history of a slot's data on this node.
 #[derive(Clone, Debug, Default)]
 struct Earlier {
     /// The epochs before the present one.
@@ -227,7 +227,8 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn holds(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // The effects that no list shows may be a loss of keys.
+        // An effect that is not in the change list may stand for lost keys, so an older epoch's write counts only after
+        // `listed_from`.
         written.epoch == self.at.epoch || written.seq > self.listed_from && self.history().ends(self.at.seq).any(is_in)
     }
 }
@@ -256,7 +257,7 @@ impl SlotsHint {
         self.changes_end.store(address, Ordering::Relaxed);
     }
 
-    /// Starts to load the state that a write to the slot needs. If an address is outdated, the prefetch is useless but
+    /// Prefetches the state that a write to the slot needs. If an address is outdated, the prefetch is useless but
     /// harmless.
     #[inline]
     pub(crate) fn prefetch(&self, slot: u16) {
@@ -277,13 +278,14 @@ impl SlotsHint {
 pub(crate) struct Slots {
     states: [SlotState; SLOTS_PER_SHARD],
     pub(crate) recent: RecentWrites,
-    /// The changes of all its slots, oldest first. Bound: see [`changes`].
+    /// The changes of all slots of the shard, oldest first. Bound: see [`changes`].
     changes: Vec<changes::Listed>,
     /// One bit per slot: whether this node decides on expiry and eviction of its keys.
     owned: u16,
     /// One bit per slot: whether commands such as SCAN and DBSIZE include its keys on this node.
     served: u16,
-    /// One bit per slot: whether its keys only wait for [`SlotControl::sweep`](control::SlotControl::sweep).
+    /// One bit per slot: whether it was discarded, and its keys only wait for
+    /// [`SlotControl::sweep`](control::SlotControl::sweep).
     discarded: u16,
 }
 
@@ -388,7 +390,7 @@ impl Shard {
         self.slots.as_ref().map_or(ShardSlots::ALL, |slots| ShardSlots(slots.owned))
     }
 
-    /// The owned slots that have this node as a replica.
+    /// The owned slots that are replicated to `replica`.
     pub(crate) fn slots_replicated_by(&self, replica: Identity) -> ShardSlots {
         let Some(slots) = &self.slots else { return ShardSlots(0) };
         let is_replicated = |&index: &usize| slots.states[index].replicas.iter().any(|link| link.to() == replica);
@@ -406,7 +408,7 @@ impl Shard {
         self.slots.as_ref().map_or(0, |slots| slots.states[index_of(slot)].listed().count())
     }
 
-    /// Their streams, and the position of the slot's last record in each.
+    /// The streams of the replicas that could take the slot over, and the position of the slot's last record in each.
     pub fn replica_places(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
         let states = self.slots.as_ref().map(|slots| &slots.states[index_of(slot)]);
         let links = states.into_iter().flat_map(SlotState::listed);
@@ -418,7 +420,7 @@ impl Shard {
         self.slots.as_ref().map(|slots| slots.states[index_of(slot)].role).unwrap_or_default()
     }
 
-    /// The slot's position on this node.
+    /// The slot's replication position on this node.
     pub fn position(&self, slot: u16) -> SlotPosition {
         self.slots.as_ref().map(|slots| slots.states[index_of(slot)].at).unwrap_or_default()
     }

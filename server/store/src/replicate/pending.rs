@@ -2,7 +2,7 @@
 
 use rondache_protocol::bus::replicate::{put_word, put_words_count};
 
-/// The capacity of the words' buffer that is kept between commands.
+/// The capacity of the argument buffer that is kept between commands.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// Each batch begins without a buffer. With this room it need not grow for each word of the first effect.
@@ -18,7 +18,7 @@ pub(crate) struct Pending {
     to: usize,
 }
 
-/// The effects of a command or transaction in order of execution, with encoded words.
+/// The effects of a command or transaction in order of execution, with encoded arguments.
 ///
 /// Bound: the effects of one command or transaction. Its shards stay locked until the effects are in their streams.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl PendingEffects {
         self.items.push(Pending { slot, db: db as u8, now_ms, from, to: self.words.len() });
     }
 
-    /// Their memory, in bytes.
+    /// The memory of the pending effects in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.words.len() + size_of_val(self.items.as_slice())
     }
@@ -56,7 +56,7 @@ impl PendingEffects {
         &self.items
     }
 
-    /// The encoded words of an effect.
+    /// The encoded command and arguments of an effect.
     pub(crate) fn words(&self, item: &Pending) -> &[u8] {
         &self.words[item.from..item.to]
     }

@@ -32,7 +32,8 @@ use crate::{
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
 };
 
-/// The effects are dated back by one turn of the access clock, so that the key still counts as recently used.
+/// The effects are backdated by exactly one wrap-around of the access clock, so that the key still counts as recently
+/// used.
 const BACKDATED_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
 
 /// A database, and a key in it.
@@ -41,7 +42,7 @@ pub(super) type KeyName = (usize, Vec<u8>);
 /// The large collections that a replica lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deferred {
-    /// Bound: the slot's large collections.
+    /// The collections whose transfer has not begun. Bound: the slot's large collections.
     waiting: BTreeSet<KeyName>,
     begun: Option<Transfer>,
 }
@@ -51,7 +52,7 @@ struct Transfer {
     key: KeyName,
     /// The index of the next element, or of a stream's next node. `None` before the entry was sent.
     next: Option<usize>,
-    /// The time of its effects (Unix time in ms).
+    /// The backdated time that the transfer's effects carry (Unix time in ms).
     dated_ms: u64,
 }
 
@@ -95,7 +96,7 @@ impl Shard {
         bytes
     }
 
-    /// Sends all of a key, if it is deferred. Returns `false` if the replica is lost.
+    /// Sends all pieces of a deferred collection at once. Returns `false` if the replica is lost.
     pub(super) fn send_all_pieces(
         &self,
         slot: u16,
@@ -134,7 +135,8 @@ impl Shard {
         is_sent.then_some(bytes)
     }
 
-    /// Returns where the piece after this one begins.
+    /// Writes the transfer's next piece. Returns the index at which the following piece begins, or `None` after the
+    /// last.
     fn put_next(&self, buf: &mut Vec<u8>, slot: u16, transfer: &Transfer) -> Option<usize> {
         let ((db, key), at) = (&transfer.key, self.position(slot));
         let head = EffectHead { slot, at, db: *db as u8, now_ms: transfer.dated_ms, write: None };
@@ -154,12 +156,12 @@ impl Shard {
             return None;
         };
         put_value(buf, (slot, at.epoch, *db), entry, Value::Object(&first), Some(head.now_ms + 1));
-        // Only in a list would it matter if the first element came twice.
+        // In a list, skip the element that was just sent. For the other types, sending it twice is harmless.
         Some(usize::from(matches!(first, Object::List(_))))
     }
 }
 
-/// The least that creates the key: the first element, or a stream's consumer groups.
+/// The smallest value that creates the key: the first element, or a stream's consumer groups.
 fn first_of(object: &Object) -> Option<Object> {
     fn with<T: Typed, R>(add: impl FnOnce(&mut T, &EncodingLimits) -> R) -> Object {
         let mut collection = T::default();

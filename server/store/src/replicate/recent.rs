@@ -15,26 +15,26 @@ const LEN_MAX: usize = 4096;
 /// The largest number of stored bytes of replies per shard.
 const REPLIES_LEN_MAX: usize = 128 * 1024;
 
-/// The slot of a write that was invalidated early.
+/// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
-/// The fate of a retried write.
+/// Whether the earlier attempt of a retried write was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Retried {
-    /// It was executed, with this reply.
+    /// The write was executed, with this reply.
     Done(Vec<u8>),
-    /// It was executed, but its reply was too large to store.
+    /// The write was executed, but its reply was too large to store.
     ReplyTooLarge,
     /// Unknown: the write may have been removed, because it was too old or there were too many later ones.
     Forgotten,
-    /// It was not executed.
+    /// The write was not executed.
     NotExecuted,
 }
 
 /// How long writes are remembered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
-    /// The present time in ms, from a clock that cannot be set.
+    /// The present time in ms, from a monotonic clock.
     pub now_boot_ms: u64,
     /// How long a write is remembered, in ms.
     pub kept_ms: u64,
@@ -46,7 +46,7 @@ struct Remembered {
     slot: u16,
     has_reply: bool,
     reply_len: u32,
-    /// When this node received it ([`Retention::now_boot_ms`]).
+    /// When this node received the write ([`Retention::now_boot_ms`]).
     time_ms: u64,
 }
 
@@ -56,7 +56,7 @@ struct Remembered {
 #[derive(Debug, Default)]
 pub(crate) struct RecentWrites {
     writes: VecDeque<Remembered>,
-    /// Their concatenated replies.
+    /// The replies of `writes`, concatenated.
     replies: VecDeque<u8>,
     /// Writes that were received before this time may have been removed.
     forgotten_before_ms: u64,
@@ -78,7 +78,7 @@ impl RecentWrites {
             self.drop_oldest();
         }
         if self.writes.len() == self.writes.capacity() {
-            // All shards grow at about the same time. Doubling would evict many keys at once.
+            // Grow by an eighth. All shards grow at about the same time, so doubling would cause a burst of evictions.
             self.writes.reserve_exact(self.writes.len() / 8 + 4);
         }
         self.replies.extend(reply.unwrap_or_default());
@@ -95,7 +95,8 @@ impl RecentWrites {
         }
     }
 
-    /// Removes the writes that the latest write of their origin settles.
+    /// Removes the writes that will not be retried, because their sender's latest write id shows that no client waits
+    /// for them any more.
     fn drop_settled(&mut self) {
         let place_of = |latest: &[WriteId], id: WriteId| latest.binary_search_by_key(&id.origin, |id| id.origin);
         let mut latest = Vec::new();
@@ -144,12 +145,12 @@ impl RecentWrites {
         self.writes.iter_mut().filter(|write| write.slot == slot).for_each(|write| write.slot = NO_SLOT);
     }
 
-    /// The fate of a write to a slot that was first sent at `tried_ms`.
+    /// Looks up whether a write that was first sent at `tried_ms` has been executed.
     pub(crate) fn find(&self, slot: u16, id: WriteId, tried_ms: u64) -> Retried {
         match self.iter().find(|(remembered, _)| remembered.slot == slot && remembered.id == id) {
             Some((found, from)) => self.reply_at(found, from).map_or(Retried::ReplyTooLarge, Retried::Done),
             None if tried_ms < self.forgotten_before_ms => Retried::Forgotten,
-            // This retry was delayed, and another one has overtaken it.
+            // This is a delayed duplicate: a later write's id shows that no client waits for this one any more.
             None if self.writes.iter().any(|later| later.id.settles(id)) => Retried::Forgotten,
             None => Retried::NotExecuted,
         }

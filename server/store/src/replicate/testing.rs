@@ -59,11 +59,11 @@ pub fn digest_of(store: &Store, slot: u16) -> Option<u128> {
 /// One effect, as the slot's replicas apply it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToldEffect {
-    /// The slot of its keys.
+    /// The slot of the effect's keys.
     pub slot: u16,
-    /// Its epoch, and the number of the write in it.
+    /// The effect's epoch and sequence number.
     pub at: SlotPosition,
-    /// Its database.
+    /// The effect's database.
     pub db: usize,
     /// The command and its arguments.
     pub args: Vec<Box<[u8]>>,

@@ -1,4 +1,4 @@
-//! Groups keys by their beginning, and counts for each group.
+//! Groups keys by prefix, and keeps statistics for each group.
 //!
 //! A *family* is named by the words of its keys up to the first one that is an id, and without the last one: `user:7:name`
 //! and `user:bob` both belong to `user:*`. If names count as words, as in `user:bob:name`, the table fills up. Then the
@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use super::miniatures::Sampled;
 
-/// The family of all keys that have no other. It has the empty prefix.
+/// The index of the catch-all family, which has the empty prefix.
 const OTHERS: u8 = 0;
 const FAMILIES_MAX: usize = 96;
-/// Fewer siblings are not merged.
+/// Families are merged into their parent prefix only if at least this many share it.
 const SIBLINGS_MIN: usize = 16;
 const PREFIX_LEN_MAX: usize = 64;
-/// A longer word is an id.
+/// A longer segment of a key counts as an id, not as part of a family's name.
 const WORD_LEN_MAX: usize = 40;
 
 /// Why a read has found no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cause {
-    /// With more memory it would have found it.
+    /// The key was evicted. With more memory the read would have hit.
     Evicted,
     /// The key's TTL has ended.
     Expired,
@@ -34,11 +34,11 @@ pub enum Cause {
 /// Estimates for the keys with one prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Family {
-    /// The empty one stands for all keys that have no other family.
+    /// The keys' common prefix. It is empty for the catch-all family.
     pub prefix: String,
-    /// The keys that are stored.
+    /// The number of stored keys.
     pub keys: u64,
-    /// Their memory without compression and replicas.
+    /// The keys' memory in bytes, without compression and replicas.
     pub bytes: u64,
     /// The keys that never expire.
     pub keys_without_ttl: u64,
@@ -46,7 +46,7 @@ pub struct Family {
     pub keys_never_read: u64,
     /// The reads that found their key.
     pub hits: u64,
-    /// The reads that did not.
+    /// The reads that did not find their key.
     pub misses: u64,
     /// The misses of the sampled keys for each [`Cause`]. Only their proportions count.
     pub causes: [u64; 4],
@@ -71,9 +71,9 @@ impl Family {
 #[derive(Debug, Default)]
 struct Known {
     prefix: Box<str>,
-    /// Whether it also has the keys of longer prefixes.
+    /// Whether families with longer prefixes were merged into this one.
     is_merged: bool,
-    /// The present period, and the one before.
+    /// The counts of the current period and of the previous one.
     counts: [Family; 2],
 }
 
@@ -83,7 +83,7 @@ impl Known {
     }
 }
 
-/// The families that a node has met. An index stays valid as long as a sampled key has it.
+/// The families that a node has seen. An index stays valid as long as a sampled key refers to it.
 #[derive(Debug)]
 pub(super) struct Families(Vec<Option<Known>>);
 

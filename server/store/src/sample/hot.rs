@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::miniatures::Id;
 
-/// A key with more than this part of the sampled reads is always found.
+/// The number of counters. A key with more than `1 / COUNTERS` of the sampled reads is always found.
 const COUNTERS: usize = 48;
 /// Longer keys are not counted.
 pub const HOT_KEY_LEN_MAX: usize = 200;
 const WINDOW_MS: u64 = 5000;
-/// Fewer samples are chance.
+/// A key is reported as hot only with at least this many samples. Fewer may be chance.
 const SAMPLES_MIN: u32 = 4;
 /// A node reports this many hot keys at most.
 pub const HOT_KEYS_MAX: usize = 10;
@@ -17,11 +17,11 @@ pub const HOT_KEYS_MAX: usize = 10;
 /// A key that is read often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotKey {
-    /// Its database.
+    /// The key's database.
     pub db: usize,
-    /// Its name.
+    /// The key's name.
     pub name: Vec<u8>,
-    /// An estimate.
+    /// The estimated reads per second.
     pub reads_per_s: u64,
 }
 
@@ -29,7 +29,7 @@ pub struct HotKey {
 struct Counter {
     id: Id,
     name: Box<[u8]>,
-    /// The reads of the keys that had this counter before.
+    /// The count taken over from the keys that used this counter before: Space-Saving's error bound.
     inherited: u64,
     reads: u64,
     samples: u32,

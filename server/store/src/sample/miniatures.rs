@@ -6,8 +6,8 @@
 //! - If only a miniature misses, it stores the key at once, with its last size and TTL.
 //! - If the real cache misses, the writes that follow reach only the miniatures that have missed, too.
 //!
-//! Their room is a multiple of the bytes that the real cache holds *of the sampled keys*. That covers replicas, compression
-//! and the allocator's gaps, and most of the sample's own error.
+//! A miniature's capacity is a multiple of the bytes that the real cache holds *of the sampled keys*. That covers
+//! replicas, compression and the allocator's gaps, and most of the sample's own error.
 
 use std::collections::VecDeque;
 
@@ -20,22 +20,22 @@ use crate::{
     evict::{FREQUENCY_GHOST_HIT, GHOST_RATIO, SMALL_PERCENT, SMALL_PERCENT_MAX},
 };
 
-/// The number of miniatures.
+/// The number of miniatures, which are the simulated cache sizes.
 pub const SIZES: usize = 8;
 /// The index of the miniature that never evicts.
 pub const UNLIMITED: usize = SIZES - 1;
 
-/// One bit for each miniature.
+/// A set of miniatures (simulated cache sizes), with one bit for each.
 type Sizes = u8;
 const ALL: Sizes = Sizes::MAX;
 const LIMITED: Sizes = ALL & !(1 << UNLIMITED);
 
-/// The keys of the real cache may take this part of the records. The others are for the larger miniatures, and for
-/// keys that only the unlimited one remembers.
+/// The keys of the real cache may take `1 / STORED_SHARE` of the records. The remaining records are for the larger
+/// miniatures, and for keys that only the unlimited one remembers.
 const STORED_SHARE: usize = 5;
-/// A new key looks at no more records for one that it can replace.
+/// The maximum number of records to examine when a new key needs one to replace.
 const SEARCH_LEN_MAX: usize = 256;
-/// Times wrap, so longer TTLs are cut to this: 12 days.
+/// Longer TTLs are capped to this (12 days), because the simulation's 32-bit times wrap.
 const TTL_MS_MAX: u64 = 1 << 30;
 
 /// How the miniatures evict. Redis's policies are approximated: LFU by S3-FIFO, and LRU by a clock.
@@ -43,7 +43,8 @@ const TTL_MS_MAX: u64 = 1 << 30;
 pub struct Policy {
     /// Whether new keys are evicted first.
     pub has_small_queue: bool,
-    /// For how many rounds accesses can save a key: 0 to 3.
+    /// The cap of a key's access counter, 0 to 3: the number of clock rounds that it can survive without another
+    /// access.
     pub frequency_max: u8,
     /// Whether keys without a TTL are never evicted.
     pub is_volatile_only: bool,
@@ -72,20 +73,20 @@ impl Id {
         self.0 as usize % DATABASES
     }
 
-    /// The highest bits of all sampled hashes are zero.
+    /// Rehashes the id for the index, because the highest bits of all sampled hashes are zero.
     const fn mixed(self) -> u64 {
         self.0.rotate_right(DATABASES.ilog2()).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
 
-/// A key as the real cache has it.
+/// A key's size and deadline in the real cache.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stored {
     pub(super) bytes: u32,
     pub(super) deadline_ms: Option<u64>,
 }
 
-/// What a family needs to know of a stored key.
+/// The facts about a sampled key that its family's statistics need.
 pub(super) struct Sampled {
     pub(super) family: u8,
     pub(super) bytes: u32,
@@ -97,31 +98,34 @@ pub(super) struct Sampled {
 struct Record {
     id: Id,
     bytes: u32,
-    /// 0: none.
+    /// The key's TTL, or 0 if it has none.
     ttl_ms: u32,
     /// The deadline in the real cache.
     deadline_ms: u32,
-    /// For each miniature: the key's deadline if it is there, and its place in the ghost if it is a ghost.
+    /// For each miniature: the key's deadline if the miniature holds the key, or its position in the ghost queue after
+    /// eviction.
     times: [u32; SIZES],
     frequencies: [u8; SIZES],
-    /// The miniatures that have the key, those that have it in main, and those that remember it.
+    /// Bit sets of the miniatures that hold the key, that have it in their main queue, and that have it in their ghost
+    /// queue.
     present: Sizes,
     promoted: Sizes,
     ghosts: Sizes,
-    /// The queues that have this record's index. A key that leaves stays in them until its turn.
+    /// The miniatures whose small or main queue contains this record's index. A removed key stays queued until it
+    /// reaches the head.
     in_small: Sizes,
     in_main: Sizes,
-    /// The miniatures that the next write reaches.
+    /// The miniatures to which the key's next write applies. After a real miss, only those that missed too.
     loading: Sizes,
     family: u8,
-    /// Why the unlimited miniature lacks the key.
+    /// Why the key is missing even from the miniature that never evicts.
     cause: Cause,
     /// Whether the real cache has the key.
     is_stored: bool,
     was_read: bool,
     /// Whether the key was used since the search for a free record last came by.
     is_recent: bool,
-    /// The censuses that have ended since the key was last seen.
+    /// The number of scans of the real cache (censuses) since the key was last seen there.
     censuses: u8,
 }
 
@@ -130,10 +134,10 @@ struct Miniature {
     room_bytes: u64,
     used_bytes: u64,
     len: usize,
-    /// Indexes of records. Bound: each has a record at most once.
+    /// The small and the main queue, as indexes of records. Bound: a queue holds each record at most once.
     small: VecDeque<u16>,
     main: VecDeque<u16>,
-    /// Counts the keys that have entered the ghost.
+    /// Counts the keys that have entered the ghost queue.
     ghost_end: u32,
 }
 
@@ -142,14 +146,14 @@ struct Miniature {
 pub(super) struct Miniatures {
     records: Vec<Record>,
     index: HashTable<u16>,
-    /// The records that no key has.
+    /// The indexes of unused records.
     free: Vec<u16>,
     len_max: usize,
     /// The next record to replace.
     hand: usize,
     sizes: [Miniature; SIZES],
     policy: Policy,
-    /// The sampled keys in the real cache.
+    /// The number and the bytes of the sampled keys that the real cache holds.
     stored_len: usize,
     stored_bytes: u64,
     rng: fastrand::Rng,
@@ -184,9 +188,9 @@ impl Default for Miniatures {
     }
 }
 
-/// The records.
+/// Management of the records.
 impl Miniatures {
-    /// With a lower limit than there are records, everything begins anew.
+    /// Sets the maximum number of records. Resets the simulation if there are already more.
     pub(super) fn set_len_max(&mut self, len_max: usize) {
         if len_max < self.records.len() {
             *self = Self::default();
@@ -194,12 +198,12 @@ impl Miniatures {
         self.len_max = len_max;
     }
 
-    /// Whether the sample has to shrink.
+    /// Whether stored keys use too many of the records, so that the sample has to shrink.
     pub(super) fn is_crowded(&self) -> bool {
         self.stored_len * STORED_SHARE > self.len_max
     }
 
-    /// Whether there is room for a sample of twice the size.
+    /// Whether the sample uses so few records that it could double.
     pub(super) fn is_sparse(&self) -> bool {
         self.stored_len * STORED_SHARE * 3 < self.len_max
     }
@@ -230,7 +234,7 @@ impl Miniatures {
         self.index.find(id.mixed(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
     }
 
-    /// Makes a record for a key that no cache has. `None`: all records are needed.
+    /// Creates a record for a key that is in no miniature yet. Returns `None` if no record can be reused.
     pub(super) fn add(&mut self, id: Id, family: u8) -> Option<usize> {
         if self.free.is_empty() && self.records.len() < self.len_max {
             if self.records.len() == self.records.capacity() {
@@ -266,7 +270,8 @@ impl Miniatures {
         self.records[at] = Record { in_small, in_main, ..Record::default() };
     }
 
-    /// Follows a change of the sample's size by a factor. Only the keys for which `stays` holds are kept.
+    /// Scales the miniatures after the sample has grown or shrunk by `factor`. Keeps the keys for which `stays` returns
+    /// true.
     pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(Id) -> bool) {
         for at in 0..self.records.len() {
             if !stays(self.records[at].id) {
@@ -278,7 +283,7 @@ impl Miniatures {
         }
     }
 
-    /// Sets the policy, and each miniature's room relative to the real cache's content.
+    /// Sets the policy, and each miniature's capacity relative to the real cache's content.
     pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIZES]) {
         self.policy = policy;
         for size in each(LIMITED) {
@@ -301,7 +306,7 @@ impl Miniatures {
 
 /// The events of the real cache.
 impl Miniatures {
-    /// A client has read the key. `found` returns it, if the real cache has it. Returns the miniatures that have not.
+    /// Simulates a read of the key. `found` is set if the real cache hit. Returns the miniatures that missed.
     #[inline]
     pub(super) fn read(
         &mut self,
@@ -336,7 +341,7 @@ impl Miniatures {
         (record.family, if record.present & 1 << UNLIMITED != 0 { Cause::Evicted } else { record.cause })
     }
 
-    /// The real cache has the key. If that is news, all miniatures get it.
+    /// Records that the real cache holds the key. If that was not known, stores the key in all miniatures.
     #[inline]
     pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> Stored, now_ms: u64) {
         self.records[at].censuses = 0;
@@ -345,7 +350,7 @@ impl Miniatures {
         }
     }
 
-    /// A client has written the key. `touch`: that counts as an access.
+    /// Simulates a write of the key. It counts as an access if `touch` is set.
     pub(super) fn write(&mut self, at: usize, Stored { bytes, deadline_ms }: Stored, touch: bool, now_ms: u64) {
         self.expire(at, now_ms);
         let ttl_ms =
@@ -371,7 +376,7 @@ impl Miniatures {
         each(reached & !present).for_each(|size| self.admit(at, size, ends_ms));
     }
 
-    /// The real cache has evicted the key, or its TTL there has ended.
+    /// Records that the real cache has evicted or expired the key.
     pub(super) fn lose(&mut self, at: usize) {
         let record = &mut self.records[at];
         record.loading = ALL;
@@ -381,7 +386,7 @@ impl Miniatures {
         }
     }
 
-    /// A client has deleted the key.
+    /// Simulates a client's deletion of the key.
     pub(super) fn delete(&mut self, at: usize) {
         self.lose(at);
         self.remove(at, ALL, Cause::Deleted);
@@ -395,7 +400,8 @@ impl Miniatures {
         }
     }
 
-    /// Forgets the keys that have left with their slots. One that only the last census lacks may have come just after it.
+    /// Forgets the keys whose slots have moved to other nodes. One missed census is not enough, because the key may
+    /// have been written just after it.
     pub(super) fn end_census(&mut self) {
         for at in 0..self.records.len() {
             let record = &mut self.records[at];
@@ -473,7 +479,8 @@ impl Miniatures {
         !self.policy.is_volatile_only || self.records[at].ttl_ms != 0
     }
 
-    /// Moves a key to main. There it has a random distance from the hand, as in the real table.
+    /// Moves a key to a random position in the main queue. In the real table, its distance from the clock hand is
+    /// random too.
     fn promote(&mut self, at: usize, size: usize) {
         let is_evictable = self.is_evictable(at);
         let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);

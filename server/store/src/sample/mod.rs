@@ -1,4 +1,4 @@
-//! Samples of the keys and of the reads, from which a node tells what its cache brings, and what another size would.
+//! Samples keys and reads, so that a node can estimate its hit ratio and predict it for other cache sizes.
 //!
 //! ```text
 //! keys whose hash is below a threshold ─► miniatures ─► misses at other sizes, and why keys miss ─┐
@@ -54,32 +54,34 @@ pub const TICK: Duration = Duration::from_millis(100);
 
 /// At most a twelfth of the keys are in the sample. A read of one takes some 400 instructions more.
 const THRESHOLD_MAX: u32 = u32::MAX / 12;
-/// More requests for sampled keys in one tick halve the sample.
+/// The key sample is halved if its keys get more requests than this in one tick.
 const EVENTS_PER_TICK_MAX: u32 = 10_000;
 /// The sample grows no sooner than this after its last change, because the new keys lack a history.
 const GROWTH_PAUSE_MS: u64 = 60_000;
-/// After this many sampled reads in one tick, their share is halved. With a quarter of them it is doubled.
+/// The read sampling rate is halved after this many sampled reads in one tick, and doubled if a tick has only a quarter
+/// as many.
 const READS_PER_TICK: u32 = 16;
 
-/// The samples may use this part of `maxmemory` …
+/// The samples may use `1 / MEMORY_SHARE` of `maxmemory`.
 const MEMORY_SHARE: u64 = 100;
-/// … of which families and hot keys take up to this much, and each sampled key this much.
+/// The memory for families and hot keys. Each sampled key needs another `KEY_BYTES`.
 const FIXED_BYTES: u64 = 48 * 1024;
 const KEY_BYTES: u64 = 96;
-/// The number of sampled keys, those that are not stored any more included.
+/// The bounds for the number of sampled keys, including keys that are no longer stored.
 const KEYS_MIN: u64 = 256;
 const KEYS_MAX: u64 = 16 * 1024;
 
-/// A census holds a shard for at most this many buckets, and waits this long for one.
+/// A census scans at most this many buckets per lock of a shard. It waits up to `LOCK_PATIENCE` for the lock.
 const BUCKETS_PER_LOCK: usize = 32;
 const LOCK_PATIENCE: Duration = Duration::from_millis(10);
 
 /// A node's samples.
 #[derive(Debug)]
 pub struct Sampler {
-    /// Keys whose hashes have a lower high half are sampled. So they are at the beginning of every table.
+    /// A key is sampled if the upper 32 bits of its hash are below this. So sampled keys are at the beginning of every
+    /// table.
     threshold: AtomicU32,
-    /// One less than the number of reads for which a sampled one stands, which is a power of two.
+    /// One read in `read_mask + 1` is sampled. That number is a power of two.
     read_mask: AtomicU64,
     /// Lock order: after a shard. No other lock is taken while it is held.
     state: CachePadded<Mutex<State>>,
@@ -98,12 +100,12 @@ struct State {
     resized_ms: u64,
 }
 
-/// What the node tells its sampler at each tick.
+/// The settings and the time that the node passes to its sampler at each tick.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
     /// `maxmemory`. 0: no limit.
     pub limit_bytes: u64,
-    /// The room of each miniature, relative to what the keys use now. It may be infinite.
+    /// The capacity of each miniature, relative to what the keys use now. It may be infinite.
     pub rooms: [f64; SIZES],
     /// How keys are evicted.
     pub policy: Policy,
@@ -111,14 +113,14 @@ pub struct Conditions {
     pub now_ms: u64,
 }
 
-/// The result of the miniatures, scaled to all keys of the node.
+/// The result of simulating other cache sizes, scaled to all keys of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Simulated {
     /// The misses at each size.
     pub misses: [u64; SIZES],
     /// The number of stored keys in the sample.
     pub keys: u64,
-    /// The number of keys for which each of them stands.
+    /// The number of real keys that each sampled key represents.
     pub weight: u64,
 }
 
@@ -180,7 +182,7 @@ impl Sampler {
         state.families.begin_period(state.miniatures.families());
     }
 
-    /// The result of the miniatures.
+    /// Returns the simulated misses for each cache size.
     #[must_use]
     pub fn simulated(&self) -> Simulated {
         let state = self.state.lock();
@@ -204,7 +206,7 @@ impl Sampler {
         self.state.lock().hot.report()
     }
 
-    /// Counts reads towards the hot keys that the node has answered without its store.
+    /// Adds reads that the node served without its store to the hot-key counts.
     pub fn count_hot(&self, db: usize, key: &Key<'_>, reads: u64) {
         if let Some(mut state) = self.state.try_lock() {
             state.hot.count(Id::new(key.hash, db), key.bytes, reads);
@@ -240,9 +242,10 @@ impl State {
     }
 }
 
-/// An entry's size and deadline. The size is that without compression, which the room of the miniatures covers.
+/// An entry's size and deadline. The size is uncompressed, because the miniatures' capacity already accounts for
+/// compression.
 fn stored(entry: EntryRef<'_>) -> Stored {
-    /// An entry's part of its table.
+    /// The hash table's overhead per entry.
     const PLACE_BYTES: usize = 12;
     /// Measuring a collection with more elements would take too long.
     const MEASURED_LEN_MAX: usize = 4096;
@@ -256,7 +259,7 @@ fn stored(entry: EntryRef<'_>) -> Stored {
 }
 
 impl Keyspace<'_> {
-    /// Records a read. `count` counts the reads of this keyspace from a random number on.
+    /// Records a read if it or its key is sampled. `count` is the keyspace's read counter plus a random offset.
     #[inline]
     pub(crate) fn sample_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, count: u64) {
         let sampler = &self.store().sampler;
@@ -269,7 +272,8 @@ impl Keyspace<'_> {
     /// As [`Keyspace::sample_read`], for a key that is missing.
     pub(crate) fn sample_miss(&self, key: &Key<'_>, touch: bool, count: u64) {
         let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now_ms());
-        // Such a reader waits for the first one's load, and is counted when it reads again.
+        // Skip a repeated miss of a protected key: that client waits for the first client's load, and is counted when
+        // it reads again.
         if !(is_repeated && self.is_protected(key)) {
             self.sample_read(key, None, touch, count);
         }
@@ -344,7 +348,8 @@ impl Keyspace<'_> {
                 state.miniatures.write(at, found, true, now_ms);
             }
         } else if let Some(at) = state.miniatures.find(id) {
-            // The miniatures evict by themselves, and each has deadlines of its own.
+            // A real eviction or expiry does not remove the key from the miniatures, which evict and expire keys on
+            // their own.
             match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.circumstances.client_id == 0 {
                 true => state.miniatures.lose(at),
                 false => state.miniatures.delete(at),
@@ -354,7 +359,7 @@ impl Keyspace<'_> {
 }
 
 impl Store {
-    /// The samples.
+    /// The sampler of keys and reads.
     #[must_use]
     pub fn sampler(&self) -> &Sampler {
         &self.sampler
@@ -365,8 +370,8 @@ impl Store {
         &self.shards[key.shard()].latest_miss
     }
 
-    /// Compares the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller must
-    /// hold none.
+    /// Reconciles the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller
+    /// must not hold any shard.
     pub fn take_census(&self, now_ms: u64) {
         for shard in 0..SHARDS {
             let mut next = (0, 0);

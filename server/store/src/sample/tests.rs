@@ -108,7 +108,7 @@ fn misses_have_their_causes() {
     names("gone:", 200).for_each(|name| cache.set(&name, None));
     names("cart:", 200).for_each(|name| cache.delete(&name));
     names("scan:", 2500).for_each(|name| cache.set(&name, None));
-    // Only a larger cache still has these.
+    // These keys were evicted, so only a larger cache would still hold them.
     names("scan:", 2500).skip(1200).take(400).for_each(|name| cache.delete(&name));
     let reads = ["page:", "cart:", "new:"].into_iter().flat_map(|prefix| names(prefix, 200));
     reads.for_each(|name| assert!(!cache.get(&name)));

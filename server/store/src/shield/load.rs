@@ -1,4 +1,5 @@
-//! The shield's memory of one key for a few seconds: the client that loads it, and reads that may be outdated.
+//! The load record that the shield keeps about one key for a few seconds: the client that loads it, and reads that may
+//! be outdated.
 //!
 //! ```text
 //!              GET: nil, lease                SET
@@ -17,19 +18,20 @@ use bitflags::bitflags;
 
 use super::rules::{LEASE_MS_MAX, Times};
 
-/// Writers that delete a key shortly before they commit: a load that begins this long after the deletion may still read
-/// the old value. A longer `LAG` replaces it.
+/// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
+/// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
 pub const SKEW_MS: u32 = 100;
 
-/// After a reply has shown that a key exists, no GET hides its value for this time. That holds for all connections,
-/// because a pool may send the GET on another one.
+/// After a reply has shown that a key exists, no GET returns nil to trigger a reload for this time. That holds for all
+/// connections, because a pool may send the GET on another one.
 pub const SHOWN_MS: u32 = 500;
 
-/// How long the holder of a lease waits if no other connection has asked for the key (ms). A client that is alone would
-/// wait for itself. A pool shows itself in this time, because its next caller needs another connection.
+/// How long a lease holder's repeated read waits if no other connection has asked for the key (ms). It is short,
+/// because a lone client would be waiting for its own load. A connection pool is detected within this time, because its
+/// next caller has to use another connection.
 pub const PROBE_MS: u32 = 25;
 
-/// The low 32 bits of a Unix time in ms. A [`Load`] is forgotten long before they repeat.
+/// The low 32 bits of a Unix time in ms. A [`Load`] is forgotten long before the value wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment(u32);
 
@@ -86,13 +88,13 @@ bitflags! {
     struct Marks: u8 {
         /// A lease was given, and no value has arrived since.
         const LEASED = 1;
-        /// The lease has a token, and only FILL ends it as a load.
+        /// The lease was granted by FETCH and has a token. Only FILL completes its load.
         const TOKEN = 1 << 1;
         /// Another connection than the holder's has asked for the key during the lease.
         const CONTENDED = 1 << 2;
         /// The holder of the lease has asked a second time.
         const ASKED_TWICE = 1 << 3;
-        /// A SET has arrived since the last nil. A further one is not the end of that load.
+        /// A SET has arrived since the last nil. A further SET does not complete that load.
         const SPENT = 1 << 4;
         /// The origin has no value. `holder` is the moment until which this holds.
         const ABSENT = 1 << 5;
@@ -103,16 +105,16 @@ bitflags! {
     }
 }
 
-/// The memory of one key: 36 bytes.
+/// The shield's load record for one key: its lease, and its recent misses and changes. It takes 36 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     /// When the last lease was given. For a hash: when its present load began.
     leased: Moment,
     /// When nil was last returned to a client that may load and SET. For a blocked client: the end of its wait.
     nil: Moment,
-    /// The last nil whose load may have read a value from before the last change.
+    /// The time of the last nil reply whose client may have loaded a value from before the last change.
     old_nil: Moment,
-    /// From when on a load sees the last deletion or overwrite.
+    /// Loads that begin at or after this time see the last deletion or overwrite.
     settled: Moment,
     /// When a reply last showed that the key exists: see [`SHOWN_MS`].
     shown: Moment,
@@ -120,7 +122,7 @@ pub struct Load {
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
-    /// The time from the first to the last of the leases that followed each other without a value (ms).
+    /// The time from the first to the latest of consecutive leases, if the earlier ones expired without a value (ms).
     fruitless_ms: u16,
     /// The end of the holder's own wait, in ms after `leased`. 0: it has not waited.
     probe_ends_ms: u16,
@@ -134,7 +136,7 @@ pub struct Load {
 pub struct Token(pub u64);
 
 impl Token {
-    /// When its load began.
+    /// When the token's lease was granted.
     pub(crate) fn leased(self) -> Moment {
         Moment((self.0 >> 32) as u32)
     }
@@ -144,14 +146,14 @@ impl Token {
     }
 }
 
-/// The value that a read has found.
+/// The state in which a read has found a protected key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// None.
+    /// The key is missing.
     Nothing,
-    /// One that is near its end, or stale.
+    /// The value is near expiry, or stale.
     Due,
-    /// One in doubt. It is due when no outdated load can be under way any more.
+    /// The value may be outdated. It becomes due for a reload once no outdated load can still be running.
     InDoubt,
 }
 
@@ -162,22 +164,22 @@ pub struct Reader {
     pub id: u32,
     /// How long the client may still wait for the value (ms). 0: not at all.
     pub wait_ms: u32,
-    /// Whether it gets nil at the end of its wait. Otherwise it asks again.
+    /// Whether the client blocks, and gets nil if its wait times out. Otherwise its read is retried.
     pub blocks: bool,
     /// Whether the client uses FETCH, and so proves with a token that its load is recent.
     pub has_token: bool,
 }
 
-/// The reply to a read of a key that is missing or due.
+/// The shield's reply to a read of a key that is missing or due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The value that is there.
+    /// The stored value.
     Value,
     /// Nil, and the lease: this client is the one that loads.
     Lease,
     /// Nil without a lease.
     Nil,
-    /// None yet: the client waits for the value for this time in ms.
+    /// No reply yet: the client waits for the value for this time in ms.
     Wait(u32),
     /// The origin has no value. The client need not ask it again for this time in ms.
     Absent(u32),
@@ -186,25 +188,26 @@ pub enum Verdict {
 /// A lease that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// When it was given.
+    /// When the lease was granted.
     pub given: Moment,
-    /// Whether it had a token.
+    /// Whether the lease had a token, which means that FETCH granted it.
     pub has_token: bool,
 }
 
-/// The meaning of a SET.
+/// What the shield concludes from a SET: whether the value may be outdated, and which load it completes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fill {
-    /// For how long a load may still bring an outdated value (ms). 0: the new value is certain.
+    /// For how long a load may still bring an outdated value (ms). 0: the new value is known to be current.
     pub doubt_ms: u32,
-    /// The lease that it ends.
+    /// The lease that the SET ends.
     pub lease: Option<Lease>,
-    /// The least time that its load has taken (ms). `None`: unknown.
+    /// A lower bound for the duration of the load (ms), or `None` if it is unknown.
     pub load_ms: Option<u32>,
 }
 
 impl Load {
-    /// The memory of a key that had none. `random` keeps tokens of an earlier memory, or of another node, invalid.
+    /// Creates a record. Its version starts at `random`, so that tokens from an earlier record or another node do not
+    /// match.
     #[must_use]
     pub fn new(random: u32) -> Self {
         Self { version: random, ..Self::default() }
@@ -239,7 +242,7 @@ impl Load {
         self.shown = now;
     }
 
-    /// Whether a client may rely on the key's existence.
+    /// Whether a recent reply has shown that the key exists, so that a client may rely on it.
     #[must_use]
     pub fn is_shown(&self, now: Moment) -> bool {
         self.shown.is_within(SHOWN_MS, now)
@@ -252,7 +255,7 @@ impl Load {
     }
 
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
-    /// origin bears one more load.
+    /// `LOADS` limit allows another load.
     pub fn read(
         &mut self,
         found: Found,
@@ -288,8 +291,9 @@ impl Load {
         if wait_ms == 0 { Verdict::Nil } else { Verdict::Wait(wait_ms) }
     }
 
-    /// Some libraries look twice before they load (Spring). So the holder of a lease gets nil once more. On a shared
-    /// connection that is a second load, which must neither renew a doubt nor double the load of an origin that is down.
+    /// Whether the lease holder gets nil a second time, because some libraries (Spring) read twice before they load. On
+    /// a shared connection that causes a second load. So it is refused for a possibly outdated value, and after a
+    /// failed load, when the origin may be down.
     fn is_second_look(&self, found: Found, reader: Reader) -> bool {
         self.is_held_by(reader)
             && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN)
@@ -301,13 +305,14 @@ impl Load {
         reader.id != 0 && reader.id == self.holder
     }
 
-    /// Whether the last lease has passed without a value, a moment ago.
+    /// Whether the last lease has recently expired without a value.
     fn has_lapsed(&self, lease_ms: u32, now: Moment) -> bool {
         self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
-    /// How long a missing key is worth waiting for (ms). The origin may have no value, and nobody says so. Therefore all
-    /// waits for a load end `WAIT` after its lease, and there are none after a lease that has brought nothing.
+    /// How long a missing key is worth waiting for (ms). If the origin has no value, a plain client never reports that.
+    /// So all waits end `WAIT` after the lease was granted, and plain clients do not wait after a lease that expired
+    /// without a value.
     fn useful_wait_ms(&mut self, reader: Reader, times: Times, now: Moment) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // The client waits for its turn under the limit on loads.
@@ -335,7 +340,7 @@ impl Load {
         self.marks -= Marks::CONTENDED | Marks::ASKED_TWICE | Marks::ABSENT;
         self.marks |= Marks::LEASED;
         self.marks.set(Marks::TOKEN, reader.has_token);
-        // Each lease has a moment of its own, so that its token differs from the one before.
+        // Give each lease a distinct timestamp, so that its token differs from the previous one.
         self.leased = if now.is_after(self.leased) { now } else { self.leased.after_ms(1) };
         (self.holder, self.probe_ends_ms) = (reader.id, 0);
         if !reader.has_token {
@@ -343,16 +348,16 @@ impl Load {
         }
     }
 
-    /// Ends the lease of a client without a token. A client that uses tokens may have read the key before, and then it
-    /// has this lease itself.
+    /// Ends a lease that a plain GET was granted. A client may send GET before FETCH, and would otherwise wait for its
+    /// own lease.
     pub fn take_plain_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
         self.marks -= Marks::LEASED;
         Some(lease)
     }
 
-    /// Ends a lease that a deletion makes useless: its token is void, or no client waits for it any more. The origin may
-    /// now have a value that it lacked.
+    /// Ends a lease that a deletion makes useless: its token is invalid, or no client waits for it any more. The origin
+    /// may now have a value that it lacked.
     pub fn take_useless_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
@@ -366,7 +371,7 @@ impl Load {
         self.marks |= Marks::WANTS_STRING;
     }
 
-    /// Records that another kind of read has found nothing.
+    /// Records a miss of a read other than GET, such as EXISTS or a read of a hash.
     pub fn note_miss(&mut self, until: Moment, now: Moment) {
         if !self.is_expected(LEASE_MS_MAX, now) && self.lease().is_none() {
             self.leased = self.leased.later(now);
@@ -389,7 +394,7 @@ impl Load {
         self.void_tokens();
     }
 
-    /// Makes all tokens invalid that were given so far.
+    /// Invalidates all tokens issued so far.
     pub fn void_tokens(&mut self) {
         self.version = self.version.wrapping_add(1);
     }
@@ -401,14 +406,16 @@ impl Load {
         self.old_nil = self.old_nil.earlier(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
-            // After several leases, the first SET may belong to the first of them. The later SETs show that.
+            // After several leases timed out, the first SET may come from the oldest one, and its load looks too short.
+            // The later SETs reveal the real duration.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil).min(self.fruitless_ms.into())),
         };
         if !self.is_expected(times.lease_ms, now) && !is_same {
-            // After one load and two SETs, one of them may be a change, and nothing says which.
+            // One load but two SETs: either SET may be an update from a writer, so treat this one as a change.
             self.note_change(times, now);
         } else if times.lag_ms > 0 && !self.is_expected(times.lease_ms, now) {
-            // The SET before may have been a change that this load has seen. The next load may still miss it.
+            // The previous SET may have been an update that this load has already seen. With a lagging origin, the next
+            // load may still miss it.
             self.settled = self.settled.later(times.settled(now));
         }
         self.void_tokens();
@@ -426,13 +433,13 @@ impl Load {
         token.leased().left_ms(times.lease_ms, now).max(1)
     }
 
-    /// The time until a load sees the last change.
+    /// The time until a new load is sure to see the last change at the origin (ms).
     pub(super) fn unsettled_ms(&self, now: Moment) -> u32 {
         if self.settled.is_after(now) { self.settled.since_ms(now) } else { 0 }
     }
 
-    /// Records a write of a hash. A hash is loaded by any number of commands, so their count says nothing. It is in doubt
-    /// only if a deletion has overtaken a load, or a load has begun within `LAG`.
+    /// Records a write of a hash. A hash is loaded by any number of commands, so their count says nothing. The hash may
+    /// be outdated only if the key was deleted during a load, or a load began within `LAG` after a change.
     pub fn fill_hash(&mut self, times: Times, now: Moment) -> Fill {
         let is_first = !self.marks.contains(Marks::SPENT) && self.leased.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(Marks::OVERTAKEN) || times.lag_ms > 0;
@@ -492,13 +499,14 @@ impl Load {
         Token(u64::from(self.leased.0) << 32 | u64::from(self.version))
     }
 
-    /// Whether a load has begun within this time, and has brought nothing yet.
+    /// Whether a load began within the last `window_ms` and has not stored a value yet.
     #[must_use]
     pub fn is_open(&self, window_ms: u32, now: Moment) -> bool {
         self.is_leased(window_ms, now) || self.is_expected(window_ms, now)
     }
 
-    /// Whether the reads of the key still matter. Loads that it knows of end within `kept_ms`.
+    /// Whether the record is still needed: a miss or a lease happened within `kept_ms`, or a reply has just shown the
+    /// key.
     #[must_use]
     pub fn is_recent(&self, kept_ms: u32, now: Moment) -> bool {
         self.nil.is_within(kept_ms, now) || self.leased.is_within(kept_ms, now) || self.is_shown(now)

@@ -1,4 +1,4 @@
-//! The shield: keeps the load of the origin flat, for applications that only know GET and SET.
+//! The shield: protects the origin from cache stampedes, for applications that only know GET and SET.
 //!
 //! Applications read a key, and if it is missing they load the value from the origin and SET it. Under a rule
 //! ([`rules`]) one client loads at a time, and the others wait or get the value that is about to expire:

@@ -1,7 +1,7 @@
 //! The prefixes that were invalidated recently.
 //!
-//! The memory of a key does not contain its name, so an INVALIDATE cannot find the loads that it concerns. Instead each
-//! command that uses the memory of a key first checks the invalidations since its last use.
+//! A key's load record does not contain the key's name, so INVALIDATE cannot find the affected loads. Instead, each
+//! command that uses a record first checks the invalidations since the record's last use.
 
 use std::{
     collections::VecDeque,
@@ -15,10 +15,10 @@ use super::{
     rules::Times,
 };
 
-/// The largest number of prefixes. A key whose memory has missed more counts as invalidated.
+/// The maximum number of remembered prefixes. A load record that has missed more invalidations counts as invalidated.
 const PREFIXES_MAX: usize = 1024;
 
-/// Of a longer prefix only this many bytes count.
+/// Longer prefixes are truncated to this many bytes.
 const PREFIX_LEN_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -31,9 +31,9 @@ struct Prefix {
 /// The last invalidations of this node.
 #[derive(Debug, Default)]
 pub(crate) struct InvalidatedPrefixes {
-    /// Counts the invalidations, and starts again at its end. Changes only while `prefixes` is locked.
+    /// A wrapping count of the invalidations. Changes only while `prefixes` is locked.
     last: AtomicU16,
-    /// From the newest on. Lock order: after a shard.
+    /// The prefixes, newest first. Lock order: after a shard.
     prefixes: RwLock<VecDeque<Prefix>>,
 }
 
@@ -46,7 +46,7 @@ impl InvalidatedPrefixes {
         self.last.fetch_add(1, Ordering::Release);
     }
 
-    /// The memory of a key that had none: see [`Load::new`]. It has missed the invalidations within `LAG`.
+    /// Creates a load record: see [`Load::new`]. Invalidations within the last `LAG` will still be applied to it.
     pub(crate) fn new_load(&self, random: u32, lag_ms: u32, now_ms: u64) -> Load {
         let mut load = Load::new(random);
         load.invalidation = self.last.load(Ordering::Acquire);

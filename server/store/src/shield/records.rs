@@ -13,24 +13,26 @@ use super::{
 };
 use crate::key::Key;
 
-/// The largest number of keys. 1 million for the whole store, with 50 to 100 MB.
+/// The maximum number of load records per shard. That is 1 million for the whole store, or 50 to 100 MB.
 const KEYS_MAX: usize = 1024;
 
-/// The same for a few shards. All keys of a hash tag or of a whole database are in one. This many fill a table of 6 MB.
+/// A higher limit that a few shards may use, because all keys of a hash tag or a whole database share one shard. This
+/// many records take 6 MB.
 const WIDE_KEYS_MAX: usize = 7 << 14;
 const WIDE_SHARDS_MAX: usize = 16;
 
-/// Counts the shards that may remember more keys than the others. Each of them holds a clone.
+/// Counts the shards that use the higher limit `WIDE_KEYS_MAX`. Each holds a clone, so the reference count is the
+/// counter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WideShards(Arc<()>);
 
-/// With fewer keys, only the sweep removes those whose time is over.
+/// Below this many records, insertions do not clean up expired ones. Only the sweep does.
 const CLEAN_LEN_MIN: usize = 64;
 
-/// While there is no room, states are removed at most this often (ms).
+/// Insertions clean up expired records at most this often (ms).
 const CLEAN_INTERVAL_MS: u32 = 100;
 
-/// Keys are already hashed.
+/// An identity hasher: the map's keys are already hashes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Hashed;
 
@@ -57,29 +59,29 @@ impl Hasher for HashedKey {
     }
 }
 
-/// The names of these keys: their hashes, and their database. If two keys have the same, the shield confuses them for a
-/// few seconds. That costs a load at most.
+/// The id of a key's load record: the key's hash mixed with its database. On a collision the shield confuses two keys
+/// for a few seconds, which costs at most one load.
 #[must_use]
 pub(crate) fn name_of(db: usize, key: &Key<'_>) -> u64 {
     key.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// The shield's memory of a shard's keys.
+/// The shield's load records for the keys of one shard.
 ///
 /// Bound: `KEYS_MAX` keys, or `WIDE_KEYS_MAX`.
 #[derive(Debug, Default)]
 pub struct Records {
     by_key: HashMap<u64, Load, Hashed>,
-    /// The longest `LEASE` of the keys (ms). After this time no load can be under way that a state knows of.
+    /// The longest `LEASE` of the keys (ms). After this time no recorded load can still be running.
     lease_ms: u32,
-    /// The number of keys at which states are removed.
+    /// The number of records that triggers the next cleanup.
     clean_at: usize,
-    /// When states were last removed.
+    /// When the last cleanup ran.
     cleaned: Moment,
-    /// Since when states are missing, because there were too many, or because another node owned the keys before.
-    /// Loads may be under way that nothing is known of.
+    /// When loads last went untracked, because the table was full or another node owned the keys. Those loads may still
+    /// be running.
     gap: Option<Moment>,
-    /// When keys without a state may last have changed. Only rules with a `LAG` need that.
+    /// When keys without a record may last have changed. Only rules with a `LAG` need that.
     unlisted_change: Option<Moment>,
     wide: Option<WideShards>,
 }
@@ -89,7 +91,7 @@ impl Records {
         if self.wide.is_some() { WIDE_KEYS_MAX } else { KEYS_MAX }
     }
 
-    /// Makes room for more keys, unless too many shards have done so.
+    /// Raises a full shard's limit to `WIDE_KEYS_MAX`, unless too many shards already use that limit.
     pub(crate) fn widen_if_full(&mut self, shards: &WideShards) {
         if self.wide.is_none() && self.by_key.len() >= KEYS_MAX {
             // The store's own reference is counted, too.
@@ -97,7 +99,7 @@ impl Records {
         }
     }
 
-    /// The state of a key, for a change. Creates it if there is none. `None`: there is no room.
+    /// Returns a key's load record, and creates it if needed. Returns `None` if the table is full.
     pub fn get_or_add(&mut self, name: u64, rule: &Rule, new: impl FnOnce() -> Load, now: Moment) -> Option<&mut Load> {
         self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
         if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
@@ -114,12 +116,12 @@ impl Records {
         }
     }
 
-    /// The state of a key.
+    /// Returns a key's load record.
     pub fn get(&mut self, name: u64) -> Option<&mut Load> {
         self.by_key.get_mut(&name)
     }
 
-    /// Whether nothing is known of some loads that may be under way. Then each SET is in doubt for this time in ms.
+    /// How much longer untracked loads may be running (ms). Until then every SET counts as possibly outdated.
     #[must_use]
     pub fn gap_ms(&self, times: Times, now: Moment) -> u32 {
         self.gap.map_or(0, |gap| gap.left_ms(times.lease_ms, now)).max(self.lag_gap_ms(times, now))
@@ -145,15 +147,16 @@ impl Records {
         self.unlisted_change = Some(now);
     }
 
-    /// As [`Records::clean`], but does nothing if that was a moment ago. The sweep calls it again and again, because a
-    /// [`Moment`] repeats after some weeks.
+    /// As [`Records::clean`], but does nothing if a cleanup ran recently. The sweep calls it regularly, because a
+    /// [`Moment`] wraps after some weeks.
     pub fn clean_sometimes(&mut self, now: Moment) -> bool {
         !self.cleaned.is_within(self.lease_ms, now) && self.clean(now)
     }
 
-    /// Removes the states whose time is over. Returns whether nothing is left.
+    /// Removes the expired records. Returns whether nothing is left.
     pub fn clean(&mut self, now: Moment) -> bool {
-        // Late values, and keys without a value in the origin, need older states. These must not crowd loads out.
+        // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
+        // leave room for new loads.
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
         let is_useful =
             |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now);
@@ -161,7 +164,8 @@ impl Records {
         self.by_key.retain(|_, load| match load.unsettled_ms(now) {
             _ if load.is_recent(lease_ms, now) => true,
             0 => has_room && is_useful(load),
-            // Otherwise a mass deletion would leave no room for leases until its `LAG` is over.
+            // Drop the record and remember only that some key changed. Otherwise a mass deletion would leave no room
+            // for leases until its `LAG` is over.
             left_ms if is_full && left_ms > SKEW_MS => {
                 self.unlisted_change = Some(now);
                 false

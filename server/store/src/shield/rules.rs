@@ -19,7 +19,7 @@ pub const LAG_MS_MAX: u32 = 600_000;
 /// `WAIT auto`. A read that waits occupies a connection of its pool, and clients often time out after 250 ms.
 const AUTO_WAIT_MS: u32 = 100;
 
-/// Fewer nils without a lease are no reason to advise a longer `WAIT`.
+/// A longer `WAIT` is advised only after at least this many nil replies without a lease.
 const ADVISED_NILS_MIN: u64 = 3;
 
 /// How the keys of one prefix are protected.
@@ -27,12 +27,13 @@ const ADVISED_NILS_MIN: u64 = 3;
 pub struct Options {
     /// `EARLY`: a key is due in this last part of its TTL (ms). 0: never.
     pub early_ms: u32,
-    /// `WAIT`: the longest time that a read waits for another client's load (ms). `None`: it follows the loads.
+    /// `WAIT`: the longest time that a read waits for another client's load (ms). `None`: derived from measured load
+    /// times.
     pub wait_ms: Option<u32>,
-    /// `LEASE`: the time in which a client should load a value and SET it (ms). `None`: it follows the loads. 0: the
-    /// shield is off, and only the jitter applies.
+    /// `LEASE`: the time in which a client should load a value and SET it (ms). `None`: derived from measured load
+    /// times. 0: the shield is off, and only the jitter applies.
     pub lease_ms: Option<u32>,
-    /// `STALE`: how long a value is kept beyond its TTL, as due (ms).
+    /// `STALE`: how long a value is still served after its TTL, while one client reloads it (ms).
     pub stale_ms: u32,
     /// `LOADS`: how many clients of the whole cluster may load at once. 0: no limit.
     pub loads_max: u32,
@@ -57,14 +58,14 @@ impl Default for Options {
 }
 
 impl Options {
-    /// A key with a shorter TTL than 5 × `EARLY` is not due before its end. Else it would be loaded 1.3 times as often as
-    /// without a rule. The jitter may already have shortened the TTL.
+    /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. A key with a
+    /// shorter TTL would be loaded 1.3 times as often as without a rule.
     #[must_use]
     pub fn ttl_ms_min(&self) -> u64 {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
-    /// The times in force.
+    /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved from the measured load times.
     #[must_use]
     pub fn times(&self, pace: Pace) -> Times {
         Times {
@@ -81,7 +82,7 @@ impl Options {
     }
 }
 
-/// `LEASE`, `WAIT` and `LAG` as they are at present.
+/// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// See [`Options::lease_ms`].
@@ -93,12 +94,13 @@ pub struct Times {
 }
 
 impl Times {
-    /// From when on a load sees a change.
+    /// The time from which a new load is sure to see a change made at `changed`.
     pub(super) fn settled(self, changed: Moment) -> Moment {
         changed.after_ms(self.lag_ms.max(SKEW_MS))
     }
 
-    /// How long a value in doubt is stored (ms). It is due after `doubt_ms`, and two loads have their chance then.
+    /// How long a possibly outdated value is stored (ms). It becomes due after `doubt_ms`, and two more leases leave
+    /// time to reload it.
     #[must_use]
     pub fn life_in_doubt_ms(self, doubt_ms: u32) -> u64 {
         u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)
@@ -108,24 +110,24 @@ impl Times {
 /// The rule of one prefix.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// The beginning of its keys.
+    /// The prefix of the keys that the rule covers.
     pub prefix: Box<[u8]>,
-    /// How it protects them.
+    /// How the rule protects its keys.
     pub options: Options,
-    /// Its counters on this node.
+    /// The rule's counters on this node.
     pub tally: Arc<Tally>,
-    /// The index of the longest other rule whose prefix begins this one's.
+    /// The index of the rule with the longest proper prefix of this rule's prefix.
     parent: Option<usize>,
 }
 
 impl Rule {
-    /// The times in force at this node.
+    /// The rule's effective `LEASE`, `WAIT` and `LAG` on this node.
     #[must_use]
     pub fn times(&self) -> Times {
         self.options.times(self.tally.pace())
     }
 
-    /// A `WAIT` that would have saved loads (ms), if the rule names none.
+    /// Suggests a `WAIT` (ms) that would have avoided duplicate loads, if the rule uses `WAIT auto`.
     #[must_use]
     pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
         let slow_ms = self.tally.pace().slow_ms;
@@ -147,7 +149,7 @@ pub struct Rules {
     /// Sorted by prefix.
     rules: Vec<Rule>,
     near_end_ms: u64,
-    /// For keys without a rule that clients FETCH.
+    /// The default rule for FETCH of keys that match no other rule.
     fallback: Rule,
 }
 
@@ -187,7 +189,7 @@ impl Rules {
         Self { rules, near_end_ms, fallback: before.fallback.clone() }
     }
 
-    /// A key that lives longer than this (ms) is not near its end under any rule.
+    /// A key with more TTL left than this (ms) is not due under any rule.
     #[inline]
     #[must_use]
     pub fn near_end_ms(&self) -> u64 {
@@ -247,7 +249,7 @@ impl Rules {
 /// The index of the rule with the longest prefix of `key`.
 ///
 /// Everything that sorts between a prefix of the key and the key itself begins with that prefix, too. So the last rule
-/// that does not sort behind the key is the one, or one of its parents is.
+/// that does not sort after the key is the match, or one of its parents is.
 fn longest_match(rules: &[Rule], key: &[u8]) -> Option<usize> {
     let mut index = rules.partition_point(|rule| *rule.prefix <= *key).checked_sub(1)?;
     while !key.starts_with(&rules[index].prefix) {

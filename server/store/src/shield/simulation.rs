@@ -15,7 +15,7 @@ use super::{
 const TTL_MS: u64 = 600_000;
 const START_MS: u64 = 1_700_000_000_000;
 
-/// The differences between runs.
+/// The parameters of one simulation run.
 #[derive(Clone, Copy, Debug)]
 struct Clients {
     writers: usize,
@@ -93,7 +93,7 @@ struct World {
     cached: Option<Cached>,
     load: Load,
     loads: u32,
-    /// The number of values in doubt that were due.
+    /// How often a possibly outdated value became due for a reload.
     doubts: u32,
 }
 

@@ -18,13 +18,14 @@ use super::{
     rules::Times,
 };
 
-/// One read in this many is counted as so many hits, because a hit must not cost anything.
+/// Only one hit in this many is counted, with this weight, to keep hits cheap.
 pub const HITS_SAMPLED: u64 = 64;
 
 /// How long a lease without a token counts against `LOADS` while no load was measured (ms).
 const UNMEASURED_LOAD_MS: u32 = 1000;
 
-/// Afterwards it counts for as long as nine of ten loads take, and this much longer (ms).
+/// Once loads were measured, a lease without a token counts against `LOADS` for their 90th percentile plus this slack
+/// (ms).
 const LOAD_SLACK_MS: u32 = 50;
 
 /// The state of one rule that all threads share.
@@ -43,18 +44,19 @@ pub struct Tally {
     loads: Mutex<Loads>,
 }
 
-/// The leases of a rule that are out.
+/// The outstanding leases of a rule.
 #[derive(Debug, Default)]
 struct Loads {
-    /// How many were given at each moment, from the oldest on: those without a token, and those with one.
+    /// The number of leases granted at each moment, oldest first. Index 0 counts leases without a token, index 1 those
+    /// with one.
     given: [VecDeque<(Moment, u32)>; 2],
     out: u32,
     begun: u64,
     loaded: u64,
     times: LoadTimes,
-    /// The time that nine of ten loads do not exceed (ms).
+    /// The 90th percentile of the load times (ms).
     usual_ms: Option<u32>,
-    /// Keys whose clients wait because of the limit, with the end of their wait.
+    /// Keys whose clients wait because of the `LOADS` limit, with the end of their wait.
     ///
     /// Bound: the waiting clients, and those that have stopped to wait within the last `WAIT`.
     queue: VecDeque<(Moment, usize, Box<[u8]>)>,
@@ -63,9 +65,9 @@ struct Loads {
 /// How long recent loads have taken. 0: none was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Half of them took no longer.
+    /// The median load time.
     pub median_ms: u32,
-    /// The longest, apart from the slowest hundredth. Of several loads, at least one is left out: a key that is missed,
+    /// The 99th percentile of the load times. With several loads, the slowest is always left out: a key that is missed,
     /// and created much later, looks like a slow load.
     pub slow_ms: u32,
 }
@@ -73,9 +75,9 @@ pub struct Pace {
 /// How a lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadEnd {
-    /// With a value, or because the origin has none.
+    /// The client stored a value, or reported that the origin has none.
     Loaded,
-    /// Without a value.
+    /// The lease ended without a value.
     Fruitless,
     /// The same client gets another lease.
     Exchanged,
@@ -92,17 +94,17 @@ pub struct Report {
     pub saved: u64,
     /// Nils without a lease: loads that the shield could not prevent.
     pub unleased: u64,
-    /// Leases that have brought no value in the time that a load takes.
+    /// Leases that ended or timed out without a value.
     pub fruitless: u64,
     /// Values that were stored for a short time only, because they may be outdated.
     pub in_doubt: u64,
     /// Clients that wait for a value now.
     pub waiting: u64,
-    /// Leases that are out now.
+    /// Leases that are outstanding now.
     pub loading: u64,
-    /// The time from the lease to the value that half of the loads do not exceed (ms).
+    /// The median time from granting a lease to receiving the value (ms).
     pub load_p50_ms: u64,
-    /// The same for 99 % of the loads.
+    /// The 99th percentile of the load times (ms).
     pub load_p99_ms: u64,
     /// `LEASE` at present (ms).
     pub lease_ms: u64,
@@ -110,7 +112,7 @@ pub struct Report {
     pub wait_ms: u64,
 }
 
-/// A client that waits. Counted until this is dropped.
+/// A guard that counts one waiting client until it is dropped.
 #[derive(Debug)]
 pub struct Wait(Arc<Tally>);
 
@@ -138,7 +140,7 @@ impl Tally {
         self.saved.fetch_add(1, Relaxed);
     }
 
-    /// Counts a value in doubt.
+    /// Counts a value that was stored as possibly outdated.
     pub(crate) fn count_in_doubt(&self) {
         self.in_doubt.fetch_add(1, Relaxed);
     }
@@ -170,7 +172,7 @@ impl Tally {
         Wait(self.clone())
     }
 
-    /// Gives a lease, unless `share` of them are out already. 0: no limit.
+    /// Grants a lease and returns `true`, unless `share` leases are already outstanding. A `share` of 0 means no limit.
     pub(crate) fn begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: Moment) -> bool {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
@@ -187,11 +189,12 @@ impl Tally {
         true
     }
 
-    /// Takes back a lease.
+    /// Records that a lease has ended.
     pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: Moment) {
         let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        // A lease that followed another one of its key within a ms has a later moment than the one here.
+        // Also accept an earlier moment: a key's second lease within one ms carries a later timestamp than the one
+        // recorded here.
         let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
         if let Some((_, count)) = given.find(|(at, count)| !at.is_after(lease.given) && *count > 0) {
             *count -= 1;
@@ -204,7 +207,7 @@ impl Tally {
         }
     }
 
-    /// Lets a key wait for a free lease until the given moment.
+    /// Queues a key for the next free lease. Its wait ends at `until`.
     pub(crate) fn queue(&self, db: usize, key: &[u8], until: Moment, now: Moment) {
         let queue = &mut self.loads.lock().queue;
         while queue.front().is_some_and(|(until, ..)| !until.is_after(now)) {
@@ -248,7 +251,8 @@ impl Tally {
 }
 
 impl Loads {
-    /// A client without a token does not say that the origin has no value. So its lease ends when a load would have.
+    /// Drops the leases that have timed out. A client without a token never reports that the origin has no value, so
+    /// its lease times out after a typical load time.
     fn forget_expired(&mut self, lease_ms: u32, now: Moment) {
         let plain_ms = self.usual_ms.map_or(UNMEASURED_LOAD_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
         for (given, lasts_ms) in self.given.iter_mut().zip([plain_ms, lease_ms]) {
@@ -264,13 +268,13 @@ const SUB_BITS: u32 = 2;
 const SUB: u32 = 1 << SUB_BITS;
 const BUCKETS: usize = (33 - SUB_BITS as usize) << SUB_BITS;
 
-/// When there are this many samples, all counts are halved, so that the times follow the origin.
+/// When there are this many samples, all counts are halved, so that recent loads outweigh old ones.
 const SAMPLES_MAX: u32 = 1024;
 
 /// With few loads, the counts are halved after this time.
 const HALF_LIFE_MS: u32 = 3_600_000;
 
-/// How long recent loads took. The width of a bucket is at most a quarter of its values.
+/// A histogram of recent load times. The width of a bucket is at most a quarter of its values.
 #[derive(Debug)]
 struct LoadTimes {
     counts: [u32; BUCKETS],
@@ -310,7 +314,7 @@ impl LoadTimes {
         self.ranked_ms((self.total() * percent).div_ceil(100))
     }
 
-    /// The time that the `rank` quickest loads do not exceed, or the quickest one.
+    /// The duration of the `rank`-th quickest load. Rank 0 counts as 1.
     fn ranked_ms(&self, rank: u32) -> u32 {
         let mut seen = 0;
         for (bucket, count) in (0_u64..).zip(self.counts) {

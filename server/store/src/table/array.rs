@@ -38,13 +38,13 @@ pub(crate) struct Array {
     len: usize,
     /// The table grows beyond this many entries.
     len_max: usize,
-    /// The array that was in use when the shard last published one. Others may read it until the next one is published.
-    /// See [`TableHint`].
+    /// The array that was in use when the shard last published one. Other threads may read it until the next one is
+    /// published. See [`TableHint`].
     replaced: Box<[Bucket]>,
-    /// The load at which this table grows, in 256ths of its slots. It differs between tables, so that they do not all
-    /// grow at the same moment.
+    /// The load factor at which this table grows, in 256ths of its lanes. It differs between tables, so that they do
+    /// not all grow at the same moment.
     load_max: u32,
-    /// The upper bits of a hash that chose this array among the parts of a table. 0: the table is not divided.
+    /// The number of upper hash bits that select this array among the parts of a table. 0: the table is not divided.
     part_bits: u32,
     seed: u64,
 }
@@ -65,7 +65,7 @@ impl SizeClass {
 }
 
 impl Array {
-    /// An empty table. `stagger` may be any number. It varies the load at which tables grow.
+    /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
         let load_max = 224 + stagger % 16;
         Self::with_size(SizeClass(0), seed, load_max)
@@ -85,7 +85,7 @@ impl Array {
             replaced: Box::default(),
             size,
             len: 0,
-            // The smallest tables may be full except for one slot. Every table keeps at least one empty lane, which
+            // The smallest tables may be full except for one lane. Every table keeps at least one empty lane, which
             // ends a search.
             len_max: (slots * load_max as usize / 256).min(slots - 1),
             load_max,
@@ -212,7 +212,7 @@ impl Array {
         }
     }
 
-    /// Makes room for so many entries.
+    /// Makes room for `len` entries.
     pub(super) fn reserve(&mut self, len: usize) {
         if len > self.len_max {
             self.resize(SizeClass::for_buckets(len * 256 / self.load_max as usize / LANES + 1));
@@ -340,7 +340,7 @@ impl Array {
         grown.len = 0;
         let old = std::mem::replace(&mut self.buckets, std::mem::take(&mut grown.buckets));
         if self.part_bits > 0 {
-            // Parts are never published.
+            // The parts of a divided table are never published for prefetching, so no other thread can read this array.
             drop(old);
         } else if self.replaced.is_empty() {
             self.replaced = old;
@@ -366,7 +366,7 @@ impl Drop for Array {
     }
 }
 
-/// An entry that is borrowed for changes. It stays in the table.
+/// A mutably borrowed entry. It stays in the table.
 pub(crate) struct EntryGuard<'t> {
     entry: std::mem::ManuallyDrop<EntryBox>,
     table: std::marker::PhantomData<&'t mut Array>,
@@ -380,13 +380,13 @@ impl std::ops::Deref for EntryGuard<'_> {
 }
 
 impl<'t> EntryGuard<'t> {
-    /// The collection for changes, as long as the table is borrowed.
+    /// Converts the guard into a mutable reference to the entry's collection.
     pub(crate) fn into_object_mut(mut self) -> Option<&'t mut crate::object::Object> {
         // SAFETY: the object lives in the entry's block, which the table (borrowed mutably for 't) keeps.
         self.entry.object_mut().map(|object| unsafe { &mut *ptr::from_mut(object) })
     }
 
-    /// A string's bytes for changes in place, as long as the table is borrowed.
+    /// Converts the guard into a mutable reference to the bytes of the entry's string.
     pub(crate) fn into_bytes_mut(mut self) -> Option<&'t mut [u8]> {
         // SAFETY: the bytes live in the entry's block or in its vector, which the table (borrowed for 't) keeps.
         unsafe {
@@ -419,7 +419,7 @@ impl TableHint {
         }
     }
 
-    /// Starts to load the home bucket of `hash`, and the next one, to which entries overflow.
+    /// Prefetches the home bucket of `hash`, and the next one, to which entries overflow.
     #[inline]
     pub(crate) fn prefetch_bucket(&self, hash: u64) {
         if let Some((array, count)) = self.array() {
@@ -429,7 +429,7 @@ impl TableHint {
         }
     }
 
-    /// Starts to load the entries with a matching tag in the home bucket of `hash` or the next one.
+    /// Prefetches the entries with a matching tag in the home bucket of `hash` or the next one.
     ///
     /// `_pinned` keeps the array from being freed during the call.
     #[inline]

@@ -17,21 +17,21 @@ use super::{
 };
 
 const PART_BITS: u32 = 12;
-/// With ten million keys each part has some 2,400.
+/// The number of arrays in a divided table. With ten million keys, each holds about 2,400.
 const PARTS: usize = 1 << PART_BITS;
-/// A table that may be divided is divided beyond this many entries.
+/// A whole database's table is divided into parts when it exceeds this many entries.
 const UNDIVIDED_LEN_MAX: usize = 2048;
 /// With fewer entries the parts become one array again.
 const DIVIDED_LEN_MIN: usize = 512;
 
-/// Stands for the buckets that a part has fewer than the largest one.
+/// An empty placeholder for bucket indexes beyond the end of a part that is smaller than the largest one.
 static NO_BUCKET: LazyLock<Bucket> = LazyLock::new(Bucket::default);
 
 /// The entries of one database in one shard.
 #[repr(C)]
 pub struct Table {
     parts: Option<Box<Parts>>,
-    /// Empty while the table is divided.
+    /// The array of an undivided table. It is empty while the table is divided.
     single: Array,
     /// The number of entries beyond which the table is divided.
     undivided_len_max: usize,
@@ -46,7 +46,7 @@ struct Parts {
 }
 
 impl Table {
-    /// An empty table. `stagger` may be any number. It varies the load at which tables grow.
+    /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32, may_divide: bool) -> Self {
         let undivided_len_max = if may_divide { UNDIVIDED_LEN_MAX } else { usize::MAX };
         Self { parts: None, single: Array::new(seed, stagger), undivided_len_max }
@@ -131,7 +131,7 @@ impl Table {
         }
     }
 
-    /// Makes room for so many entries. Does nothing in a table that may be divided, whose parts stay small.
+    /// Makes room for `len` entries. Does nothing in a table that may be divided, whose parts stay small.
     pub(crate) fn reserve(&mut self, len: usize) {
         if self.undivided_len_max == usize::MAX {
             self.single.reserve(len);
@@ -193,7 +193,7 @@ impl Table {
         hint.publish(&mut self.single);
     }
 
-    /// The array of a position, and the position within it.
+    /// Returns the array that contains a table position, and the position within that array.
     #[inline]
     fn array(&self, place: Location) -> (&Array, Location) {
         let Some(parts) = &self.parts else { return (&self.single, place) };
@@ -230,7 +230,7 @@ impl Table {
 }
 
 impl Parts {
-    /// The part of a position, and the position within it.
+    /// Splits a table position into the index of its array and the position within that array.
     fn locate(&self, place: Location) -> (usize, Location) {
         (place.bucket / self.stride, Location { bucket: place.bucket % self.stride, ..place })
     }

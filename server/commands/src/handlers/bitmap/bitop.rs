@@ -21,13 +21,13 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// Set in the first, in none of the others.
+    /// A result bit is set if it is set in the first string and in no other.
     Diff,
-    /// Set in any of the others, not in the first.
+    /// A result bit is set if it is clear in the first string and set in any other.
     Diff1,
-    /// Set in the first and in any of the others.
+    /// A result bit is set if it is set in the first string and in at least one other.
     AndOr,
-    /// Set in exactly one.
+    /// A result bit is set if it is set in exactly one string.
     One,
 }
 

@@ -20,7 +20,7 @@ use super::{
     string::peek_string,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("bitcount", bitcount),
     ("bitfield", bitfield::bitfield),
@@ -117,7 +117,7 @@ fn bitpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         // A missing key counts as an infinite sequence of clear bits.
         None => (!wanted).then_some(0),
         Some(value) => unit.bits(start, end, value.len()).and_then(|range| {
-            // So do the bits after the end of the string, unless the client gave an end.
+            // The bits after the end of the string count as clear, unless the client gave an end.
             let clear_behind = (!wanted && args.len() <= 4).then_some(value.len() * 8);
             find_bit(&value, wanted, range).or(clear_behind)
         }),
@@ -239,12 +239,12 @@ fn first_other_than(bytes: &[u8], byte: u8) -> Option<usize> {
     bytes[skipped..].iter().position(|&other| other != byte).map(|at| skipped + at)
 }
 
-/// The bits of a byte from the offset's one on.
+/// The mask of a byte's bits from `offset` to the byte's end.
 const fn from_bit(offset: usize) -> u8 {
     0xff >> (offset % 8)
 }
 
-/// The bits of a byte up to the offset's one.
+/// The mask of a byte's bits from its start up to and including `offset`.
 const fn up_to_bit(offset: usize) -> u8 {
     !(0x7f >> (offset % 8))
 }

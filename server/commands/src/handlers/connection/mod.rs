@@ -19,7 +19,7 @@ use super::{
     topology::master_of,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("auth", auth),
     ("client", client::client),
@@ -51,17 +51,18 @@ fn auth(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Logs the client in. Returns `false` if it gets an error for a wrong password later, because too many logins from its
-/// address have failed. Then the handler must return without a reply.
+/// Logs the client in. Returns `false` if the password is wrong and the error is delayed, because too many logins from
+/// this address have failed. Then the handler must return without a reply.
 ///
 /// # Errors
 /// The user or the password is wrong.
 fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, CommandError> {
     if ctx.waiting.is_atomic() {
-        // Another node may run the transaction. And the errors of a transaction cannot be delayed.
+        // Refuse a login in a transaction: another node may run it, and a failed login's error could not be delayed.
         return Err(CommandError::err("a transaction cannot log in"));
     }
-    // Not the batch's snapshot, because an earlier command of the batch may have changed the users.
+    // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
+    // changed the users.
     let users = ctx.node.settings.load().users.clone();
     if let Some(user) = users.log_in(name, password) {
         ctx.session.log_in(user, &users);

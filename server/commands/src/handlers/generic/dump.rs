@@ -64,7 +64,8 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A replica accepts every payload that its owner has accepted, whatever its own settings are.
+/// The checks for a RESTORE payload. A replica accepts every payload that its owner has accepted, whatever its own
+/// settings are.
 fn checks(ctx: &Ctx<'_, '_>) -> rdb::Checks {
     if ctx.session.caller == Caller::Replication {
         return rdb::Checks { version: false, checksum: false, ..rdb::Checks::ALL };

@@ -29,7 +29,7 @@ use super::{
     help, subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("clusterscan", scan::clusterscan),
     ("copy", copy),

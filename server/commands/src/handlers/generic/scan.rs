@@ -43,7 +43,7 @@ pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn randomkey(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.read_slots(|ctx, slots| {
         let mut key = ctx.ks.random_key(ctx.rng);
-        // Any key settles the command. But nil holds only for the slots that this node has seen empty.
+        // Any key is a final result. Nil is valid only for slots that were scanned and found empty, so scan them.
         if let Some(slots) = slots.filter(|_| key.is_none()) {
             ctx.ks.for_each_entry_in(slots, |entry| _ = key.get_or_insert_with(|| entry.key().to_vec()));
         }
@@ -119,7 +119,7 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 
 /// For each slot, the smallest number whose digits hash to it.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    /// Every slot has a number below this one.
+    /// The numbers below this one hash to all 16,384 slots.
     const END: u32 = 110_000;
     let mut tags = vec![0; usize::from(SLOTS)];
     for number in (0..END).rev() {
@@ -167,7 +167,7 @@ impl<'a> Pattern<'a> {
 struct ScanOptions<'a> {
     pattern: Pattern<'a>,
     count: usize,
-    /// `None`: keys of every type.
+    /// The `TYPE` filter. `None` matches every type.
     kind: Option<Kind>,
     /// The only slot that CLUSTERSCAN visits.
     slot: Option<u16>,

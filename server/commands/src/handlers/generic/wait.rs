@@ -64,8 +64,8 @@ fn counted_slots(args: &Args<'_>) -> Option<Vec<(u16, Option<SlotPosition>)>> {
     written::parse(args.get(2).strip_prefix(COUNTED_SLOTS.as_bytes())?)
 }
 
-/// The lowest number of replicas that have the writes to one of these slots. Without slots, the largest possible
-/// number.
+/// The minimum, over these slots, of the number of replicas that have the slot's writes. Without slots, returns the
+/// largest possible number.
 fn count(node: &Node, slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> i64 {
     let of_slot = |(slot, at): (u16, Option<SlotPosition>)| match slot < rondache_protocol::slot::SLOTS {
         true if node.cluster.routing.is_mine(slot) => node.store.control(slot, |control| control.confirmed(at)),

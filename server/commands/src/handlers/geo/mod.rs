@@ -22,7 +22,7 @@ use super::{
     zset::{AddOptions, add},
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("geoadd", geoadd),
     ("geodist", geodist),

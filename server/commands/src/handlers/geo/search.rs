@@ -211,7 +211,7 @@ struct SearchArgs {
     center: Option<Position>,
     /// `None` if the key of GEORADIUSBYMEMBER does not exist.
     shape: Option<Shape>,
-    /// Takes the place of centre and shape.
+    /// The area of `BYPOLYGON`, which replaces centre and shape.
     polygon: Option<Polygon>,
     /// The unit of the distances in the result.
     unit: Unit,
@@ -277,7 +277,7 @@ struct Parser<'p, 'a> {
 }
 
 impl Parser<'_, '_> {
-    /// Centre and radius of the GEORADIUS commands, which precede the options.
+    /// Parses centre and radius of the GEORADIUS commands, which precede the options.
     fn positional(&mut self) -> CommandResult {
         let radius_at = self.at.saturating_sub(2);
         match self.form {
@@ -315,7 +315,7 @@ impl Parser<'_, '_> {
         self.at + values < self.args.len() && self.is(word)
     }
 
-    /// Options without a value.
+    /// Parses an option without a value. Returns whether the argument was one.
     fn word(&mut self) -> bool {
         if self.is("withdist") {
             self.found.with_distance = true;
@@ -337,7 +337,7 @@ impl Parser<'_, '_> {
         true
     }
 
-    /// COUNT, and the STORE options of the GEORADIUS commands.
+    /// Parses COUNT, and the STORE options of the GEORADIUS commands.
     fn option(&mut self) -> Result<bool, CommandError> {
         if self.is_with("count", 1) {
             let count = self.args.integer(self.at + 1)?;
@@ -353,7 +353,7 @@ impl Parser<'_, '_> {
         Ok(true)
     }
 
-    /// Centre and shape of the GEOSEARCH commands.
+    /// Parses centre and shape of the GEOSEARCH commands.
     fn search_option(&mut self) -> Result<bool, CommandError> {
         if !self.form.is_search() || self.found.polygon.is_some() {
             return Ok(false);

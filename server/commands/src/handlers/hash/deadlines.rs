@@ -72,7 +72,7 @@ enum Outcome {
     Missing = -2,
     /// The condition does not hold.
     Refused = 0,
-    /// It expires at the new deadline.
+    /// The field expires at the new deadline.
     Set = 1,
     /// The deadline has passed, so the field was deleted.
     Deleted = 2,
@@ -283,7 +283,7 @@ fn parse_hgetex<'a>(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<(DeadlineChang
 enum SetCondition {
     /// `FNX`: none of the fields exists.
     NoField,
-    /// `FXX`: all of them exist.
+    /// `FXX`: all of the fields exist.
     AllFields,
     /// `NX`: the hash does not exist.
     NoHash,

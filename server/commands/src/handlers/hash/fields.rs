@@ -69,7 +69,7 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So the time is constant.
+/// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So HLEN is O(1).
 pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let len = ctx.ks.read_object::<Hash>(&key)?.as_deref().map_or(0, Hash::total_len);

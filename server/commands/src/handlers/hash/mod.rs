@@ -19,7 +19,7 @@ use rondache_store::{
 
 use super::ctx::{Ctx, HandlerList};
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("hdel", fields::hdel),
     ("hexists", fields::hexists),
@@ -95,7 +95,7 @@ fn edit_or_insert<R>(
     Ok(result)
 }
 
-/// If a field has been expired for this long, the sweep is behind, and writes help it.
+/// If a field has been expired for this long, the sweep is behind, and writes remove extra fields to help it.
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
 /// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
@@ -137,7 +137,7 @@ struct Fields<'a> {
     args: Args<'a>,
     first: usize,
     count: usize,
-    /// 1: only fields. 2: alternating fields and values.
+    /// Arguments per field: 1 for names only, 2 for names with values.
     step: usize,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
         self.count
     }
 
-    /// Their names.
+    /// The names of the fields.
     fn names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.args.from(self.first).step_by(self.step)
     }

@@ -1,4 +1,4 @@
-//! Lists: <https://valkey.io/commands/?group=list>. Those that pop elements are in `pop.rs`.
+//! Lists: <https://valkey.io/commands/?group=list>. The commands that pop elements are in `pop.rs`.
 
 mod pop;
 #[cfg(test)]
@@ -19,7 +19,7 @@ use rondache_store::{
 
 use super::ctx::{Ctx, HandlerList};
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("blmove", pop::blmove),
     ("blmpop", pop::blmpop),

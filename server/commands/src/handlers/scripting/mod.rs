@@ -30,7 +30,7 @@ use super::{
     help, subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("eval", |ctx, args| eval(ctx, args, Call { is_by_digest: false, reads_only: false })),
     ("eval_ro", |ctx, args| eval(ctx, args, Call { is_by_digest: false, reads_only: true })),
@@ -168,7 +168,8 @@ fn wrong_arguments(subcommand: &str) -> CommandError {
     ))
 }
 
-/// Code is never evicted, so it may not push out the cache: a node that evicts gives it an eighth of its memory.
+/// Checks the memory of scripts and libraries. They are never evicted, so a node that evicts limits them to an eighth
+/// of its memory.
 fn check_code_share(ctx: &Ctx<'_, '_>) -> CommandResult {
     const SHARE_BYTES_MIN: u64 = 1024 * 1024;
     let (memory, scripts) = (&ctx.node.memory, &ctx.node.scripts);

@@ -72,11 +72,11 @@ pub(crate) struct Call {
 /// Why a run ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
-    /// SCRIPT KILL or FUNCTION KILL has ended it.
+    /// SCRIPT KILL or FUNCTION KILL has ended the script.
     Killed,
     /// The node shuts down.
     Shutdown,
-    /// It must start again with all shards locked.
+    /// The script has used an undeclared key, and must start again with all shards locked.
     Widen,
     /// Another script has held a needed shard for too long.
     Busy,
@@ -90,23 +90,24 @@ struct Run<'r, 'c, 's> {
     resp: RespVersion,
     reads_only: bool,
     allows_oom: bool,
-    /// The caller's user, if it may not do everything.
+    /// The caller's ACL user. `None` if the user is unrestricted.
     user: Option<Arc<User>>,
     is_clustered: bool,
     /// In a cluster: the slot whose keys the script may use.
     slot: Option<u16>,
     /// The shards of the declared keys, sorted.
     declared: Vec<usize>,
-    /// Whether it has called a command.
+    /// Whether the script has called a command.
     has_called: bool,
     has_written: bool,
-    /// Whether it has written to a kept key. It may have taken a job, which must not be lost halfway.
+    /// Whether the script has written to a kept key. It may have popped a job, which would be lost if the script failed
+    /// halfway.
     has_written_kept: bool,
-    /// Whether it has used keys that were not declared.
+    /// Whether the script has used keys that were not declared.
     went_beyond: bool,
     /// The caller's database.
     db: usize,
-    /// Why a cluster refuses it.
+    /// The reason why a cluster refuses, or would refuse, this script.
     obstacle: Option<Cause>,
     stop: Option<Stop>,
     began: Instant,
@@ -198,7 +199,7 @@ fn know(engine: &Engine, texts: &Texts, text: &[u8], is_loaded: bool) -> Result<
 /// Adds a script for EVALSHA, and returns its digest.
 ///
 /// # Errors
-/// It does not compile.
+/// The script does not compile.
 pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandError> {
     let scripts = &node.scripts;
     with_engine(scripts, Kind::Script, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
@@ -273,7 +274,7 @@ impl Callee<'_> {
         ctx.node.note_obstacle(ctx.session, ctx.session.db, &format!("{kind} {}", (self.name)()), cause);
     }
 
-    /// Checks the flags in the script's first line. Without a first line, each command is checked when it is called.
+    /// Checks the flags in the script's `#!lua` line. Without that line, each command is checked when it is called.
     fn check(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
         if self.flags.contains(ScriptFlags::UNDECLARED) {
             return Ok(());
@@ -619,7 +620,8 @@ impl Run<'_, '_, '_> {
 }
 
 impl Run<'_, '_, '_> {
-    /// Whether a node that shuts down ends the script now. A snapshot must not have half of its writes.
+    /// Whether shutdown may abort the script now. A script that has written gets until the shutdown timeout, because a
+    /// snapshot must not contain only some of its writes.
     fn ends_with_node(&self) -> bool {
         let saves = &mut self.ctx.node.snapshots.state.lock().saves_at_end;
         if !self.has_written || *saves == Some(false) {
@@ -682,7 +684,7 @@ impl Host for Run<'_, '_, '_> {
             return Step::GoOn;
         }
         if threshold_ms <= deadline_ms && node.cluster.routing.is_clustered() {
-            // Other nodes must hear of the script before their requests fail for lack of a reply.
+            // Report the script as busy before remote requests time out, so that other nodes can reply `BUSY`.
             threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
         }
         let is_overdue = ran >= Duration::from_millis(threshold_ms);

@@ -1,5 +1,5 @@
 //! Applies the scripts and libraries that this node has missed. SCRIPT LOAD, FUNCTION LOAD and the like run on every
-//! node that is there. A node that joins later, or was cut off, gets their results from the catalog.
+//! reachable node. A node that joins later, or was cut off, gets their results from the catalog.
 
 use std::sync::Arc;
 
@@ -9,12 +9,13 @@ use rondache_script::{Texts, flags::read_first_line, parse_digest};
 
 use super::run::load_libraries;
 
-/// Runs on a worker, which has an interpreter, until that ends.
+/// Applies the catalog's script and library changes in an endless loop. It runs on a worker, because it needs a Lua
+/// interpreter.
 pub async fn run(node: Arc<Node>) {
     loop {
         node.cluster.catalog.has_code.notified().await;
         let mut changes = node.cluster.catalog.take_code();
-        // A new library may have the functions of one that was deleted.
+        // Apply deletions first: a new library may reuse the function names of a deleted one.
         changes.sort_by_key(|(_, text)| text.is_some());
         for ((kind, name), text) in changes {
             if let Err(error) = apply(&node, kind, &name, text.as_deref()) {

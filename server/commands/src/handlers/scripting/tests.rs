@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use crate::executor::harness::Harness;
 
 thread_local! {
-    /// For scripts that leave nothing behind. A new node for each of them would take most of a test's time.
+    /// A shared node for scripts without side effects. A new node for each script would take most of a test's time.
     static NODE: RefCell<Harness> = RefCell::new(Harness::unjittered());
 }
 

@@ -116,7 +116,7 @@ fn describe(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpe
     }
 }
 
-/// A set of words.
+/// Writes `names` as a set of simple strings.
 fn names(reply: &mut ReplyWriter<'_>, names: impl Iterator<Item = impl AsRef<str>>) {
     let open = reply.begin();
     let mut count = 0;
@@ -226,7 +226,8 @@ fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec
     }
 }
 
-/// `keys` counts the keys among the arguments so far. They are in the order of the key specs.
+/// Writes the arguments for COMMAND DOCS. `keys` counts the key arguments so far, which are in the order of the key
+/// specs.
 fn explain_arguments(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments: &[Argument], keys: &mut usize) {
     reply.bulk(b"arguments");
     reply.array(arguments.len());
@@ -264,7 +265,7 @@ fn explain_arguments(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments:
     }
 }
 
-/// The call to examine starts at this argument.
+/// The argument of COMMAND GETKEYS at which the examined command begins.
 const CALL_AT: usize = 2;
 
 /// `COMMAND GETKEYS command [argument …]`

@@ -52,7 +52,8 @@ pub(super) fn config(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    // Not the batch's snapshot, because an earlier command of the batch may have changed a setting.
+    // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
+    // changed a setting.
     let settings = ctx.node.settings.load();
     let matches = |name: &str| args.from(2).any(|pattern| glob::matches(pattern, name.as_bytes(), true));
     let mut found: Vec<_> = parameters::all()
@@ -61,7 +62,7 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         .filter(|(name, _)| matches(name))
         .map(|(name, parameter)| (name, parameter.get(&settings)))
         .collect();
-    // It is no setting, but a property of the client's port.
+    // `cluster-enabled` is not a setting, but a property of the client's port.
     if matches("cluster-enabled") {
         found.push(("cluster-enabled", if ctx.session.caller.is_redirected() { "yes" } else { "no" }.to_owned()));
     }
@@ -86,7 +87,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             &format!("it needs cluster version {}; see 'rondache status'", parameter.since),
         ));
     }
-    // The policy is the way out for a side that will never have a quorum again.
+    // `partition-policy` may change without a quorum. Otherwise nodes that have lost their quorum for good could not
+    // recover.
     if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
         ctx.node.check_catalog_change()?;
     }
@@ -99,7 +101,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             rondache_config::shield::check_version(&settings.shield, cluster.version)
                 .map_err(|refusal| refused("shield-rules", refusal))?;
         }
-        // Only a password can be the reason.
+        // A failure of this check is always caused by a password, so report it for `requirepass`.
         ctx.node.check_trust(settings).map_err(|refusal| refused("requirepass", &refusal.to_string()))?;
         Ok::<_, CommandError>(before)
     })?;

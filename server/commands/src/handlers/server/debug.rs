@@ -22,7 +22,7 @@ use rondache_store::{
 
 use crate::handlers::{ctx::Ctx, generic, help};
 
-/// The text of Redis.
+/// The error if DEBUG is disabled, with Redis's text.
 const NOT_ALLOWED: CommandError = CommandError::coded(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
      connection, otherwise you need to set this option in the configuration file, and then restart the server.",
@@ -30,7 +30,7 @@ const NOT_ALLOWED: CommandError = CommandError::coded(
 
 /// The longest DEBUG SLEEP.
 const SLEEP_S_MAX: f64 = 3600.0;
-/// The number of hex digits of a digest. Clients expect those of a SHA-1.
+/// The number of hex digits of a digest. Clients expect the length of a SHA-1.
 const DIGEST_DIGITS: usize = 40;
 /// Bytes of a payload's version and checksum.
 const PAYLOAD_FOOTER_LEN: usize = 10;
@@ -38,7 +38,7 @@ const PAYLOAD_FOOTER_LEN: usize = 10;
 /// Whether `enable-debug-command` lets a client call DEBUG.
 ///
 /// # Errors
-/// It does not.
+/// The client may not call DEBUG.
 pub(crate) fn check_allowed(settings: &Settings, client: &Client) -> CommandResult {
     let is_allowed = match settings.debug_command {
         DebugCommand::No => false,

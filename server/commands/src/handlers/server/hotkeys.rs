@@ -1,7 +1,7 @@
 //! HOTKEYS: the keys that are read most, in the whole cluster. The console shows the same sample.
 //!
-//! Every node sends its hottest keys to the entry node. That adds up the rates of a key, because replicas serve reads
-//! too, and entry nodes count the reads that they merge.
+//! Every node sends its hottest keys to the entry node. The entry node adds up the rates of a key, because replicas
+//! serve reads too, and entry nodes count the reads that they merge.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -51,7 +51,8 @@ fn write(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
     }
 }
 
-/// A node's part is one array: the largest length of the merged reply, then key, database and rate in turns.
+/// Writes this node's partial result as one array: the maximum length of the merged reply, then key, database and rate
+/// of each hot key.
 fn write_part(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
     reply.array(1 + 3 * rates.len());
     reply.count(HOT_KEYS_MAX);

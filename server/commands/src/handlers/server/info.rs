@@ -59,7 +59,7 @@ impl Report {
         self.line(format_args!("{name}:{value}"));
     }
 
-    /// Adds fields about parts that Valkey has and this server has not. Dashboards expect them.
+    /// Adds fields with the value 0 for Valkey features that do not exist here. Dashboards expect them.
     fn zeros(&mut self, names: &str) {
         names.split(' ').for_each(|name| self.field(name, 0));
     }
@@ -273,7 +273,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("lazyfreed_objects", freed);
 }
 
-/// Bytes in a kilobyte, as Redis's rates have it.
+/// The kilobyte that Redis uses for rates in INFO.
 const KIB: f64 = 1024.0;
 
 fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
@@ -379,7 +379,7 @@ fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("aof_last_write_status", "ok");
 }
 
-/// The node as an owner, and its replicas.
+/// Writes the replication section: this node's role and its replicas.
 fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
     let copiers = copiers(&status);
@@ -440,7 +440,7 @@ fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 
 fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let [user, system] = os::processor_time().map(|time| time.as_secs_f64());
-    // A node has no children.
+    // A node has no child processes.
     for (name, seconds) in [
         ("used_cpu_sys", system),
         ("used_cpu_user", user),
@@ -449,7 +449,7 @@ fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     ] {
         report.field(name, format_args!("{seconds:.6}"));
     }
-    // There is no main thread. The busiest worker says best how near the node is to its limit.
+    // There is no main thread. Report the busiest worker, which shows best how close the node is to saturation.
     let workers = ctx.node.stats.workers();
     let busy_ns =
         workers.iter().map(|worker| worker.commands.iter().map(|command| command.ns.get()).sum::<u64>()).max();

@@ -59,7 +59,7 @@ fn usage(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         3 => {}
         5 if args.is(3, "samples") => {
-            // Sizes are exact, or estimated from the table's own sample. So the count is only validated.
+            // Sizes are exact, or estimated from the table's own sample. So the `SAMPLES` count is only validated.
             if args.integer(4)? < 0 {
                 return Err(CommandError::Syntax);
             }
@@ -134,7 +134,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ctx.reply.map(2);
         ctx.reply.bulk(b"overhead.hashtable.main");
         ctx.reply.count(size.table_bytes);
-        // Deadlines are inside the entries.
+        // There is no separate table of expiry times: deadlines are stored in the entries.
         ctx.reply.bulk(b"overhead.hashtable.expires");
         ctx.reply.count(0);
         pairs += 1;

@@ -24,7 +24,7 @@ use super::{
     help, subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("bgsave", saving::bgsave),
     ("command", command::command),
@@ -62,7 +62,7 @@ fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `FLUSHALL [ASYNC | SYNC]`
 fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     flush(ctx, args, None)?;
-    // Until the next save, a crash would bring the keys back. So it begins now.
+    // Start a snapshot now. Otherwise a crash would bring the flushed keys back from the previous one.
     if !ctx.settings.snapshots.points.is_empty() {
         ctx.node.snapshots.request(&mut ctx.node.snapshots.state.lock());
     }
@@ -90,7 +90,7 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
     } else {
         ctx.reply.ok();
     }
-    // The shard of a whole database is still locked.
+    // Free a whole database in the background even with SYNC, because its shard is still locked.
     if waits && !is_whole {
         drop(flushed);
     } else {

@@ -29,7 +29,7 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         snapshots.request(&mut snapshots.state.lock());
         ctx.reply.simple("Background saving scheduled");
     } else {
-        // No write after the reply may be in the snapshot.
+        // Reply only once the snapshot has begun, so that it contains no write from after the reply.
         snapshots.poll_begin(client).ok_or(CommandError::Pending)?;
         ctx.reply.simple("Background saving started");
     }
@@ -54,7 +54,8 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     if asks("abort") {
         return Err(CommandError::err("No shutdown in progress."));
     }
-    // A node that has stopped cannot go on if its disk is full. So it saves now, and again if keys change meanwhile.
+    // Save before stopping, while a failure such as a full disk can still cancel the shutdown. The node saves again if
+    // keys change meanwhile.
     let saves = asks("save") || !asks("nosave") && !ctx.settings.snapshots.points.is_empty();
     if saves && ctx.node.check_may_save().is_ok() && !ctx.node.scripts.busy.is_busy() {
         let saved = ctx.node.snapshots.poll(ctx.session.client.id).ok_or(CommandError::Pending)?;

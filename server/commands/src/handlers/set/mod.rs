@@ -21,7 +21,7 @@ use super::{
     scan_args::{self, ScanArgs, Scanned},
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("sadd", sadd),
     ("scard", scard),
@@ -197,7 +197,8 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
         drop(set);
         ctx.ks.remove(key);
-        // A DEL would make the replicas list a deletion, which outdates the set on another side of a partition.
+        // Replicate SPOP, not DEL. Replicas would put a DEL in their change lists, and after a partition it would
+        // delete the other side's set.
         ctx.ks.effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
         ctx.changed(key, EventClass::SET, "spop");
         ctx.ks.event(key, EventClass::GENERIC, "del");

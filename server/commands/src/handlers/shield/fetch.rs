@@ -19,8 +19,8 @@ use crate::handlers::{
     string::protected::{note_verdict, reply_found, store_as},
 };
 
-/// The longest time for which RELEASE remembers that there is no value (ms). This uses little memory, but none that
-/// `maxmemory` limits.
+/// The longest time for which RELEASE remembers that there is no value (ms). Such records are small, but `maxmemory`
+/// does not limit them.
 const ABSENT_MS_MAX: u64 = 3_600_000;
 
 /// Parses the options of FETCH.
@@ -93,8 +93,8 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `FILL key token value [EX s | PX ms]`
 ///
-/// Stores a value that was loaded with the token. Replies with nil if the token is void: the key was written or deleted
-/// since, or has another owner. The token's lease may be over.
+/// Stores a value that was loaded with the token. Replies with nil if the token is no longer valid: the key was written
+/// or deleted since, or has another owner. The token's lease may be over.
 pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let ttl = match args.len() {
@@ -119,11 +119,11 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `RELEASE key token [ABSENT seconds]`
 ///
-/// Ends a load that brings no value, so that another client can load the key. With `ABSENT`, FETCH replies for that time
-/// that the origin has no value. Replies with 0 if the token is void.
+/// Ends a load that brings no value, so that another client can load the key. With `ABSENT`, FETCH replies for that
+/// time that the origin has no value. Replies with 0 if the token is no longer valid.
 ///
-/// `RELEASE key ALL` deletes the key, which makes all tokens void, and replies with 1. Unlike DEL, it waits for a replica
-/// also if the key has no rule.
+/// `RELEASE key ALL` deletes the key, which invalidates all its tokens, and replies with 1. Unlike DEL, it waits for a
+/// replica also if the key has no rule.
 pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let absent_ms = match args.len() {
@@ -145,7 +145,7 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The token in the second argument. `None`: no token looks like that.
+/// Parses the token in the second argument. Returns `None` if it is malformed.
 fn token_of(args: &Args<'_>) -> Option<Token> {
     let text = args.get(2);
     let is_token = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);

@@ -11,7 +11,7 @@ use rondache_store::{keyspace::invalidation::Invalidation, slots::SlotMask};
 
 use crate::handlers::ctx::Ctx;
 
-/// A walk is forgotten if its next step does not come within this time (ms).
+/// An unfinished invalidation is dropped if its next step does not come within this time (ms).
 const ABANDONED_AFTER_MS: u64 = 60_000;
 
 /// `INVALIDATE prefix`: replies with the number of deleted keys.
@@ -21,7 +21,7 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
     }
-    // Nothing is read from a client between two steps. So the number of its bytes names its request.
+    // Nothing is read from a client between two steps, so its count of received bytes identifies the request.
     let client = &ctx.session.client;
     let id =
         ctx.ks.circumstances().write_id.map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));

@@ -9,7 +9,7 @@ mod waits;
 
 use super::ctx::HandlerList;
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("fetch", fetch::fetch),
     ("fill", fetch::fill),

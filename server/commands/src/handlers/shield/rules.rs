@@ -1,4 +1,4 @@
-//! SHIELD: which keys are protected, and what that has saved.
+//! SHIELD: manages the rules that protect keys, and reports their statistics.
 
 use rondache_config::shield::{check_no_pattern, check_prefix, check_version, options_shown, replaced, set_option};
 use rondache_node::peers::catalog::{Kind, SHIELD_RULES};
@@ -87,9 +87,10 @@ fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Opti
     Ok(())
 }
 
-/// `SHIELD GET key`: also finds the rule of a prefix, because a prefix begins with itself.
+/// `SHIELD GET key`: returns the rule that covers the key. A rule's prefix works as the key, too.
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
-    // Not the batch's snapshot, because an earlier command of the batch may have changed the rules.
+    // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
+    // changed the rules.
     match ctx.node.settings.load().shield.of(args.get(2)) {
         Some(rule) => write_rule(ctx, rule),
         None => ctx.reply.null(),
@@ -102,7 +103,7 @@ fn list(ctx: &mut Ctx<'_, '_>) {
     settings.shield.iter().for_each(|rule| write_rule(ctx, rule));
 }
 
-/// The prefix and its options, in the words of `SHIELD SET`.
+/// Writes a rule's prefix and options in the syntax of `SHIELD SET`.
 fn write_rule(ctx: &mut Ctx<'_, '_>, rule: &Rule) {
     let options: Vec<_> = options_shown(&rule.options).collect();
     ctx.reply.array(1 + 2 * options.len());

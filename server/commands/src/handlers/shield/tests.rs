@@ -236,7 +236,7 @@ fn token_stores_a_value_once_for_its_own_key() {
     }
 }
 
-/// The token of a client that is to load a key.
+/// Gets a lease for the key with FETCH, and returns its token.
 fn token(harness: &mut Harness, key: &str) -> String {
     let reply = harness.call(&format!("FETCH {key} RENEW"));
     let token = reply.split(' ').find(|word| word.len() == 16).map(str::to_owned);
@@ -503,7 +503,8 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
     }
 }
 
-/// Commands that show whether `page:1` exists. A GET may rely on the first [`DIRECT`] of them.
+/// Commands that show whether `page:1` exists. If one of the first [`DIRECT`] shows the key, the next GET must not hide
+/// it.
 const COMPARED: [&str; 17] = [
     "EXISTS page:1",
     "TYPE page:1",
@@ -525,7 +526,7 @@ const COMPARED: [&str; 17] = [
 ];
 const DIRECT: usize = 7;
 
-/// The model is a node without rules, whose keys live longer by `STALE`.
+/// Compares with a node without rules, whose keys live longer by `STALE`.
 #[test]
 fn key_exists_for_all_reads_and_deletions_or_for_none() {
     for seed in 0..4 {
@@ -555,7 +556,7 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
     }
 }
 
-/// The model is a node without the key, which is also what a replica has.
+/// Compares with a node without the key, which is also what a replica has.
 #[test]
 fn no_write_builds_on_a_stale_value() {
     let writes = "INCR K|INCRBYFLOAT K 1|APPEND K x|SETRANGE K 1 x|SETBIT K 1 1|BITFIELD K INCRBY u8 0 1|PFADD K a|\

@@ -19,7 +19,7 @@ use rondache_store::{key::Key, keyspace::shielded::ReadingClient};
 use crate::handlers::ctx::{BlockSpec, Ctx, Waiting};
 
 impl Ctx<'_, '_> {
-    /// The longest wait for a load (ms). The entry node of a remote request gives up at the deadline.
+    /// The longest wait for a load (ms). It is half of the request deadline, at which an entry node gives up.
     fn load_wait_ms_max(&self) -> u64 {
         self.settings.cluster.request_deadline_ms / 2
     }
@@ -59,14 +59,15 @@ impl Ctx<'_, '_> {
         Ok(())
     }
 
-    /// Called before a write. Nothing is built on a stale value: a counter or a lock would outlive its TTL, and a replica,
-    /// for which the key has expired, would get another result. Deletions count the key, and a failed load leaves it.
+    /// Expires a write's stale keys before it runs. Otherwise a counter or a lock would outlive its TTL, and a replica,
+    /// where the key has expired, would compute another result. Deletions are exempt so that they count the key, and
+    /// FILL and RELEASE so that a failed load keeps it.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
         if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {
             return;
         }
-        // The handler reports keys that cannot be found.
+        // Ignore errors: the handler reports malformed key arguments itself.
         let _ = for_each_key(
             self.spec,
             args.len(),
@@ -79,7 +80,7 @@ impl Ctx<'_, '_> {
         );
     }
 
-    /// Called after each command. A client that has found a key missing may load it, and a write of a
+    /// Reports a finished command to the shield. A client that has found a key missing may load it, and a write of a
     /// hash may be the end of such a load. A client that has found a key may rely on its value.
     #[inline]
     pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {

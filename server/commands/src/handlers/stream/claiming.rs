@@ -99,7 +99,7 @@ fn reply_ids(reply: &mut ReplyWriter<'_>, ids: &[Id]) {
     ids.iter().for_each(|id| reply.bulk(id.text().as_bytes()));
 }
 
-/// The time since the last delivery that an entry must have. A negative one counts as 0.
+/// Parses `min-idle-time`. A negative value counts as 0.
 fn min_idle_ms(args: &Args<'_>, command: &str) -> Result<u64, CommandError> {
     let min_idle_ms =
         args.integer(4).map_err(|_| CommandError::err(format_args!("Invalid min-idle-time argument for {command}")))?;
@@ -110,7 +110,7 @@ fn min_idle_ms(args: &Args<'_>, command: &str) -> Result<u64, CommandError> {
 struct Claim<'g> {
     group: &'g mut Group,
     consumer: ConsumerKey,
-    /// Whether the consumer was created for this.
+    /// Whether the consumer was created by this command.
     is_new: bool,
     now_ms: u64,
     changes: u64,
@@ -130,12 +130,12 @@ impl<'g> Claim<'g> {
         self.changes += 1;
     }
 
-    /// Ends that an entry is pending which is not in the stream any more.
+    /// Removes an entry from the pending list because it was deleted from the stream.
     fn forget(&mut self, id: Id) {
         self.changes += u64::from(self.group.acknowledge(id));
     }
 
-    /// Takes up to `count` entries from `start` on that were delivered long ago.
+    /// Claims up to `count` pending entries from `start` on that have been idle for at least `min_idle_ms`.
     fn take_idle(&mut self, log: &Log, start: Id, count: usize, min_idle_ms: u64, only_ids: bool) -> Found {
         let mut found = Found::default();
         let (mut attempts, mut left, mut from) = (count.saturating_mul(ATTEMPTS_FACTOR), count, Some(start));
@@ -165,7 +165,7 @@ struct Found {
     claimed: Vec<Id>,
     /// Entries that are not in the stream any more, and were pending until now.
     removed: Vec<Id>,
-    /// Where the next call continues. `None`: there is nothing behind.
+    /// Where the next call continues. `None`: the scan is complete.
     next: Option<Id>,
 }
 
@@ -191,15 +191,15 @@ fn auto_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
 
 /// The options of XCLAIM.
 struct ClaimOptions {
-    /// The time that counts as that of the last delivery.
+    /// The last-delivery time to set, from `IDLE` or `TIME`.
     delivered_ms: u64,
-    /// The new number of deliveries. `None`: this one is added, unless only ids are returned.
+    /// `RETRYCOUNT`: the new delivery count. With `None` the count is incremented, unless `JUSTID` is given.
     deliveries: Option<u64>,
-    /// Whether entries are claimed that are not pending.
+    /// `FORCE`: also claim entries that are not pending.
     forces: bool,
     /// Whether only ids are returned.
     only_ids: bool,
-    /// The group has read up to this id, if it has not got further.
+    /// `LASTID`: the group's last delivered id is raised to this id.
     last_id: Id,
 }
 

@@ -20,7 +20,7 @@ use crate::handlers::{ctx::Ctx, stream};
 /// The largest sum of an entry's fields and values in bytes.
 const ENTRY_LEN_MAX: usize = 1 << 30;
 
-/// Without LIMIT, a trim with `~` removes up to this many nodes.
+/// Without LIMIT, a trim with `~` removes up to this many stream nodes.
 const NODES_TRIMMED_MAX: usize = 100;
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]`
@@ -78,7 +78,8 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (trimmed, len) = (stream.log.trim(trim), stream.log.len());
     if trimmed > 0 {
         ctx.changed(&key, EventClass::STREAM, "xtrim");
-        // How the entries are divided into nodes differs between replicas.
+        // Replicate an exact trim. An approximate one depends on the boundaries of stream nodes, which differ between
+        // replicas.
         let mut digits = itoa::Buffer::new();
         ctx.ks.effect(&key, &[b"XTRIM", key.bytes, b"MAXLEN", b"=", digits.format(len).as_bytes()]);
     }
@@ -89,14 +90,14 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// The options of XADD and XTRIM.
 struct AddOptions {
     trim: Option<Trim>,
-    /// Whether a missing stream is not created.
+    /// `NOMKSTREAM`: do not create a missing stream.
     needs_stream: bool,
     id: NewId,
     id_at: usize,
 }
 
 impl AddOptions {
-    /// `adds`: the options are those of XADD, and an id follows.
+    /// Parses the options. `adds` is set for XADD, where an id follows them.
     fn parse(args: &Args<'_>, adds: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
         let (mut keep, mut only_nodes, mut limit) = (None, false, None);
         let (mut needs_stream, mut id, mut at) = (false, NewId::Now, 2);
@@ -244,14 +245,14 @@ fn range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> CommandRe
     Ok(())
 }
 
-/// An array of entries.
+/// Writes an array of entries.
 pub(super) fn reply_all<'a>(reply: &mut ReplyWriter<'_>, entries: impl Iterator<Item = Entry<'a>>) {
     let open = reply.begin();
     let count = entries.map(|entry| reply_entry(reply, &entry)).count();
     reply.end_array(open, count);
 }
 
-/// An entry: its id, and a list of its fields and values.
+/// Writes an entry: its id, and a list of its fields and values.
 #[inline]
 pub(super) fn reply_entry(reply: &mut ReplyWriter<'_>, entry: &Entry<'_>) {
     reply.array(2);
@@ -263,14 +264,14 @@ pub(super) fn reply_entry(reply: &mut ReplyWriter<'_>, entry: &Entry<'_>) {
     }
 }
 
-/// An entry that was removed since: its id alone.
+/// Writes a deleted entry: its id, and nil in place of its fields.
 pub(super) fn reply_removed(reply: &mut ReplyWriter<'_>, id: Id) {
     reply.array(2);
     reply.bulk(id.text().as_bytes());
     reply.null_array();
 }
 
-/// The header of a stream in the reply of XREAD and XREADGROUP. Its entries follow.
+/// Writes the header of a stream in the reply of XREAD and XREADGROUP. Its entries follow.
 pub(super) fn reply_name(reply: &mut ReplyWriter<'_>, key: &Key<'_>) {
     // In RESP3 the streams are a map.
     if !reply.is_resp3() {

@@ -59,7 +59,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         (_, None) => return Err(no_such_group(key.bytes, name)),
         ("destroy", Some(_)) => {
             stream.remove_group(name);
-            // Its consumers that wait for entries get an error.
+            // Wake the group's blocked consumers, so that they get an error.
             ctx.changed(&key, EventClass::STREAM, "xgroup-destroy");
             ctx.reply.integer(1);
         }

@@ -92,7 +92,7 @@ fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u
     field(reply, "inactive").integer(inactive_ms);
 }
 
-/// How far a group has read: three fields.
+/// Writes the three fields that show how far a group has read.
 fn describe_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
     id_field(reply, "last-delivered-id", group.last_id);
     for (name, count) in [("entries-read", group.entries_read.map(|read| read as i64)), ("lag", group.lag(log))] {
@@ -103,7 +103,7 @@ fn describe_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
     }
 }
 
-/// The fields with and without FULL: seven.
+/// Writes the seven fields that XINFO STREAM returns both with and without FULL.
 fn describe_log(reply: &mut ReplyWriter<'_>, log: &Log) {
     field(reply, "length").count(log.len());
     // The entries are not in a radix tree here, but their nodes correspond to its keys.

@@ -19,7 +19,7 @@ use rondache_store::{key::Key, observer::EventClass, types::stream::Id};
 
 use super::ctx::{Ctx, HandlerList};
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("xack", groups::xack),
     ("xackdel", deleting::xackdel),
@@ -46,13 +46,13 @@ fn note_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
     ctx.ks.event(key, EventClass::STREAM, event);
 }
 
-/// The error for a missing consumer group. `behind` continues the text.
+/// The error for a missing consumer group. `behind` is appended to the text.
 fn no_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{behind}").into())
 }
 
-/// The same, in the words of the commands about consumer groups.
+/// The error for a missing consumer group, as XGROUP and XINFO word it.
 fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
@@ -65,16 +65,16 @@ const INVALID: CommandError = CommandError::coded("ERR Invalid stream ID specifi
 enum NewId {
     /// `*`: the present time.
     Now,
-    /// `ms-*`: the next one with this time.
+    /// `ms-*`: the next sequence number for this time.
     At(u64),
-    /// An id.
+    /// An explicit id.
     Exactly(Id),
 }
 
 impl NewId {
     fn parse(text: &[u8]) -> Result<Self, CommandError> {
         match text.strip_suffix(b"-*") {
-            // Without the sequence there is only one part.
+            // The text before `-*` must be a plain time, without a sequence number.
             Some(ms) if !ms.contains(&b'-') => exact(ms, 0).map(|id| Self::At(id.ms)),
             _ => exact(text, 0).map(Self::Exactly),
         }
@@ -97,12 +97,12 @@ impl NewId {
     }
 }
 
-/// An id. If it is only a time, `missing_seq` is the rest.
+/// Parses an id. If it has no sequence number, `missing_seq` is used.
 fn exact(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
     Id::parse(text, missing_seq).ok_or(INVALID)
 }
 
-/// An id, or `-` or `+` for the lowest and the highest one.
+/// Parses an id, or `-` or `+` for the lowest and the highest one.
 fn any(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
     match text {
         b"-" => Ok(Id::MIN),
@@ -111,7 +111,7 @@ fn any(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
     }
 }
 
-/// The first id of a range. With `(` in front the range begins behind it.
+/// Parses the start of a range. A leading `(` makes it exclusive.
 fn first(text: &[u8]) -> Result<Id, CommandError> {
     match text.strip_prefix(b"(") {
         Some(text) => exact(text, 0)?.next().ok_or(CommandError::coded("ERR invalid start ID for the interval")),
@@ -119,7 +119,7 @@ fn first(text: &[u8]) -> Result<Id, CommandError> {
     }
 }
 
-/// The last id of a range. With `(` in front the range ends before it.
+/// Parses the end of a range. A leading `(` makes it exclusive.
 fn last(text: &[u8]) -> Result<Id, CommandError> {
     match text.strip_prefix(b"(") {
         Some(text) => {
@@ -129,17 +129,17 @@ fn last(text: &[u8]) -> Result<Id, CommandError> {
     }
 }
 
-/// The range between two arguments.
+/// Parses a range of ids from two arguments.
 fn range(args: &Args<'_>, first_at: usize, last_at: usize) -> Result<RangeInclusive<Id>, CommandError> {
     Ok(first(args.get(first_at))?..=last(args.get(last_at))?)
 }
 
-/// The ids from an argument on.
+/// Parses all arguments from `from` on as ids.
 fn list(args: &Args<'_>, from: usize) -> Result<Vec<Id>, CommandError> {
     args.from(from).map(|text| exact(text, 0)).collect()
 }
 
-/// A limit for the number of entries. A negative one counts as 0.
+/// Parses a limit for the number of entries. A negative one counts as 0.
 fn count(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
     Ok(usize::try_from(args.integer(index)?).unwrap_or(0))
 }

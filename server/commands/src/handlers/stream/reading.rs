@@ -118,24 +118,24 @@ fn meaningless(id: &[u8]) -> CommandError {
 /// Which entries a consumer wants.
 #[derive(Clone, Copy)]
 enum Wanted {
-    /// Those that no consumer of the group has got yet.
+    /// Entries that were not yet delivered to any consumer of the group.
     New,
-    /// Those after this id that it has got already and not acknowledged.
+    /// The consumer's own pending entries after this id.
     Pending(Id),
 }
 
-/// The options of both commands.
+/// The options of XREAD and XREADGROUP.
 struct Request<'a> {
     /// Whether it is an XREADGROUP. Otherwise group and consumer are empty.
     is_group: bool,
     group: &'a [u8],
     consumer: &'a [u8],
     count: usize,
-    /// How long to wait. The inner `None`: for ever.
+    /// `BLOCK`: how long to wait. `None` means not at all, and `Some(None)` for ever.
     timeout_ms: Option<Option<u64>>,
-    /// Whether delivered entries do not become pending.
+    /// `NOACK`: delivered entries do not become pending.
     no_ack: bool,
-    /// The arguments that are keys. As many ids follow.
+    /// The argument indexes of the keys. One id per key follows them.
     keys: Range<usize>,
 }
 
@@ -188,12 +188,12 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// The argument that is the id for a key.
+    /// The argument index of the id that belongs to the key at `key_at`.
     fn id_at(&self, key_at: usize) -> usize {
         key_at + self.keys.len()
     }
 
-    /// Waits for entries if the client wants that. Otherwise there is nothing to return.
+    /// Blocks the client if it gave `BLOCK`, and replies with nil otherwise.
     fn wait(self, ctx: &mut Ctx<'_, '_>, args: &Args<'_>, resolved: Option<OwnedArgs>) {
         let Some(timeout_ms) = self.timeout_ms else { return ctx.reply.null_array() };
         ctx.block_as(BlockSpec {
@@ -254,7 +254,7 @@ impl<'a> Request<'a> {
         Ok(is_served)
     }
 
-    /// Sends entries that no consumer of the group has got yet.
+    /// Sends the entries that were not yet delivered to any consumer of the group.
     fn deliver(
         &self,
         reply: &mut ReplyWriter<'_>,
@@ -279,7 +279,7 @@ impl<'a> Request<'a> {
         Read { entries, has_changed: true }
     }
 
-    /// Sends entries that the consumer has got already.
+    /// Sends the consumer's pending entries again.
     fn repeat(
         &self,
         reply: &mut ReplyWriter<'_>,
@@ -306,12 +306,12 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The entries of one stream that a consumer has got.
+/// The result of XREADGROUP for one stream.
 #[derive(Default)]
 struct Read {
     /// The number of entries in the reply.
     entries: usize,
-    /// Whether the group is different now.
+    /// Whether the read has changed the group's state.
     has_changed: bool,
 }
 

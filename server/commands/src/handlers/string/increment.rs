@@ -165,7 +165,7 @@ impl Number {
     fn reply(self, reply: &mut ReplyWriter<'_>) {
         match self {
             Self::Integer(number) => reply.integer(number),
-            // An f64 would lose digits.
+            // Write the text directly: converting to an `f64` would lose digits.
             Self::Float(_) if reply.is_resp3() => reply.raw(&[b",", &self.text()[..], b"\r\n"].concat()),
             Self::Float(_) => reply.bulk(&self.text()),
         }

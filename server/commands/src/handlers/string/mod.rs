@@ -29,7 +29,7 @@ use super::{
     expire_args::{Expiry, TtlChange},
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("append", append),
     ("decr", increment::decr),
@@ -100,7 +100,7 @@ fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandErr
     Ok(found.is_some())
 }
 
-/// Writes the string at a key, or nil, for a command that also changes the key. The shield is not concerned.
+/// Writes the string at a key, or nil, for a command that also changes the key. Bypasses the shield.
 fn reply_old(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
     match ctx.ks.read_string(key)? {
         Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
@@ -289,7 +289,7 @@ fn check_pairs(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Stores all pairs. `adds`: only because none of the keys existed.
+/// Stores all pairs. `adds` is set for MSETNX, which stores only missing keys.
 fn put_all(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, adds: bool) {
     for index in (1..args.len()).step_by(2) {
         let key = ctx.key(args, index);

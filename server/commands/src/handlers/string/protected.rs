@@ -16,7 +16,7 @@ use rondache_store::{
 use super::set::put_argument;
 use crate::handlers::ctx::{Ctx, Waiting};
 
-/// Replies to a read of a key that is missing or near its end. Returns whether the client has got a live value.
+/// Replies to a read of a key that is missing or near expiry. Returns whether the client has got a live value.
 #[cold]
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
     match decide(ctx, key)? {
@@ -47,7 +47,7 @@ pub(crate) fn reply_found(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option
     Ok(found.map(EntryRef::deadline_ms))
 }
 
-/// Decides what a client gets. `None`: what is there.
+/// Asks the shield how to reply to a read. `None` means the normal reply.
 fn decide(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<Verdict>, CommandError> {
     if ctx.settings.shield.protecting(key.bytes).is_none() {
         return Ok(None);
@@ -72,8 +72,8 @@ pub(crate) fn note_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option
     }
 }
 
-/// Stores an argument as a string, if a rule protects the key. Returns `false` if there is none. `adds`: only because the
-/// key was missing.
+/// Stores an argument as a string, if a rule protects the key. Returns `false` if no rule does. `adds` is set for a
+/// conditional write such as SET NX.
 #[cold]
 pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index: usize, ttl: Ttl, adds: bool) -> bool {
     let writer = match ctx.waiting {

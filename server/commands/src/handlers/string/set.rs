@@ -1,4 +1,4 @@
-//! SET with its older variants, and the deletions that have its conditions.
+//! SET with its older variants, and the conditional deletions DELEX and DELIFEQ.
 
 use rondache_request::{
     args::Args,
@@ -54,7 +54,7 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Stores an argument with the TTL that the options ask for. Their condition must hold.
+/// Stores an argument with the TTL that the options ask for. The caller must have checked their condition.
 #[inline]
 pub(super) fn store_with(
     ctx: &mut Ctx<'_, '_>,
@@ -145,7 +145,7 @@ pub(super) fn getset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether a value may be added. A value that is due counts as missing while a client loads the next one.
+/// Whether the key counts as missing for NX. A value that is due counts as missing while a client loads the next one.
 pub(super) fn is_absent(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
     let is_absent = !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_replaced(key);
     if !is_absent && ctx.ks.is_shielding() {
@@ -159,7 +159,8 @@ pub(super) fn holds(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, condition: Condition<'
     if matches!(condition, Condition::Present | Condition::Equals(_)) && !ctx.ks.exists(key) {
         ctx.ks.note_absent(key);
         if ctx.ks.is_shielding() {
-            // The writer has changed the origin, and another client may be loading the old value.
+            // Treat the failed update as a deletion: the writer has changed the origin, and another client may be
+            // loading the old value.
             ctx.ks.note_removal(key);
         }
     }
@@ -181,15 +182,15 @@ pub(super) fn put_argument(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>
     }
 }
 
-/// Stores an argument as a string, reports the change, and records its effect. `adds`: only because of the value that was
-/// there before, or was not.
+/// Stores an argument as a string, reports the change, and records its effect. `adds` is set for a write with NX or
+/// IFEQ, which may be a lock.
 pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index: usize, ttl: Ttl, adds: bool) {
     if ctx.ks.is_shielding() && protected::store(ctx, key, args, index, ttl, adds) {
         return;
     }
     put_argument(ctx, key, args, index, ttl);
     if adds && ctx.settings.shield.of(key.bytes).is_some() {
-        // It may be a lock, so an EXPIRE that follows must not get the rule's jitter.
+        // The key may be a lock, so an EXPIRE that follows must not get the rule's jitter.
         ctx.ks.mark(key, Marks::NEVER_DUE);
     }
     ctx.changed(key, EventClass::STRING, "set");
@@ -229,7 +230,7 @@ fn put_with_deadline(
 /// The condition for a SET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
-    /// None.
+    /// The SET is unconditional.
     #[default]
     None,
     /// `NX`: the key does not exist.
@@ -245,7 +246,7 @@ pub(super) enum Condition<'a> {
 /// The new TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TtlOption<'a> {
-    /// Remove it.
+    /// No TTL option was given, so any old TTL is removed.
     #[default]
     Clear,
     /// `KEEPTTL`
@@ -261,7 +262,7 @@ pub(super) struct SetOptions<'a> {
     pub(super) ttl: TtlOption<'a>,
     /// `GET`: reply with the old value.
     pub(super) get: bool,
-    /// `MARKS`: the marks that the shield has set at the owner. Only effects have them.
+    /// `MARKS`: the marks that the shield has set at the owner. Only replicated commands use this option.
     pub(super) marks: Option<Marks>,
 }
 

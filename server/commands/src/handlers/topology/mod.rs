@@ -25,7 +25,7 @@ use super::{
     help, subcommand, unknown_subcommand,
 };
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("asking", asking),
     ("cluster", cluster),
@@ -60,7 +60,8 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.ok();
         }
         "weight" => return weight(ctx, args),
-        // A client that computed slots would refuse keys that go together here.
+        // Hide the slots if database 0 is whole. A client that hashed keys itself would refuse multi-key commands that
+        // work here.
         "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
         "slots" => return slots::slots(ctx),
         _ => help::reply(
@@ -147,7 +148,7 @@ fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Advice to use instead of the subcommand. `None`: the subcommand works.
+/// For an unsupported CLUSTER subcommand, returns what to use instead. `None` if the subcommand is supported.
 fn instead(name: &str) -> Option<&'static str> {
     Some(match name {
         "meet" => {

@@ -38,7 +38,7 @@ pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// A node: address, port, id, metadata.
+/// Writes one node: address, port, id, metadata.
 fn describe(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str) {
     ctx.reply.array(4);
     ctx.reply.bulk(addr.ip().to_string().as_bytes());
@@ -64,7 +64,7 @@ fn metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
     }
 }
 
-/// The runs of slots that have an owner, with their owners and their live replicas.
+/// The contiguous ranges of slots that have an owner, with their owners and their live replicas.
 fn runs(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
     let lives = |place: &u16| status.member(*place).is_some_and(|member| !member.state.is_gone());
     let mut runs: Vec<(SlotRange, u16)> = Vec::new();
@@ -173,7 +173,8 @@ pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     Ok(())
 }
 
-/// The nodes that replicate all slots of an owner, each as the owner's place and the replica's line.
+/// The nodes that replicate all slots of an owner, each as the owner's member index and the replica's line for `CLUSTER
+/// NODES`.
 fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)> {
     let describe = |(place, owner): (u16, u16)| {
         let (member, master) = (status.member(place)?, status.member(owner)?);
@@ -213,7 +214,7 @@ struct Role<'a> {
     is_myself: bool,
 }
 
-/// A line without slots: id, address, flags, master, ping sent, pong received, epoch, link.
+/// A line of `CLUSTER NODES` without its slots: id, address, flags, master, ping sent, pong received, epoch, link.
 fn line(status: &ClusterStatus, member: &MemberStatus, role: &Role<'_>) -> String {
     let myself = if role.is_myself { "myself," } else { "" };
     let kind = if role.master.is_some() { "slave" } else { "master" };
@@ -236,8 +237,9 @@ fn line(status: &ClusterStatus, member: &MemberStatus, role: &Role<'_>) -> Strin
     )
 }
 
-/// A member's slots as the longest possible runs. The status also divides its ranges by their replicas. Nodes learn of
-/// new replicas at different times, and tools that compare the output of several nodes would report a disagreement.
+/// A member's slots, merged into the longest possible ranges. The status also splits ranges where their replicas
+/// differ. But nodes learn of new replicas at different times, so tools that compare several nodes would report a
+/// disagreement.
 fn runs_of(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for range in status.ranges.iter().filter(|range| range.owner == Some(place)) {
@@ -276,8 +278,8 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Live members that replicate slots of this node. Clients pass their number to WAIT, so there are only as many as every
-/// slot has replicas.
+/// Live members that replicate slots of this node. Clients pass their number to WAIT, so the list is cut to the number
+/// of replicas that every slot has.
 pub(in crate::handlers) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges

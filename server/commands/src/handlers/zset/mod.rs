@@ -34,7 +34,7 @@ const REPLY_BYTES_PER_MEMBER: usize = 8;
 /// Up to this many repeated members are returned without an estimate of the reply's length.
 const UNESTIMATED_COUNT_MAX: usize = 4096;
 
-/// The family's handlers.
+/// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
     ("bzmpop", pop::bzmpop),
     ("bzpopmax", pop::bzpopmax),
@@ -441,7 +441,7 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str
 
 fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
     ctx.ks.effect(key, &[b"DEL", key.bytes]);
-    // In this order a cursor means the same on a replica.
+    // Replicate the members in storage order, so that a ZSCAN cursor means the same on a replica.
     let (mut chunk, mut left) = (Vec::new(), set.len());
     set.stored_from(0).for_each(|(member, score)| {
         chunk.push((double_text(score), member.to_vec()));

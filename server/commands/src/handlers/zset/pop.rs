@@ -100,7 +100,7 @@ impl Pop {
         };
         match self.end {
             End::Min if count == set.len() => _ = set.remove_ranks(0..count, visit),
-            // One at a time, as the replicas do it. A removal in bulk would leave another order for ZSCAN.
+            // Remove one at a time, as the replicas do it. A removal in bulk would leave another order for ZSCAN.
             End::Min => (0..count).for_each(|_| _ = set.remove_ranks(0..1, &mut visit)),
             // The highest member must come first in the reply, so pop one at a time.
             End::Max => {

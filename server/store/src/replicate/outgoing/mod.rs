@@ -52,14 +52,14 @@ const SPARE_LEN_MIN: usize = 8 * 1024;
 #[derive(Debug, Default)]
 pub struct Backlog {
     bytes: AtomicUsize,
-    /// 0: no limit.
+    /// The limit for `bytes`, or 0 for none.
     bytes_max: AtomicUsize,
-    /// The streams that have a part of it.
+    /// The number of streams that contribute to `bytes`.
     streams: AtomicUsize,
 }
 
 impl Backlog {
-    /// The memory in bytes.
+    /// The memory of the unacknowledged frames in bytes.
     #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -71,32 +71,33 @@ impl Backlog {
         self.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    /// Whether data that can wait should wait.
+    /// Whether the backlog exceeds half of its limit. Transfers that are not urgent should then pause.
     #[must_use]
     pub fn is_half_full(&self) -> bool {
         (1..self.bytes() * 2).contains(&self.bytes_max.load(Ordering::Relaxed))
     }
 
-    /// Whether the limit is exceeded, and a stream with `own` bytes is among the longest. `excused` bytes do not count.
+    /// Whether the backlog is over its limit, and a stream with `own` bytes is at least as long as the average.
+    /// `excused` bytes do not count towards the limit.
     fn is_exceeded_by(&self, own: usize, excused: usize) -> bool {
         let bytes = self.bytes();
         (1..bytes.saturating_sub(excused)).contains(&self.bytes_max.load(Ordering::Relaxed))
             && own * self.streams.load(Ordering::Relaxed) >= bytes
     }
 
-    /// Records that a stream's part has changed.
+    /// Records that a stream's share of the backlog has changed from `before` to `now` bytes.
     fn count(&self, before: usize, now: usize) {
         self.bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         self.streams.fetch_add(usize::from(now > 0).wrapping_sub(usize::from(before > 0)), Ordering::Relaxed);
     }
 }
 
-/// A closed frame.
+/// A batch of records that is complete and ready to send.
 #[derive(Debug)]
 pub struct Frame {
-    /// Its position in the stream, from 1.
+    /// The frame's position in the stream, counted from 1.
     pub position: u64,
-    /// The position and the records.
+    /// The encoded frame: its position, then its records.
     pub bytes: Vec<u8>,
     /// The owner's time when the first record was appended (Unix time in ms).
     began_ms: u64,
@@ -122,18 +123,18 @@ pub(crate) struct Overflowed;
 pub struct StreamLag {
     /// The number of unacknowledged records.
     pub records: u64,
-    /// Their bytes.
+    /// The size of the unacknowledged records in bytes.
     pub bytes: usize,
-    /// The age of the oldest, in ms.
+    /// The age of the oldest unacknowledged record, in ms.
     pub ms: u64,
 }
 
-/// A stream; see the [module](self).
+/// A replication stream to one node; see the [module](self).
 #[derive(Debug)]
 pub struct Outgoing {
     /// The node with the replicas.
     pub to: Identity,
-    /// The stream's number among those to this node.
+    /// The stream's index among the streams to the same node.
     pub stream: u16,
     /// The id of this run of the stream. A replica that knows another id must start again.
     pub session: u64,
@@ -159,7 +160,7 @@ struct Buffer {
     unacked_bytes: usize,
     unacked_bytes_max: usize,
     backlog: Arc<Backlog>,
-    /// The capacity of `frames`, and how much of it the backlog knows.
+    /// The allocated bytes of `frames`, and how many of them are counted in the backlog.
     held_bytes: usize,
     counted_bytes: usize,
     /// The longest record since the stream was last empty. It may exceed the backlog's limit.
@@ -260,13 +261,14 @@ impl Outgoing {
         Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_due() })
     }
 
-    /// Lets the pieces of one value exceed the limits, as a single record may.
+    /// Allows the stream to exceed its limits by `bytes` for the pieces of one large value, as it may for a single
+    /// large record.
     pub(crate) fn excuse(&self, bytes: usize) {
         let mut buffer = self.buffer.lock();
         buffer.record_len_max = buffer.record_len_max.max(bytes);
     }
 
-    /// Lets the next record begin a frame.
+    /// Closes the open frame, so that the next record begins a new one.
     pub(crate) fn close_frame(&self) {
         self.buffer.lock().close();
     }
@@ -433,7 +435,7 @@ impl Outgoing {
         buffer.sent = buffer.frames.front().map_or(buffer.next - 1, |frame| frame.position - 1);
     }
 
-    /// The replica has applied everything up to `position`.
+    /// Records that the replica has applied everything up to `position`.
     pub fn acknowledge(&self, position: u64) {
         let mut ready = Vec::new();
         {
@@ -464,7 +466,8 @@ impl Outgoing {
         ready.into_iter().for_each(Waker::wake);
     }
 
-    /// The replica refused a record of a slot in the frame at `position`, and deleted its data of the slot.
+    /// Records that the replica refused a record of a slot in the frame at `position`, and deleted its data of the
+    /// slot.
     pub fn note_refused(&self, slot: u16, position: u64) {
         let mut buffer = self.buffer.lock();
         let last = buffer.refused.entry(slot).or_default();
@@ -532,7 +535,7 @@ impl Drop for Buffer {
 
 impl Buffer {
     fn is_too_long(&self) -> bool {
-        // The capacity of a frame may be twice its length.
+        // Allow twice the longest record, because a frame's capacity may be twice its length.
         self.unacked_bytes + self.open.len() > self.unacked_bytes_max + self.record_len_max
             || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
     }
@@ -592,7 +595,7 @@ impl Buffer {
         if self.open.len() <= FRAME_HEAD_LEN {
             return false;
         }
-        // Large buffers are not kept, because keys would be evicted for them.
+        // Large buffers are not pooled, because their memory would cause evictions.
         let fresh = match self.open.len() {
             FRAME_LEN_MAX.. => Vec::with_capacity(FRAME_LEN_MAX / 4 * 5),
             _ => self.spare.pop_front().unwrap_or_default(),

@@ -68,7 +68,7 @@ impl<'a> Filter<'a> {
         if at < args.len() { Err(CommandError::Syntax) } else { Ok(filter) }
     }
 
-    /// Adds a condition. It replaces an earlier one of the same option, except that ids add up.
+    /// Adds a condition. It replaces an earlier one of the same option, except that ids accumulate.
     fn add(&mut self, condition: Condition<'a>, is_negated: bool) {
         let option = (std::mem::discriminant(&condition), is_negated);
         let earlier = self.conditions.iter_mut().find(|(other, not)| (std::mem::discriminant(other), *not) == option);
@@ -129,7 +129,7 @@ impl<'a> Condition<'a> {
     }
 
     fn holds(&self, client: &Client, facts: &ClientFacts, now_ms: u64) -> bool {
-        // An empty fact was never set, and equals no value.
+        // An empty attribute was never set, so it matches nothing.
         let is = |fact: &str, value: &[u8]| !fact.is_empty() && fact.as_bytes() == value;
         let has_all = |fact: &str, letters: &[u8]| letters.iter().all(|letter| fact.as_bytes().contains(letter));
         match self {

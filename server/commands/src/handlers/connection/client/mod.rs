@@ -99,7 +99,7 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 }
 
-/// The longest name. CLIENT LIST shows each one in a line.
+/// The maximum length of a client's name, which CLIENT LIST prints on one line.
 const NAME_LEN_MAX: usize = 64 * 1024;
 
 /// `CLIENT SETNAME name`
@@ -208,7 +208,7 @@ struct EndingWaits {
 }
 
 impl EndingWaits {
-    /// The longest wait. The other node may not reply.
+    /// How long to wait for the other nodes, which may never reply.
     const TIMEOUT_MS: u64 = 1000;
 
     fn new() -> Self {
