@@ -1,8 +1,8 @@
 //! Decides which dictionary compresses a string, and when one is trained.
 //!
-//! A *family* is the strings whose keys begin alike, short ones apart from long ones. The first few families that have
-//! a large part of the bytes get a dictionary of their own. All others share one, so the number of prefixes costs
-//! nothing.
+//! A *family* is the strings whose keys share a prefix. Short and long strings form separate families. The first few
+//! families that have a large part of the bytes get a dictionary of their own. All others share one, so the number of
+//! prefixes costs nothing.
 //!
 //! ```text
 //! no dictionary, or one that fits less than it did ─► sample ─► train on 3/4 ─► try on 1/4 ─┬─ better: replace
@@ -21,9 +21,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::train::train;
 use crate::compressed::{Context, Dictionary, Encoder, Totals};
 
-/// A family with a dictionary needs about this much memory …
+/// The approximate memory that a family with a dictionary needs.
 const FAMILY_BYTES: u64 = 640 * 1024;
-/// … and all together get this part of the limit, apart from the two that are shared.
+/// The families' dictionaries may use `1 / LIMIT_SHARE` of the memory limit, not counting the two shared ones.
 const LIMIT_SHARE: u64 = 64;
 const FAMILIES_MAX: usize = 32;
 /// Only this many bytes of a key decide its family.
@@ -31,20 +31,21 @@ const PREFIX_LEN_MAX: usize = 64;
 /// From this length on a string counts as long.
 const LONG_LEN_MIN: usize = 4096;
 
-/// Bounds the time of a training, to about 10 ms.
+/// The maximum size of a training sample. It keeps a training run to about 10 ms.
 const SAMPLE_LEN_MAX: usize = 768 * 1024;
 /// A smaller sample is not worth a dictionary.
 const SAMPLE_LEN_MIN: usize = 96 * 1024;
-/// A sample has only a piece of a longer string.
+/// The maximum number of bytes that one string contributes to a sample.
 const PIECE_LEN_MAX: usize = 8 * 1024;
-/// One in this many pieces is kept from the trainer, to judge the result.
+/// One in this many pieces is held out from training, to evaluate the new dictionary.
 const TRIAL_EVERY: usize = 4;
 
-/// A string stays plain if it would keep more than this percentage of its length. Base64 keeps 75.
+/// A string stays plain if it compresses to more than this percentage of its length. Base64 compresses to 75 %.
 pub(super) const KEPT_PERCENT_MAX: usize = 70;
-/// A new dictionary is better if it needs no more than this percentage of what the old one needs.
+/// A new dictionary replaces the old one if its output is at most this percentage of the old one's.
 const BETTER_PERCENT: usize = 92;
-/// A family is sampled again when its strings have needed this many bytes more than its dictionary's trial promised.
+/// A family is sampled for retraining when its compressed strings exceed their expected size by this many bytes in
+/// total.
 const EXCESS_BYTES_MAX: usize = 128 * 1024;
 /// The shortest and the longest pause after a training.
 const PAUSE_MS: Range<u64> = 250..32_000;
@@ -76,11 +77,12 @@ impl Name {
 
 #[derive(Default)]
 struct Family {
-    /// `None`: its strings do not shrink, or were not sampled yet.
+    /// The family's dictionary. `None` if its strings do not compress, or were not sampled yet.
     encoder: Option<Encoder>,
-    /// The part of their length that the trial's strings kept, with some tolerance, in percent.
+    /// The expected compressed size in percent of the plain size: the result on held-out strings, plus a tolerance.
     promised_percent: usize,
-    /// The bytes beyond that promise. It never falls below zero, so a change shows at once (Page's CUSUM, 1954).
+    /// The running total of bytes above the expected size. It never falls below zero, so a change shows at once (Page's
+    /// CUSUM, 1954).
     excess_bytes: usize,
     trained_ms: u64,
     pause_ms: u64,
@@ -110,7 +112,7 @@ pub(super) enum Use {
 /// The families and their dictionaries.
 #[derive(Default)]
 pub(super) struct Families {
-    /// Bound: [`FAMILIES_MAX`], and the two that are shared.
+    /// The families by name. Bound: [`FAMILIES_MAX`], and the two that are shared.
     families: BTreeMap<Name, Family>,
     /// Replaced dictionaries that may still have strings, the oldest first. Bound: see [`Families::train`].
     replaced: VecDeque<Weak<Dictionary>>,
@@ -161,7 +163,8 @@ impl Families {
         self.sample.bytes.len() >= SAMPLE_LEN_MAX
     }
 
-    /// Trains a dictionary for the largest family in the sample, and empties the sample. Returns whether it is used.
+    /// Trains a dictionary for the largest family in the sample, and empties the sample. Returns whether the new
+    /// dictionary was adopted.
     pub(super) fn train(&mut self, totals: &Arc<Totals>, limit_bytes: u64, now_ms: u64) -> bool {
         let families_max = ((limit_bytes / LIMIT_SHARE / FAMILY_BYTES) as usize).clamp(2, FAMILIES_MAX);
         let sample = std::mem::take(&mut self.sample);
@@ -169,7 +172,8 @@ impl Families {
         let belongs = |name: Name| name == chosen || self.resolve(name) == chosen;
         let pieces = sample.pieces.iter().filter(|(name, _)| belongs(*name)).map(|(_, at)| &sample.bytes[at.clone()]);
         let pieces: Vec<&[u8]> = pieces.collect();
-        // Too many replaced dictionaries are still in use. The walk is about to end the oldest.
+        // Do not train while too many replaced dictionaries are still in use. The walk will soon recompress the strings
+        // of the oldest.
         let may_train = self.replaced.len() < 2 * families_max && may_shrink(&pieces);
         let for_training = pieces.iter().enumerate().filter(|(at, _)| at % TRIAL_EVERY != 0).map(|(_, piece)| *piece);
         let new = may_train.then(|| Encoder::new(&train(for_training)?, totals)).flatten();
@@ -182,7 +186,7 @@ impl Families {
         };
         let family = self.families.entry(chosen).or_default();
         let (old_len, new_len) = (len_with(&family.encoder), len_with(&new));
-        // Where only some strings shrink, the dictionary is worth it for those.
+        // The dictionary is worth keeping even if only some strings compress well: an eighth of the bytes is enough.
         let is_better = new_len * 100 <= old_len * BETTER_PERCENT
             && new.as_ref().is_some_and(|new| shrinking_len(new, context, trial()) * 8 >= plain_len);
         family.promised_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
@@ -224,7 +228,7 @@ impl Families {
         self.sample = Sample::default();
     }
 
-    /// Forgets everything that was learnt from strings.
+    /// Drops all families and the sample, and withdraws all dictionaries.
     pub(super) fn forget(&mut self) {
         let Self { families, replaced, .. } = std::mem::take(self);
         let encoders = families.into_values().filter_map(|family| family.encoder);

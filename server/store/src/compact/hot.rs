@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 /// One in this many reads is reported.
 pub(crate) const REPORT_EVERY: u64 = 8;
-/// Further reports are dropped until these were taken.
+/// The maximum number of queued reports. Further ones are dropped until the compactor takes the queue.
 const REPORTS_MAX: usize = 1024;
 /// A key is hot with this many reports in one window: from about 20 reads per second on.
 const HOT_REPORTS: u8 = 3;
@@ -35,7 +35,7 @@ pub(crate) struct Read {
 pub(crate) struct Reports(Mutex<Vec<Read>>);
 
 impl Reports {
-    /// Never waits.
+    /// Queues a report. Drops it if the queue is locked or full, so that a read never waits.
     pub(crate) fn add(&self, read: Read) {
         if let Some(mut reads) = self.0.try_lock().filter(|reads| reads.len() < REPORTS_MAX) {
             reads.push(read);
@@ -43,14 +43,15 @@ impl Reports {
     }
 }
 
-/// Keys by their hashes.
+/// Tracks frequently read keys by their hashes.
 #[derive(Default)]
 pub(super) struct HotKeys {
-    /// The reports of the present window.
+    /// The number of reported reads of each key in the current window.
     counts: HashMap<u64, u8>,
     window_end_ms: u64,
     plain: HashSet<u64>,
-    /// The keys of `plain`, each with the end of its time and its length. Bound: the caller limits `plain_bytes`.
+    /// The keys of `plain`, each with the time until which it stays plain, and its length. Bound: the caller limits
+    /// `plain_bytes`.
     by_time: VecDeque<(u64, u64, u32)>,
     pub(super) plain_bytes: u64,
 }

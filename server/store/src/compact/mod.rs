@@ -56,27 +56,27 @@ use crate::{
 /// The shortest string that is compressed.
 const LEN_MIN: usize = 128;
 
-/// The passes of a round.
+/// The number of address stripes. A round makes one pass over the store for each.
 pub const STRIPES: usize = 16;
 /// Stripes repeat every 2 MiB, so each is a fair sample of the entries. One is 128 KiB wide, which is several times the
 /// allocator's runs of pages for small blocks.
 const STRIPE_BITS: u32 = 17;
-/// One step looks at no more buckets than this …
+/// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;
-/// … and ends after the bucket with which it has copied or moved this many bytes.
+/// A step ends at the next bucket once it has copied or moved this many bytes.
 const STEP_BYTES: usize = 8 * 1024;
-/// Strings that have become plain again may take this part of the limit.
+/// Hot strings that were decompressed again may use `1 / HOT_SHARE` of the memory limit.
 const HOT_SHARE: u64 = 16;
 
 /// The allocator, as far as compaction needs it.
 pub trait Pages {
     /// Whether moving the block helps to free its page.
     fn is_sparse(&self, block: *const u8) -> bool;
-    /// Makes the calling thread's next blocks fill the gaps of the heap that this one is in.
+    /// Makes the calling thread's next blocks fill the gaps of the heap that `block` is in.
     fn allocate_beside(&self, block: *const u8);
 }
 
-/// An allocator about which nothing is known.
+/// A fallback for allocators without page statistics. It never asks to move a block.
 pub struct UnknownPages;
 
 impl Pages for UnknownPages {
@@ -90,20 +90,20 @@ impl Pages for UnknownPages {
 /// The strings to compress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strings {
-    /// None.
+    /// No strings.
     None,
-    /// Those that the node holds as a replica, which clients seldom read.
+    /// Strings that the node holds as a replica, which clients seldom read.
     OfReplicas,
-    /// All.
+    /// All strings.
     All,
 }
 
-/// The task of the walk.
+/// What the compaction walk should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Task {
     /// The strings to compress.
     pub strings: Strings,
-    /// Whether to move blocks.
+    /// Whether to move blocks out of sparse pages.
     pub defragments: bool,
     /// The node's limit in bytes, of which dictionaries and plain strings get a part.
     pub limit_bytes: u64,
@@ -116,9 +116,9 @@ pub struct Work {
     pub visited_bytes: u64,
     /// The bytes that compression has freed.
     pub saved_bytes: u64,
-    /// The blocks that were moved, and their bytes.
+    /// The number of blocks that defragmentation has moved.
     pub moved: u64,
-    /// See `moved`.
+    /// The total size of the moved blocks.
     pub moved_bytes: u64,
     /// The bytes that were sampled for a dictionary.
     pub sampled_bytes: u64,
@@ -131,16 +131,16 @@ pub struct Work {
 pub struct Savings {
     /// The number of compressed strings, those of replicas included.
     pub values: u64,
-    /// The sum of their plain lengths.
+    /// The total length of the strings before compression.
     pub plain_bytes: u64,
-    /// The sum of their compressed lengths.
+    /// The total length of the strings after compression.
     pub stored_bytes: u64,
     /// The number of dictionaries.
     pub dictionaries: u64,
 }
 
 impl Savings {
-    /// The difference of the lengths.
+    /// The bytes that compression saves.
     #[must_use]
     pub fn saved_bytes(&self) -> u64 {
         self.plain_bytes.saturating_sub(self.stored_bytes)
@@ -327,7 +327,8 @@ impl<'s> Compactor<'s> {
         }
     }
 
-    /// Copies a string into the sample or the batch, as its family needs it. Returns whether it is in the batch.
+    /// Copies a string into the training sample or the compression batch, depending on its family. Returns whether it
+    /// went into the batch.
     fn take(&mut self, key: &[u8], string: StringRef<'_>, now_ms: u64, batch: &mut Batch, work: &mut Work) -> bool {
         let name = Name::of(key, string.len());
         let usage = self.families.use_of(name, now_ms);
@@ -335,7 +336,7 @@ impl<'s> Compactor<'s> {
             self.families.add_to_sample(name, &string.joined());
             work.sampled_bytes += string.len() as u64;
         }
-        // The string of a withdrawn dictionary must leave it, also if there is no other.
+        // A string whose dictionary was withdrawn must be rewritten, as a plain string if there is no new dictionary.
         let is_taken = usage == Use::Compress || usage == Use::Nothing && matches!(string, StringRef::Compressed(_));
         if is_taken {
             let (start, middle) = (batch.plain.len(), batch.plain.len() + key.len());
@@ -381,7 +382,8 @@ impl<'s> Compactor<'s> {
         table.update(place, |entry| (entry.relocate(must_move), ()));
     }
 
-    /// Returns the string's length, or `None` if it is not compressed any more, or too long.
+    /// Decompresses a hot string in the store. Returns its length, or `None` if it is no longer compressed or exceeds
+    /// `len_max`.
     fn make_plain(&self, read: Read, len_max: u64) -> Option<usize> {
         let mut shard = self.store.lock(read.shard.into());
         let (table, mut new) = (&mut shard.db_mut(read.db.into()).table, None);
@@ -400,7 +402,7 @@ impl<'s> Compactor<'s> {
     }
 }
 
-/// The entries of a stripe in some buckets. Starts to load them.
+/// The entries of a stripe in some buckets. Prefetches them.
 fn places_in(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[Location; 128]> {
     let mut places = SmallVec::new();
     for index in buckets {

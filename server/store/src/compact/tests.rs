@@ -178,7 +178,7 @@ fn dictionaries_follow_the_values_and_stay_few() {
         fill(&store, kind * 4000..(kind + 1) * 4000, pair);
         walk(&mut compactor, task, kind as u64 * 40..kind as u64 * 40 + 3);
         assert!(store.savings().dictionaries <= 5, "{:?}", store.savings());
-        // Later, strings of the oldest dictionaries grow, because they have to leave them.
+        // Check only the first kinds. Later the oldest dictionaries are withdrawn, and their strings grow again.
         assert!(kind > 2 || store.savings().stored_bytes - before < 4000 * 500 / 3, "{kind}: {:?}", store.savings());
     }
     let mut ks = keyspace(&store);

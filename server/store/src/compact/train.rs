@@ -6,12 +6,12 @@ use zstd::zstd_safe::zstd_sys::{
     ZDICT_fastCover_params_t, ZDICT_isError, ZDICT_params_t, ZDICT_trainFromBuffer_fastCover,
 };
 
-/// Twice the size saves 1 to 3 % more.
+/// The maximum size of a dictionary. Twice the size would save only 1 to 3 % more.
 const DICTIONARY_LEN_MAX: usize = 64 * 1024;
 /// The sample is at least this many times as long as its dictionary.
 const SAMPLE_FACTOR: usize = 8;
 
-/// Returns a dictionary for strings like these. `None`: there are too few.
+/// Trains a dictionary on `pieces`. Returns `None` if there are too few.
 ///
 /// The library's safe function tries several parameters, which takes five times as long, and 10 MB from an allocator
 /// that the node does not measure.

@@ -75,7 +75,7 @@ pub type KeyedMap<K, V> = hashbrown::HashMap<K, V, Keyed>;
 pub(super) mod tests {
     use super::*;
 
-    /// Strings of eight bytes whose hashes under the present seed differ only in the bits from `shift` on, by their number.
+    /// Generates `count` strings of eight bytes whose hashes under the current seed share all bits below `shift`.
     pub(in crate::types) fn colliding(count: u64, shift: u32) -> impl Iterator<Item = [u8; 8]> {
         // For this length, XXH3 is a permutation of the input XOR a mask that follows from the seed.
         let mask = unmix(MemberHash::Fast.of(&[0; 8]));

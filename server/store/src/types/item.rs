@@ -5,7 +5,7 @@
 pub enum Item<'a> {
     /// An integer, whose text is its canonical decimal form.
     Int(i64),
-    /// Bytes as they came.
+    /// A byte string.
     Bytes(&'a [u8]),
 }
 

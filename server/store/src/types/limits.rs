@@ -5,25 +5,25 @@
 /// The fields carry the names of the configuration parameters they come from, and the same defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodingLimits {
-    /// Most fields of a packed hash.
+    /// The maximum number of fields of a packed hash.
     pub hash_max_listpack_entries: usize,
     /// Longest field or value of a packed hash, in bytes.
     pub hash_max_listpack_value: usize,
-    /// Most members of an integer set.
+    /// The maximum number of members of an integer set.
     pub set_max_intset_entries: usize,
-    /// Most members of a packed set.
+    /// The maximum number of members of a packed set.
     pub set_max_listpack_entries: usize,
     /// Longest member of a packed set, in bytes.
     pub set_max_listpack_value: usize,
     /// Size of a list's chunks: positive = elements, negative = a class of bytes (-1 = 4 KiB … -5 = 64 KiB).
     pub list_max_listpack_size: i32,
-    /// Most members of a packed sorted set.
+    /// The maximum number of members of a packed sorted set.
     pub zset_max_listpack_entries: usize,
     /// Longest member of a packed sorted set, in bytes.
     pub zset_max_listpack_value: usize,
     /// Size of a stream's nodes in bytes; 0: as large as possible.
     pub stream_node_max_bytes: usize,
-    /// Most entries of a stream's node; 0: any number.
+    /// The maximum number of entries of a stream's node; 0: any number.
     pub stream_node_max_entries: usize,
 }
 
@@ -82,9 +82,9 @@ const COUNTED_CHUNK_MAX_BYTES: usize = 8192;
 /// The limit of one chunk of a list, or of one node of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkLimit {
-    /// Most bytes, the chunk's own header included.
+    /// The maximum number of bytes, the chunk's own header included.
     pub max_bytes: usize,
-    /// Most elements.
+    /// The maximum number of elements.
     pub max_count: usize,
 }
 

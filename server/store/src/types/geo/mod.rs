@@ -142,7 +142,7 @@ pub fn write_distance(out: &mut Vec<u8>, distance: f64) {
     out.extend_from_slice(format!("{}.{:04}", magnitude / 10_000, magnitude % 10_000).as_bytes());
 }
 
-/// Halvings of a full score: 26 bits for each coordinate.
+/// The precision of a full geohash score: 26 bits for each coordinate.
 const MAX_STEP: u32 = 26;
 
 /// Lowest and highest longitude and latitude of an area, in degrees.
@@ -173,7 +173,7 @@ struct Cell {
 }
 
 impl Cell {
-    /// The cell of a map that a position on it lies in.
+    /// The cell of `map` that contains `position`, at a precision of `step` bits.
     fn around(position: Position, map: Extent, step: u32) -> Self {
         let cells = (1u64 << step) as f64;
         let place = |value: f64, (low, high): (f64, f64)| ((value - low) / (high - low) * cells) as u32;
@@ -189,13 +189,13 @@ impl Cell {
         spread_to_even_bits(self.row) | (spread_to_even_bits(self.column) << 1)
     }
 
-    /// The scores of the positions in the cell: from the first, up to but without the second.
+    /// The half-open range of the scores in the cell.
     fn scores(self) -> (f64, f64) {
         let shift = 2 * (MAX_STEP - self.step);
         ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
     }
 
-    /// The cell that many columns east and rows north, around the map's edges if need be.
+    /// The cell that many columns east and rows north, wrapping around the map's edges.
     fn neighbour(self, east: i32, north: i32) -> Self {
         let mask = u32::MAX >> (32 - self.step);
         let shift = |place: u32, by: i32| {
@@ -214,7 +214,7 @@ impl Cell {
     }
 }
 
-/// The masks of the doubling steps between 32 adjacent bits and every other bit.
+/// The masks that spread 32 adjacent bits to every other bit of a word, for interleaving.
 const MASKS: [u64; 5] =
     [0x0000_ffff_0000_ffff, 0x00ff_00ff_00ff_00ff, 0x0f0f_0f0f_0f0f_0f0f, 0x3333_3333_3333_3333, 0x5555_5555_5555_5555];
 

@@ -66,7 +66,8 @@ impl Search {
         self.ranges_within(self.bounds(), 1)
     }
 
-    /// The same for any bounds around the centre. Cells that are too small are doubled up to `doublings_max` times.
+    /// The score ranges that cover any bounds around the centre. Cells that are too small are doubled up to
+    /// `doublings_max` times.
     pub(super) fn ranges_within(&self, bounds: Bounds, doublings_max: u32) -> Vec<ScoreRange> {
         let mut cells: Vec<Cell> = Vec::with_capacity(9);
         for cell in self.covering_cells(bounds, doublings_max) {

@@ -331,7 +331,7 @@ impl Hash {
         }
     }
 
-    /// Its only block, or the largest block of a field.
+    /// The hash's only heap block, or the largest block of its fields. Defragmentation checks this block's page.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => Some(&packed.buf[..]),

@@ -15,7 +15,7 @@ pub(super) type Histogram = [u32; 64];
 pub(super) fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur_hash_64a(element, HASH_SEED);
     let index = hash as usize & (REGISTERS - 1);
-    // The bit set on top bounds the run.
+    // A sentinel bit limits the run of zeros.
     let run = (hash >> INDEX_BITS) | (1 << RUN_BITS);
     (index, run.trailing_zeros() as u8 + 1)
 }

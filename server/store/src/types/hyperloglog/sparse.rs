@@ -32,7 +32,7 @@ pub(super) enum SetOutcome {
 struct Run {
     value: u8,
     length: usize,
-    /// Bytes of its code.
+    /// The length of the run's encoding in bytes.
     size: usize,
 }
 

@@ -49,7 +49,7 @@ impl HashIndex {
         }
     }
 
-    /// Returns how many places after its home the member was stored.
+    /// Inserts a member, and returns its probe distance.
     pub(super) fn insert(&mut self, fragment: u32, slot: u32) -> usize {
         if let Self::One(run) = self
             && run.len() >= SPLIT_LEN
@@ -83,16 +83,16 @@ impl HashIndex {
     }
 }
 
-/// A free place. No word has this fragment.
+/// The marker of an unused position. No member has this fragment.
 const FREE: u64 = u64::MAX;
 
-/// Most members for every 64 homes before the index grows.
+/// The maximum load factor in 64ths. Beyond it the index grows.
 const LOAD_MAX_64THS: usize = 51;
 
-/// Homes of the smallest index.
+/// The number of home positions in the smallest index.
 const HOMES_MIN: usize = 16;
 
-/// Places behind the last home that are reserved with it, so that its overflow seldom makes the array grow.
+/// Extra positions reserved after the last home position, so that probing past the end seldom reallocates the array.
 const OVERFLOW_ROOM: usize = 16;
 
 /// Maps hash fragments to slots, with open addressing in one sorted array of words.
@@ -156,7 +156,7 @@ impl Run {
         None
     }
 
-    /// Returns how many places after its home the member was stored.
+    /// Inserts a member, and returns its probe distance.
     fn insert(&mut self, new: u32, slot: u32) -> usize {
         if (self.len + 1) * 64 > self.homes * LOAD_MAX_64THS {
             self.rebuild(homes_for((self.len + 1) * 3 / 2));

@@ -14,8 +14,8 @@ use index::HashIndex;
 
 use super::{bytestr::ByteStr, hashing::MemberHash};
 
-/// A member that is stored this many places after its home was chosen to collide. Among a billion ordinary members the
-/// distance is a few hundred.
+/// A probe distance this long indicates a hash-flooding attack. Among a billion ordinary members the longest is a few
+/// hundred.
 const PASSED_MAX: usize = 1024;
 
 /// An entry of the table, which is found by a byte string that it contains.
@@ -219,17 +219,17 @@ impl<E: Entry> IndexedTable<E> {
     }
 }
 
-/// The number of entries in that sample: enough for a good mean, few enough for a short pause.
+/// The number of entries that `memory_usage` samples: enough for a good mean, few enough for a short pause.
 const MEMORY_SAMPLE_LEN: usize = 512;
 
-/// Entries of a piece, as a power of two.
+/// The base-2 logarithm of the number of entries in a piece.
 const PIECE_BITS: usize = 10;
 const PIECE_LEN: usize = 1 << PIECE_BITS;
 
 /// An array in pieces of fixed size. Growing never copies more than one piece, and at most one piece is partly unused.
 #[derive(Clone, Debug)]
 struct Slab<T> {
-    /// All but the last are full; none is empty.
+    /// All pieces but the last are full; none is empty.
     pieces: Vec<Vec<T>>,
 }
 

@@ -35,9 +35,9 @@ const _: () = assert!(size_of::<List>() <= 24);
 pub struct PositionQuery {
     /// Which match is the first to count: 1 = the first from the head, -1 = the first from the tail. Zero counts as 1.
     pub rank: i64,
-    /// Most matches to return; zero for all.
+    /// The maximum number of matches to return; zero for all.
     pub count: usize,
-    /// Most elements to compare; zero for all.
+    /// The maximum number of elements to compare; zero for all.
     pub max_len: usize,
 }
 
@@ -267,7 +267,7 @@ impl List {
         }
     }
 
-    /// Its block, if it has only one.
+    /// The list's heap block, if it has only one.
     pub(crate) fn only_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => Some(packed.block()),

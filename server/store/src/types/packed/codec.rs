@@ -3,7 +3,7 @@
 //! The length is a little-endian base-128 number: all of its bytes but the last have the top bit set. The copy after
 //! the bytes has the same digits in reverse order, so that it can be read backwards in the same way.
 
-/// Most bytes of a length: ten 7-bit digits hold any `usize`.
+/// The maximum number of bytes of a length: ten 7-bit digits hold any `usize`.
 const LEN_DIGITS_MAX: usize = 10;
 
 /// Number of base-128 digits of a length.

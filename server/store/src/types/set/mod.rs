@@ -244,7 +244,7 @@ impl Set {
         }
     }
 
-    /// Its block, if it has only one.
+    /// The set's heap block, if it has only one.
     pub(crate) fn only_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Ints(ints) => Some(&ints.bytes[..]),
@@ -300,7 +300,7 @@ impl PartialEq for Set {
 
 impl Eq for Set {}
 
-/// The members of a set in its own order.
+/// The members of a set in storage order.
 #[derive(Clone, Debug)]
 pub struct SetIter<'a> {
     set: &'a Set,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{id::Id, log::Log};
 use crate::types::bytestr::ByteStr;
 
-/// Names a consumer of one group, until it is removed.
+/// Identifies a consumer within its group. Valid until the consumer is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerKey(u32);
 
@@ -13,61 +13,61 @@ pub struct ConsumerKey(u32);
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: ByteStr,
-    /// When it last asked for entries (Unix time in ms).
+    /// When the consumer last asked for entries (Unix time in ms).
     pub seen_ms: u64,
-    /// When it last got some.
+    /// When the consumer last received entries (Unix time in ms).
     pub active_ms: Option<u64>,
-    /// The entries that it has got and not acknowledged.
+    /// The entries that the consumer has received but not acknowledged.
     pending: BTreeSet<Id>,
 }
 
 impl Consumer {
-    /// Its name.
+    /// The consumer's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// The entries that it has got and not acknowledged, from an id on.
+    /// The ids of the consumer's pending entries, from `id` on.
     pub fn pending_from(&self, id: Id) -> impl Iterator<Item = Id> {
         self.pending.range(id..).copied()
     }
 
-    /// The number of its pending entries.
+    /// The number of the consumer's pending entries.
     #[must_use]
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 }
 
-/// An entry that a consumer has got and not acknowledged.
+/// An entry that a consumer has received but not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// The consumer that has it.
+    /// The consumer that the entry was delivered to.
     pub consumer: ConsumerKey,
-    /// When it was delivered last (Unix time in ms).
+    /// When the entry was last delivered (Unix time in ms).
     pub delivered_ms: u64,
-    /// How often it was delivered.
+    /// How often the entry was delivered.
     pub deliveries: u64,
 }
 
 /// A consumer group.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    /// The last entry that any consumer has got.
+    /// The id of the last entry that was delivered to the group.
     pub last_id: Id,
-    /// How many entries the stream had got up to that one. `None`: unknown.
+    /// The number of entries ever added to the stream up to `last_id`, or `None` if it is unknown.
     pub entries_read: Option<u64>,
     pending: BTreeMap<Id, Pending>,
     keys: BTreeMap<ByteStr, ConsumerKey>,
-    /// By their keys. `None`: the consumer was removed.
+    /// The consumers, indexed by `ConsumerKey`. `None`: the consumer was removed.
     consumers: Vec<Option<Consumer>>,
-    /// The keys of removed consumers.
+    /// The keys of removed consumers, for reuse.
     free: Vec<ConsumerKey>,
 }
 
 impl Group {
-    /// A group that reads on after an id.
+    /// Creates a group that starts reading after `last_id`.
     #[must_use]
     pub fn new(last_id: Id, entries_read: Option<u64>) -> Self {
         Self { last_id, entries_read, ..Self::default() }
@@ -79,8 +79,7 @@ impl Group {
         self.keys.get(name).copied()
     }
 
-    /// The consumer with this name, which asks for entries now. It is created if there is none; then the second value
-    /// is true.
+    /// Finds or creates the consumer, and marks it as seen now. Also returns whether it was created.
     pub fn enlist(&mut self, name: &[u8], now_ms: u64) -> (ConsumerKey, bool) {
         let Some(key) = self.find(name) else { return (self.add(name, now_ms), true) };
         if let Some(consumer) = self.consumer_mut(key) {
@@ -103,7 +102,7 @@ impl Group {
             }
             None => {
                 self.consumers.push(Some(consumer));
-                // There is not enough memory for 2³² consumers.
+                // The cast is lossless: 2³² consumers would not fit into memory.
                 ConsumerKey(self.consumers.len() as u32 - 1)
             }
         };
@@ -128,7 +127,7 @@ impl Group {
         self.consumers.get(key.0 as usize)?.as_ref()
     }
 
-    /// The same, for changes.
+    /// Returns the consumer with this key for mutation.
     pub fn consumer_mut(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
         self.consumers.get_mut(key.0 as usize)?.as_mut()
     }
@@ -175,7 +174,7 @@ impl Group {
         }
     }
 
-    /// Makes an entry pending, or changes what is known about it. Another consumer that had it loses it.
+    /// Adds an entry to the pending list, or updates it there. Takes it from any other consumer that had it.
     pub fn assign(&mut self, id: Id, pending: Pending) {
         let before = self.pending.insert(id, pending).map(|before| before.consumer);
         if before == Some(pending.consumer) {
@@ -189,7 +188,7 @@ impl Group {
         }
     }
 
-    /// Ends that an entry is pending. Returns whether it was.
+    /// Removes an entry from the pending list. Returns whether it was pending.
     pub fn acknowledge(&mut self, id: Id) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
         if let Some(consumer) = self.consumer_mut(pending.consumer) {
@@ -198,7 +197,7 @@ impl Group {
         true
     }
 
-    /// Notes that a consumer gets the entry `id` of `log`, which is the next one of the group.
+    /// Advances the group to `id`, the next entry of `log`, which is being delivered.
     pub fn advance(&mut self, log: &Log, id: Id) {
         self.entries_read = log.count_on(self.entries_read, self.last_id, id);
         self.last_id = id;
@@ -227,7 +226,7 @@ impl Group {
 }
 
 impl PartialEq for Group {
-    /// The keys of the consumers do not matter.
+    /// Compares consumers by name, and ignores their internal keys.
     fn eq(&self, other: &Self) -> bool {
         let pending = |group: &Self| {
             let by_name = group.pending.iter().map(|(id, pending)| {

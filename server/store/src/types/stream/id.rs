@@ -47,7 +47,7 @@ impl Id {
         if now_ms > self.ms { Some(Self { ms: now_ms, seq: 0 }) } else { self.next() }
     }
 
-    /// Parses `ms-seq`, or `ms` alone, for which `missing_seq` is the rest.
+    /// Parses `ms-seq`, or `ms` alone with `missing_seq` as its sequence number.
     #[must_use]
     pub fn parse(text: &[u8], missing_seq: u64) -> Option<Self> {
         match text.iter().position(|&byte| byte == b'-') {

@@ -8,18 +8,19 @@ use super::{
 };
 use crate::types::{limits::ChunkLimit, packed::Packed};
 
-/// A new node gets as much memory as the one before used, up to this. So an entry is rarely moved.
+/// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
 const NODE_ROOM_MAX: usize = 4096;
 
 /// Entries with ascending ids.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// None of them is empty.
+    /// The nodes in order of their ids. No node is empty.
     nodes: VecDeque<Node>,
     len: usize,
     /// The id of the entry that was added last. New entries have higher ids, even if it was removed.
     pub last_id: Id,
-    /// The highest id that was removed by itself. Trimming does not count, because it removes from the front.
+    /// The highest id that was deleted individually, as by XDEL. Trimming does not count, because it removes from the
+    /// front.
     pub max_removed_id: Id,
     /// How many entries were ever added.
     pub added: u64,
@@ -28,9 +29,9 @@ pub struct Log {
 /// Which entries a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// The last ones, as many as this.
+    /// `MAXLEN`: this many of the newest entries.
     Last(usize),
-    /// Those from this id on.
+    /// `MINID`: the entries from this id on.
     From(Id),
 }
 
@@ -46,7 +47,7 @@ pub struct Trim {
 }
 
 impl Trim {
-    /// Removes everything else at once.
+    /// An exact trim, without a limit on the number of removed entries.
     #[must_use]
     pub const fn exactly(keep: Keep) -> Self {
         Self { keep, only_nodes: false, max: usize::MAX }
@@ -60,7 +61,7 @@ impl Log {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -100,9 +101,9 @@ impl Log {
         self.note_appended(id);
     }
 
-    /// Appends an encoded entry, and leaves the counters as they are. `fields` are those of most entries around it.
-    /// `own` is the number of its own fields, which stand among its values. 0: it has `fields`. Returns `false` if its
-    /// id is not higher than all others.
+    /// Appends an encoded entry, and leaves the counters as they are. `fields` are the names that most neighbouring
+    /// entries use. `own` is 0 if the entry uses them too, and otherwise the number of its own fields, whose names are
+    /// in `cells`. Returns `false` if its id is not higher than all others.
     #[must_use]
     pub fn restore(&mut self, id: Id, fields: &Fields, own: usize, cells: &CellBuf, limit: ChunkLimit) -> bool {
         if id <= self.last_id {
@@ -128,7 +129,7 @@ impl Log {
         self.nodes.back().is_some_and(|node| limit.admits(node.entries.used_bytes() + len, node.len() + 1))
     }
 
-    /// The same fields. If the last node has them, too, both share their memory.
+    /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
     #[must_use]
     pub fn shared(&self, fields: Fields) -> Fields {
         match self.nodes.back() {
@@ -215,7 +216,7 @@ impl Log {
         before - self.len
     }
 
-    /// Whether an entry behind an id was removed by itself.
+    /// Whether an entry at or after `id` was deleted individually.
     fn has_gap_from(&self, id: Id) -> bool {
         !self.is_empty() && self.max_removed_id != Id::MIN && id <= self.max_removed_id
     }
@@ -231,7 +232,7 @@ impl Log {
             _ if self.added == 0 => Some(0),
             _ if id != Id::MIN && id < self.max_removed_id || id > self.last_id => None,
             _ if id == self.last_id => Some(self.added),
-            // An entry between the others was removed.
+            // An entry in the middle of the stream was deleted, so the count is unknown.
             _ if self.max_removed_id != Id::MIN && self.max_removed_id >= first => None,
             _ if id < first => Some(trimmed),
             _ if id == first => Some(trimmed + 1),
@@ -239,7 +240,7 @@ impl Log {
         }
     }
 
-    /// The number of entries added up to the entry `id`, if `read` were added up to the one `before` it.
+    /// The entries-read counter of a group that advances from `before`, where the counter was `read`, to `id`.
     #[must_use]
     pub(super) fn count_on(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
         // Entries between two ids may also have been trimmed.
@@ -251,8 +252,8 @@ impl Log {
         }
     }
 
-    /// How many entries follow an id, up to which `read` were added. `None`: that is not known. It is negative if
-    /// `read` was set to more than there are.
+    /// The lag of a group at `id` whose entries-read counter is `read`, or `None` if it is unknown. It is negative if
+    /// `read` was set too high.
     #[must_use]
     pub(super) fn count_behind(&self, read: Option<u64>, id: Id) -> Option<i64> {
         if self.added == 0 {
@@ -279,7 +280,7 @@ impl Log {
 }
 
 impl PartialEq for Log {
-    /// The division into nodes does not matter.
+    /// Compares entries and counters, and ignores how the entries are divided into nodes.
     fn eq(&self, other: &Self) -> bool {
         let known = |log: &Self| (log.len, log.last_id, log.max_removed_id, log.added);
         known(self) == known(other) && self.iter().eq(other.iter())

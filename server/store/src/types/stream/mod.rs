@@ -49,7 +49,7 @@ impl Stream {
         self.groups.get(name)
     }
 
-    /// A consumer group, for changes, with the entries that it reads.
+    /// Returns a consumer group for mutation, together with the stream's entries.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<(&mut Group, &Log)> {
         Some((self.groups.get_mut(name)?, &self.log))
     }

@@ -1,4 +1,4 @@
-//! Some hundred consecutive entries in one allocation.
+//! A stream node: about a hundred consecutive entries in one allocation.
 //!
 //! Ids are stored as distances from the node's base, the id of its first entry. The entries of a stream mostly have the
 //! same fields, so the names of these are stored once:
@@ -18,7 +18,7 @@ use crate::{
     util::number,
 };
 
-/// A cell's first byte, unless it is a length: the length follows in four bytes.
+/// The first byte of a long cell, whose length follows in four bytes. A lower first byte is the length itself.
 const LONG: u8 = 0xf0;
 /// A cell's first byte is this plus the number of bytes of the integer that follows.
 const INTEGER: u8 = 0xf0;
@@ -46,13 +46,13 @@ impl Fields {
         Self { cells: cells.0.as_slice().into(), count }
     }
 
-    /// How many there are.
+    /// The number of fields.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Whether there are no fields.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
@@ -88,7 +88,7 @@ impl CellBuf {
             Ok(len) if len < LONG => self.0.push(len),
             _ => {
                 self.0.push(LONG);
-                // An entry has less than 4 GiB.
+                // The cast is lossless, because an entry is smaller than 4 GiB.
                 self.0.extend_from_slice(&(name.len() as u32).to_le_bytes());
             }
         }
@@ -147,7 +147,7 @@ fn integer(bytes: &[u8]) -> i64 {
     let mut word = [0; 8];
     let unused = 8_usize.saturating_sub(bytes.len());
     word[unused..].copy_from_slice(&bytes[..8 - unused]);
-    // Shifted back from the top, the number keeps its sign.
+    // The arithmetic shift extends the sign.
     i64::from_le_bytes(word) >> (8 * unused)
 }
 
@@ -176,10 +176,10 @@ fn take_number(rest: &mut &[u8]) -> u64 {
 /// An entry of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
-    /// Its id.
+    /// The entry's id.
     pub id: Id,
     count: usize,
-    /// The names of the fields. `None`: they stand among the values.
+    /// The node's shared field names. `None` if the entry has its own names, interleaved with its values.
     names: Option<Cells<'a>>,
     values: Cells<'a>,
 }
@@ -206,7 +206,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// Whether it has the fields of its node.
+    /// Whether the entry uses its node's shared field names.
     #[must_use]
     pub const fn has_shared_fields(&self) -> bool {
         self.names.is_some()
@@ -219,10 +219,10 @@ impl PartialEq for Entry<'_> {
     }
 }
 
-/// Consecutive entries.
+/// A stream node: consecutive entries in one allocation.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// No entry has a lower id.
+    /// The id that the entries' ids are stored relative to. No entry has a lower id.
     pub(super) base: Id,
     /// The fields of most entries.
     pub(super) fields: Fields,
@@ -248,7 +248,7 @@ impl Node {
         self.entries.len()
     }
 
-    /// Whether there are none. A stream has no such node.
+    /// Whether the node has no entries. A stream never keeps an empty node.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()

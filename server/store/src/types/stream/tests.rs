@@ -54,7 +54,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Trims both, and checks that only whole nodes are spared from what an exact trim would remove.
+/// Trims the log and the model, and checks that only whole nodes are spared from what an exact trim would remove.
 fn trim(log: &mut Log, model: &mut Vec<(Id, Pairs)>, trim: Trim) {
     let surplus = match trim.keep {
         Keep::Last(len) => model.len().saturating_sub(len),

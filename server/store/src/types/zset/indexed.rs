@@ -25,7 +25,8 @@ const SHRINK_BELOW: usize = 4;
 const SPLIT_LEN: usize = 32 * 1024;
 const PARTS: usize = 256;
 
-/// If a search has to compare more members than this, they were chosen to collide. By chance it compares one or two.
+/// If a search has to compare more members than this, that indicates a hash-flooding attack. By chance it compares one
+/// or two.
 const COMPARED_MAX: usize = 16;
 
 /// Marks a slot whose member is being removed. It is never a valid slot number.
@@ -91,7 +92,7 @@ impl Indexed {
         self.slots.get(id as usize).map_or(&[], |slot| slot.member.as_bytes())
     }
 
-    /// The table for a hash. A table itself uses the lowest and the highest bits.
+    /// The index of the table for a hash. It uses the middle bits, because each table uses the lowest and the highest.
     fn part(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.index.len() - 1)
     }

@@ -28,7 +28,7 @@ impl<'a> Iter<'a> {
         Self { source: Source::Forward(entries), remaining: count }
     }
 
-    /// The same entries, descending.
+    /// The `count` entries from `rank` (counted from the lowest), in descending order.
     pub(super) fn compact_reversed(entries: CompactIter<'a>, rank: usize, count: usize) -> Self {
         let gathered: Vec<_> = entries.skip(rank).take(count).collect();
         Self { source: Source::Reversed(gathered.into_iter().rev()), remaining: count }

@@ -44,7 +44,7 @@ pub enum Upserted {
     Added,
     /// The member had another score.
     Updated {
-        /// The score it had.
+        /// The previous score.
         old_score: f64,
     },
     /// The member had this score already.
@@ -86,7 +86,7 @@ impl ZSet {
         }
     }
 
-    /// Its block, if it has only one.
+    /// The set's heap block, if it has only one.
     pub(crate) fn only_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Compact(compact) => Some(compact.block()),
@@ -315,7 +315,8 @@ impl ZSet {
         to as u64
     }
 
-    /// The entries from an index on, in the order that gives an empty set of the same encoding the same cursors.
+    /// The entries from index `from` on, in storage order. Inserting them in this order into an empty set of the same
+    /// encoding keeps scan cursors valid.
     pub fn stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], f64)> {
         let (compact, indexed) = match &self.0 {
             Repr::Compact(_) => (Some(self.iter().skip(from)), None),

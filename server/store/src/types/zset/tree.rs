@@ -24,23 +24,23 @@ pub(super) struct Scored {
 
 /// A position between two entries of the order.
 pub(super) trait Location {
-    /// Whether an entry is before the place.
+    /// Whether an entry is before this position.
     fn is_behind(&self, score: f64, id: u32) -> bool;
 
-    /// The number of entries of a sorted run that are before the place.
+    /// The number of entries of a sorted run that are before this position.
     fn search(&self, scores: &[f64], ids: &[u32]) -> usize {
         partition(0, scores.len().min(ids.len()), |at| self.is_behind(scores[at], ids[at]))
     }
 }
 
-/// Any predicate that holds for a prefix of the order is a place.
+/// Any predicate that holds for a prefix of the order defines a position.
 impl<F: Fn(f64, u32) -> bool> Location for F {
     fn is_behind(&self, score: f64, id: u32) -> bool {
         self(score, id)
     }
 }
 
-/// The place after all lower scores, and after those entries with the same score for which `ties` holds.
+/// The position after all lower scores, and after those entries with the same score for which `ties` holds.
 pub(super) struct ByScore<F> {
     pub(super) score: f64,
     pub(super) ties: F,
