@@ -18,20 +18,20 @@ use serde::{Deserialize, Serialize};
 pub use self::sentences::{count, percent, size};
 use crate::memory::DIVISIBLE_BYTES_MIN;
 
-/// A prediction needs this many reads …
+/// The minimum number of reads for a prediction.
 const READS_MIN: u64 = 10_000;
-/// … and, once keys are evicted, a sample of this many stored keys.
+/// The minimum number of sampled keys for a prediction, once the cache evicts.
 const SAMPLED_KEYS_MIN: u64 = 24;
-/// The sample's changes are scaled by the ratio of real to sampled misses, but no further than this. A greater difference
-/// is due to a hot key that is always missing, and that no size would change.
+/// The cap on the calibration factor, which is the ratio of real to sampled misses. A higher ratio comes from a hot key
+/// that always misses, at any cache size.
 const CALIBRATION_MAX: f64 = 1.33;
-/// If the sample has this part of the reads as further misses, it does not behave as the cache does. Redis's sampled LRU
-/// on a loop is such a case.
+/// No prediction is made if the simulated misses exceed the real ones by more than `reads / DISAGREEMENT_SHARE`. The
+/// simulation is then a poor model of the cache, as for Redis's sampled LRU when keys are read in a loop.
 const DISAGREEMENT_SHARE: u64 = 5;
-/// The largest number of families in a report.
+/// The maximum number of key families (keys with a common prefix) in a report.
 const FAMILIES_MAX: usize = 100;
 
-/// A size of the cluster. Each has one miniature, in this order.
+/// A hypothetical size of the cluster. Each size is simulated by one miniature cache, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Size {
@@ -41,7 +41,7 @@ pub enum Size {
     Half,
     /// One node fewer.
     OneFewer,
-    /// The present size.
+    /// The current size.
     Now,
     /// One more node.
     OneMore,
@@ -54,7 +54,7 @@ pub enum Size {
 }
 
 impl Size {
-    /// In the order of the miniatures.
+    /// All sizes, in the order of the miniature caches.
     pub const ALL: [Self; SIZES] = [
         Self::Quarter,
         Self::Half,
@@ -102,7 +102,8 @@ impl Shape {
         }
     }
 
-    /// The factor by which the number of nodes changes the room for keys. The first nodes after one only add replicas.
+    /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Up to
+    /// `replicas + 1` nodes, another node adds only replicas and no capacity.
     pub fn room_by_nodes(self, size: Size) -> f64 {
         let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
         room(self.nodes_at(size)) / room(self.nodes)
@@ -121,20 +122,20 @@ pub struct Observed {
     pub(crate) used_bytes: u64,
     /// `maxmemory`. 0: no limit.
     pub(crate) limit_bytes: u64,
-    /// Whether its policy lets it evict.
+    /// Whether the node's `maxmemory-policy` allows eviction.
     pub evicts: bool,
-    /// Whether it may evict keys without a TTL, too.
+    /// Whether the policy may also evict keys without a TTL.
     pub(crate) evicts_all: bool,
 }
 
-/// The result at one size.
+/// The prediction for one cluster size.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
     /// The size.
     pub name: Size,
     /// The size in words.
     pub label: String,
-    /// Its memory for keys, relative to the present one. `None`: no limit.
+    /// The memory for keys at this size, relative to the current size. `None`: no limit.
     pub(crate) capacity: Option<f64>,
     /// The predicted share of reads that find their key, from 0 to 1.
     pub hit_ratio: f64,
@@ -149,12 +150,12 @@ pub struct Causes {
     pub(crate) expired: f64,
     pub(crate) deleted: f64,
     pub(crate) never_stored: f64,
-    /// The misses of families of which the sample has no key.
+    /// Misses in key families that have no sampled key.
     pub(crate) unknown: f64,
 }
 
 impl Causes {
-    /// Each family's misses are divided as those of its sampled keys.
+    /// Attributes each family's misses to causes, in the proportions measured for its sampled keys.
     fn of<'a>(families: impl Iterator<Item = &'a sample::Family>) -> Self {
         let mut sums = [0.0; 5];
         for family in families {
@@ -184,15 +185,15 @@ impl Causes {
 /// Estimates for the keys with one prefix, in the whole cluster. See [`sample::Family`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Family {
-    /// The prefix, and `*`.
+    /// The prefix followed by `*`.
     pub name: String,
     /// The stored keys, estimated from the sample.
     pub keys: u64,
-    /// Their memory.
+    /// The memory that the family's keys use.
     pub bytes: u64,
     /// Reads that found their key.
     pub hits: u64,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: u64,
     /// Stored keys that never expire.
     pub keys_without_ttl: u64,
@@ -204,7 +205,7 @@ pub struct Family {
     pub(crate) is_shielded: bool,
 }
 
-/// How urgent a sentence is.
+/// How urgent a piece of advice is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
@@ -222,7 +223,7 @@ pub struct Sentence {
     pub(crate) level: Level,
     /// One or more whole sentences.
     pub text: String,
-    /// The command that follows the advice.
+    /// The command that carries out the advice.
     pub command: Option<String>,
 }
 
@@ -231,16 +232,16 @@ pub struct Sentence {
 pub struct Advice {
     /// The time that the counts cover.
     pub window_s: u64,
-    /// The reads in that time.
+    /// The number of reads during `window_s`.
     pub reads: u64,
     /// The number of nodes.
     pub nodes: usize,
     pub(crate) replicas: usize,
     /// The memory that the nodes have.
     pub memory_bytes: u64,
-    /// The memory that they use.
+    /// The memory that the nodes use.
     pub used_bytes: u64,
-    /// Whether `maxmemory` limits them.
+    /// Whether every node has a `maxmemory`.
     pub is_limited: bool,
     pub(crate) evicted_keys: u64,
     #[serde(skip)]
@@ -248,15 +249,15 @@ pub struct Advice {
     /// The share of reads that found their key. `None` without reads.
     pub hit_ratio: Option<f64>,
     pub(crate) loads_per_s: f64,
-    /// Why there are no scenarios.
+    /// The reason why no prediction was possible, if `scenarios` is empty.
     pub lacking: Option<String>,
     /// The predictions for each size.
     pub scenarios: Vec<Scenario>,
     /// Why keys were missing.
     pub causes: Causes,
-    /// The families of keys that the reader may see.
+    /// The families of keys that the user may see.
     pub families: Vec<Family>,
-    /// The number of the other families.
+    /// The number of key families that the user may not see.
     pub hidden_families: usize,
     /// The conclusions, in words.
     pub advice: Vec<Sentence>,
@@ -264,7 +265,7 @@ pub struct Advice {
     pub silent_members: Vec<String>,
 }
 
-/// The circumstances of a report.
+/// The context that is needed to write a report for one user.
 pub(crate) struct Reader<'a> {
     /// Whether the user may see this name.
     pub(crate) may_see: &'a dyn Fn(&str) -> bool,
@@ -275,7 +276,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Advice {
-    /// The prediction, without families and sentences.
+    /// Predicts the hit ratio at each size. The key families and the advice texts are left empty.
     pub fn predict(shape: Shape, members: &[Observed]) -> Self {
         let sum = |of: fn(&Observed) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
         let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));
@@ -320,7 +321,7 @@ impl Advice {
         let capacity = |size: Size| size.memory() * shape.room_by_nodes(size);
         let exists = |size: &Size| match size {
             Size::Now => true,
-            // Without eviction a full node refuses writes, which no miniature knows.
+            // A full node that cannot evict refuses writes, and the simulation does not model that.
             _ if !members.iter().all(|member| member.evicts) => false,
             Size::Quarter | Size::Half => {
                 members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= DIVISIBLE_BYTES_MIN)
@@ -328,7 +329,8 @@ impl Advice {
             _ => self.is_limited && shape.nodes_at(*size) > 0,
         };
         let sizes = Size::ALL.into_iter().filter(exists);
-        // The miniatures lag behind keys that a failover brings at once, and evict some that the real cache has.
+        // When a failover adds many keys at once, the miniature caches lag behind and evict keys that the real cache
+        // keeps.
         let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
         let change = |size: Size| calibration * (simulated(size) - now);
         let scenario = |size: Size| {
@@ -354,12 +356,12 @@ impl Advice {
         scenarios
     }
 
-    /// Adds the families of all members, and the sentences.
+    /// Merges the key families of all members into the report, and writes the advice texts.
     pub(crate) fn explain<'a>(&mut self, families: impl Iterator<Item = &'a sample::Family>, reader: &Reader<'_>) {
         let mut merged = BTreeMap::<&str, sample::Family>::new();
         families.for_each(|family| merged.entry(&family.prefix).or_default().add(family));
         self.causes = Causes::of(merged.values());
-        // The sampled reads are scaled to the counted ones.
+        // Scale the sampled hits and misses up to the real totals.
         let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
         let scale =
             |real: f64, of: fn(&sample::Family) -> u64| real / merged.values().map(of).sum::<u64>().max(1) as f64;

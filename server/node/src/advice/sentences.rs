@@ -1,19 +1,20 @@
-//! The advice in words.
+//! Turns a prediction into sentences of advice for operators.
 
 use super::{Advice, Family, Level, Scenario, Sentence, Size};
 
-/// A change is worth its cost if it raises the hit ratio by this much …
+/// A change is worth its cost if it raises the hit ratio by at least this much.
 const GAIN_MIN: f64 = 0.01;
-/// … or by this much, and spares the origin this share of its loads.
+/// This smaller gain is enough if the change also cuts the origin's load by the fraction `RELIEF_MIN`.
 const SMALL_GAIN_MIN: f64 = 0.002;
 const RELIEF_MIN: f64 = 0.2;
-/// A smaller cache is advised only after this time. Before, this one may still be filling.
+/// A smaller cache is advised only after this time. Until then, the cache may still be filling.
 const SETTLED_S: u64 = 15 * 60;
-/// With this share of first reads among its misses, a young cache is said to be warming up.
+/// A young cache is reported as warming up if more than this fraction of its misses are for keys that were never
+/// stored.
 const YOUNG_SHARE_MIN: f64 = 0.3;
-/// Fewer stampedes are mentioned, but are no warning.
+/// From this many stampedes on, the advice is a warning. Fewer are only mentioned.
 const STAMPEDES_MIN: u64 = 3;
-/// A family is named if it has this share of the misses, or of the memory.
+/// The advice mentions a key family if it accounts for this fraction of the misses or of the memory.
 const SHARE_MIN: f64 = 0.15;
 /// The largest number of families whose stampedes are named.
 const STAMPEDES_NAMED_MAX: usize = 3;
@@ -54,7 +55,7 @@ fn sentence(level: Level, text: String, command: Option<String>) -> Sentence {
     Sentence { level, text, command }
 }
 
-/// All advice, that on the size first. `bytes` are those of all families.
+/// Returns all advice, starting with the advice on the cluster's size. `bytes` is the total of all key families.
 pub(super) fn all(advice: &Advice, bytes: u64, seed: &str) -> Vec<Sentence> {
     let mut all = advice.at(Size::Now).map_or_else(Vec::new, |now| on_size(advice, now, seed));
     let mut stampeded: Vec<&Family> = advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
@@ -109,7 +110,8 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
         );
         all.push(sentence(Level::Ok, text, None));
     }
-    // A sample may lack the few large keys that fill a cache. They do no harm if they fit, or get evicted as others do.
+    // The sample may miss a few large keys that fill the cache. So advise shrinking only if all data would still fit,
+    // or if the cache already evicts among all keys.
     let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
     let harmless =
         |size| advice.at(size).filter(|other| is_safe && advice.window_s >= SETTLED_S && !is_gain(other, now));
@@ -150,7 +152,8 @@ fn why_not_more(advice: &Advice, now: &Scenario) -> String {
     }
 }
 
-/// A rule harms keys that are no cached values, so there is no advice for those whose names suggest that.
+/// Suggests a shield rule for a key family with stampedes. Skips names that suggest sessions, locks or queues, because
+/// a rule harms keys that are not cached values.
 fn on_stampedes(family: &Family) -> Option<Sentence> {
     const NO_CACHE: [&str; 7] = ["sess", "lock", "mutex", "limit", "throttl", "token", "queue"];
     let (prefix, name) = (family.name.strip_suffix('*')?, family.name.to_lowercase());
@@ -197,7 +200,7 @@ fn nth(number: usize) -> String {
     number.checked_sub(2).and_then(|at| WORDS.get(at)).map_or("One more".to_owned(), |word| format!("A {word}"))
 }
 
-/// An argument for redis-cli. Any client chooses the names of its keys, so no character that a shell knows stays as it is.
+/// Quotes an argument for redis-cli. Key names are untrusted, so every character that is special to a shell is escaped.
 fn quoted(text: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b":_-./=@".contains(byte);
     if text.as_bytes().iter().all(is_plain) {

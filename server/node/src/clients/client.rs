@@ -66,11 +66,12 @@ pub struct Client {
     pub missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
-    /// Whether its invalidations were redirected to a connection that has ended.
+    /// Whether the client's invalidations were redirected to a connection that has ended.
     pub has_broken_redirect: AtomicBool,
-    /// Whether its command is blocked at another node, and whether that wait is to be ended: see [`RemoteWait`].
+    /// Whether the client's command is blocked at another node, and whether that wait is to be ended: see
+    /// [`RemoteWait`].
     pub(crate) remote_wait: AtomicU8,
-    /// Dropped when that wait has ended. No other lock is taken while this one is held.
+    /// Dropped when the wait at another node has ended. No other lock is taken while this one is held.
     wait_guard: Mutex<Option<Arc<DropGuard>>>,
     /// The number of received bytes that were not executed yet, and the size of their buffer.
     pub query: (AtomicUsize, AtomicUsize),
@@ -79,22 +80,22 @@ pub struct Client {
 /// The values of [`Client::remote_wait`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteWait {
-    /// Its command is not blocked at another node.
+    /// The client's command is not blocked at another node.
     None = 0,
-    /// It is blocked at another node.
+    /// The command is blocked at another node.
     Waiting = 1,
-    /// It is still blocked, but the request to end that was sent.
+    /// The command is still blocked, and the request to unblock it has been sent.
     Ending = 2,
-    /// It is blocked, and is to be ended like its timeout.
+    /// CLIENT UNBLOCK has asked to end the wait as if it had timed out.
     EndAsTimeout = 3,
-    /// It is blocked, and is to be ended with an error.
+    /// CLIENT UNBLOCK has asked to end the wait with an error.
     EndAsError = 4,
 }
 
 /// Classes of clients, as in CLIENT LIST TYPE and `client-output-buffer-limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientClass {
-    /// All others.
+    /// Clients that are in no other class.
     Normal,
     /// Clients with subscriptions.
     PubSub,
@@ -147,7 +148,7 @@ pub struct ClientFacts {
     pub(crate) shard_channels: usize,
     /// The number of commands queued in MULTI. `None` outside of a transaction.
     pub queued: Option<usize>,
-    /// The size of those commands in bytes.
+    /// The size of the queued commands in bytes.
     pub queued_bytes: usize,
     /// The number of watched keys.
     pub watched: usize,
@@ -157,7 +158,7 @@ pub struct ClientFacts {
     pub is_monitor: bool,
     /// Whether the client uses client-side caching (CLIENT TRACKING).
     pub(crate) is_tracking: bool,
-    /// Whether it does so in broadcast mode (BCAST).
+    /// Whether the client tracks keys in broadcast mode (BCAST).
     pub(crate) is_broadcast: bool,
     /// READONLY
     pub is_readonly: bool,
@@ -174,7 +175,7 @@ pub struct ClientFacts {
 pub struct Clients {
     next_id: AtomicU64,
     by_id: DashMap<u64, Arc<Client>>,
-    /// Held while clients are chosen for `maxmemory-clients`. Lock order: before those of any client.
+    /// Held while choosing which clients to close for `maxmemory-clients`. Lock order: before any client's locks.
     pub evicting: Mutex<()>,
 }
 
@@ -192,7 +193,8 @@ impl Clients {
         self.create(addr, local_addr, -1, now_ms)
     }
 
-    /// A client that is not registered, for a reader at another node. `link` is the client of that node.
+    /// Creates an unregistered client that represents a reading client of another node. `link` is the connection from
+    /// that node.
     #[must_use]
     pub fn standing_in(&self, id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
@@ -250,13 +252,13 @@ impl Clients {
         all
     }
 
-    /// How many there are.
+    /// The number of connections.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no connections.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
@@ -298,7 +300,8 @@ impl Client {
         is_told
     }
 
-    /// Whether a wait at another node is to be ended, and if so whether with an error. Returns it only once.
+    /// Takes a pending CLIENT UNBLOCK for a command that is blocked at another node. `Some(true)`: unblock with an
+    /// error.
     pub fn take_unblock(&self) -> Option<bool> {
         let found = self.remote_wait.load(Ordering::Acquire);
         if found <= RemoteWait::Ending as u8 {
@@ -308,7 +311,7 @@ impl Client {
         Some(found == RemoteWait::EndAsError as u8)
     }
 
-    /// Whether the connection is in the plain state, has no request that was cut short, and waits for nothing.
+    /// Whether the connection is in the plain state, has no partly received request, and waits for nothing.
     pub fn is_idle(&self) -> bool {
         self.is_plain.load(Ordering::Relaxed)
             && !self.awaits_replies.load(Ordering::Relaxed)
@@ -369,7 +372,8 @@ impl Client {
         LastCommand::unpack(self.last_command.load(Ordering::Relaxed))
     }
 
-    /// Records the last command, and how many were executed with it. Only the connection's own task may call it.
+    /// Records the last command, and adds `count` to the number of executed commands. Only the connection's own task
+    /// may call it.
     pub fn note_commands(&self, count: u64, last: LastCommand) {
         Self::add(&self.commands, count);
         self.last_command.store(last.pack(), Ordering::Relaxed);
@@ -382,7 +386,7 @@ impl Client {
     }
 }
 
-/// Appends the line for `client` to `out`, without a line end. `running` is the present command, if `client` is the
+/// Appends the line for `client` to `out`, without a line end. `running` is the current command, if `client` is the
 /// calling client.
 pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
     let (addr, local_addr) = client.shown_addrs();
@@ -437,7 +441,7 @@ pub fn memory_usage(client: &Client, facts: &ClientFacts) -> usize {
         + client.mailbox.waiting_bytes()
 }
 
-/// One letter for each special property. `N` if there is none.
+/// The `flags` field of CLIENT LIST: one letter per flag, or `N` if none is set.
 pub fn flags(client: &Client, facts: &ClientFacts) -> String {
     let flags: String = [
         ('O', facts.is_monitor),
@@ -459,5 +463,5 @@ pub fn flags(client: &Client, facts: &ClientFacts) -> String {
     if flags.is_empty() { "N".to_owned() } else { flags }
 }
 
-/// The name of the capability, and of the message.
+/// The name of the `CLIENT CAPA` capability for topology pushes, and of the push message.
 pub const CAPABILITY: &str = "topology";

@@ -63,8 +63,8 @@ pub enum CloseReason {
 }
 
 impl Mailbox {
-    /// Adds a message, which must be encoded in the client's protocol version, and wakes the connection. If more than
-    /// `limit` waits then, the client is closed, and its messages are discarded.
+    /// Adds a message, which must be encoded in the client's protocol version, and wakes the connection. If the queued
+    /// bytes then exceed `limit`, the client is closed, and its messages are discarded.
     pub fn push(&self, message: Bytes, limit: &OutputLimit) {
         let mut inner = self.inner.lock();
         if inner.close.is_some() || inner.is_shut {
@@ -232,7 +232,7 @@ impl Mailbox {
         self.take_while(out, |inner, _| inner.received - (inner.messages.len() as u64) < received);
     }
 
-    /// `goes_on` also gets the bytes that were moved so far.
+    /// Moves messages to `out` while `goes_on` returns true. Its second argument is the number of bytes moved so far.
     fn take_while(&self, out: &mut Vec<u8>, goes_on: impl Fn(&Inner, usize) -> bool) -> Option<CloseReason> {
         if !self.is_filled() {
             return None;

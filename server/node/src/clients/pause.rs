@@ -79,7 +79,7 @@ impl Pause {
     pub async fn wait(&self, now_ms: u64) {
         let relaxed = self.relaxed.notified();
         tokio::pin!(relaxed);
-        // Register before reading the deadline. Otherwise an end in between would be missed.
+        // Register before reading the deadline. Otherwise a CLIENT UNPAUSE in between would be missed.
         relaxed.as_mut().enable();
         let Some(remaining_ms) = self.remaining_ms(now_ms) else { return };
         tokio::select! {

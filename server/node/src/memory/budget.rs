@@ -1,6 +1,6 @@
 //! The budget for memory that is in flight: requests, replies, messages, and the queues to other nodes.
 //!
-//! No key is evicted for that memory. Instead large requests are admitted:
+//! No key is evicted for in-flight memory. Large requests go through admission control instead:
 //!
 //! | a request | |
 //! |---|---|
@@ -33,13 +33,14 @@ pub const SMALL_BYTES_MAX: usize = 512 * 1024;
 /// A request of up to this many bytes is never refused for `maxmemory`, and never waits for a longer one.
 pub const MEDIUM_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The budget is this part of `maxmemory` …
+/// The budget is `maxmemory` divided by this.
 const BUDGET_SHARE: u64 = 8;
-/// … and at least this many bytes. Writes that wait for replicas may use all of it.
+/// The minimum budget. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
-/// In a container, requests are admitted up to this part of its limit. The requests of all entry nodes can meet at one owner.
+/// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
+/// all entry nodes can arrive at one owner together.
 const CONTAINER_SHARE: u64 = 64;
-/// A single request may always have this part.
+/// A single request may always be as long as the container's limit divided by this.
 const REQUEST_SHARE: u64 = 32;
 
 /// The memory that a process needs beside its keys and its budget.
@@ -55,9 +56,9 @@ pub(super) const REPLY_SURPLUS_BYTES: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// 0: no limit.
+    /// The size of the budget. 0: no limit.
     bytes: AtomicU64,
-    /// For requests of up to [`MEDIUM_BYTES_MAX`], and for longer ones.
+    /// One overdraft for requests of up to [`MEDIUM_BYTES_MAX`], and one for longer requests.
     overdrafts: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
@@ -65,10 +66,10 @@ pub(super) struct Budget {
 pub struct Overdraft(tokio::sync::OwnedMutexGuard<()>);
 
 impl Overdraft {
-    /// Whether another connection waits for it.
+    /// Whether another connection waits for the overdraft.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
-        // The budget and this holder have the other two references.
+        // The budget and this guard hold one reference each. Any further reference belongs to a waiter.
         Arc::strong_count(tokio::sync::OwnedMutexGuard::mutex(&self.0)) > 2
     }
 }
@@ -116,7 +117,7 @@ impl Memory {
             bytes => (bytes / BUDGET_SHARE).max(BUDGET_BYTES_MIN),
         };
         self.backlog().set_limit(bytes as usize);
-        // Clients shall wait before `maxmemory-clients` closes them.
+        // Stay below `maxmemory-clients`, so that clients are made to wait before that limit closes them.
         let lower = [settings.client_bytes_max() / 2, os::container_bytes().unwrap_or(0) / CONTAINER_SHARE];
         self.budget.bytes.store(lower.into_iter().filter(|bytes| *bytes > 0).fold(bytes, u64::min), Relaxed);
     }
@@ -134,7 +135,7 @@ impl Memory {
         held.clients + held.queued
     }
 
-    /// Whether the budget has room for so many more bytes.
+    /// Whether the budget has room for `bytes` more.
     pub fn admits(&self, bytes: usize) -> bool {
         !(1..self.in_flight_bytes() + bytes as u64).contains(&self.budget.bytes.load(Relaxed))
     }
@@ -157,7 +158,7 @@ impl Memory {
     /// Checks the length of a value or a transaction, of which `added` bytes are new.
     ///
     /// # Errors
-    /// No eviction could make room for it, or the container has none for the new bytes.
+    /// No eviction could make room for the value, or the container has no room for the new bytes.
     pub fn check_len(&self, len: usize, added: usize) -> CommandResult {
         let check = |len, len_max| if len > len_max { Err(CommandError::NoRoom(len_max)) } else { Ok(()) };
         if len <= SMALL_BYTES_MAX {
@@ -167,7 +168,7 @@ impl Memory {
         }
     }
 
-    /// Whether the running batch has allocated more than one buffer may have.
+    /// Whether the running batch has allocated more than `buffer_len_max`.
     pub fn is_batch_too_large(&self) -> bool {
         self.meters.unpublished() as usize > self.buffer_len_max()
     }
@@ -175,7 +176,7 @@ impl Memory {
     /// The length of the longest value for which eviction can make room. Tables and buffers need the last eighth.
     fn value_len_max(&self) -> usize {
         let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
-        // A node cannot evict its replicas.
+        // A node cannot evict the keys that it holds as a replica, so count on only half of its memory.
         let share = if self.pressure.has_owners() { 2 } else { 1 };
         (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_BYTES_MAX)
     }
@@ -185,7 +186,7 @@ impl Memory {
         self.len_with_copies(COPIES_ALONE)
     }
 
-    /// The same for one that passes through several nodes.
+    /// Like `buffer_len_max`, for a buffer that passes through several nodes and so has more copies.
     pub fn forwarded_len_max(&self) -> usize {
         self.len_with_copies(if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE })
     }
@@ -197,8 +198,9 @@ impl Memory {
     }
 }
 
-/// A short request can name a large value many times. A reply that repeats nothing is hardly larger than the node's
-/// data, so that is its limit, unless `maxmemory-clients` or the container allow less.
+/// Limits the size of a reply, because a short request can ask for the same large value many times. The limit is about
+/// the size of the node's data, which only a reply with repetitions exceeds. `maxmemory-clients` or the container's
+/// limit may lower it.
 impl ReplyLimit for Memory {
     fn len_max(&self) -> usize {
         // This thread's allocations since its batch began are not published yet, so the reply itself does not count.

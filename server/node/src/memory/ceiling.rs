@@ -20,14 +20,14 @@ use rondache_system::os;
 
 use super::Memory;
 
-/// The ceiling is this part of the container's limit below it, and at least this many bytes. They are for the program's
-/// code, for sockets, and for what arrives between two measurements.
+/// The reserve between the ceiling and the container's limit: the limit divided by this, but at least
+/// `RESERVE_BYTES_MIN`. It covers the program's code, sockets, and data that arrives between two measurements.
 const RESERVE_SHARE: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 40 * 1024 * 1024;
 /// The bytes that may be written between two measurements.
 const STEP_BYTES: u64 = 1024 * 1024;
 
-/// The ceiling, and what has happened since the last measurement.
+/// The ceiling for resident memory, and the growth since the last measurement.
 #[derive(Debug, Default)]
 pub(super) struct Ceiling {
     /// Not set if the node has no container, or shares its process.
@@ -50,7 +50,8 @@ impl Ceiling {
 }
 
 impl Memory {
-    /// Records bytes for which keys have to be evicted, or that an owner has sent.
+    /// Counts bytes that were written beyond the limit or received from an owner. Measures resident memory again after
+    /// every `STEP_BYTES`.
     pub fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
         let has_grown = || {
@@ -64,8 +65,8 @@ impl Memory {
         }
     }
 
-    /// Called when a buffer has changed its size. Each large one leaves free pages behind, which the next cannot always
-    /// use. Near the ceiling they must go at once.
+    /// Called when a buffer was resized. A large buffer leaves free pages that the allocator cannot always reuse. Near
+    /// the ceiling these pages are returned to the system at once.
     #[inline]
     pub(super) fn note_resized(&self, before: usize, now: usize) {
         if before.abs_diff(now) as u64 >= STEP_BYTES
@@ -84,7 +85,7 @@ impl Memory {
         self.ceiling.is_breached.load(Relaxed) && self.is_limited()
     }
 
-    /// Sets the cap by the resident memory. A lower limit applies at once.
+    /// Measures resident memory, and derives the cap on the keys' memory from it. A lower cap applies at once.
     pub(super) fn measure_ceiling(&self) {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
             return;

@@ -30,43 +30,47 @@ use super::Memory;
 
 const REPLICAS_FROM_PERCENT: u64 = 70;
 const ALL_FROM_PERCENT: u64 = 80;
-/// From this percentage of the limit on, transfers to this node pause for its compressor …
+/// From this percentage of the memory limit on, slot transfers to this node pause so that compression can catch up.
 const BEHIND_FROM_PERCENT: u64 = 85;
-/// … but no longer than this. Then it is clients that keep the node full, and keys are evicted in any case.
+/// The longest pause of slot transfers. If the node is still full afterwards, client writes are the cause, and eviction
+/// is unavoidable.
 const BEHIND_MS_MAX: u64 = 3_000;
 
-/// Blocks are moved if the process has more than this percentage of `maxmemory` …
+/// Defragmentation runs only while resident memory exceeds this percentage of `maxmemory`.
 const DEFRAGMENT_FROM_PERCENT: u64 = 102;
-/// … and the gaps in its pages are more than 1 % of it and these bytes. Each size class has a few partly filled pages.
+/// Defragmentation runs only if the free space inside used pages exceeds 1 % of `maxmemory` plus this many bytes. Some
+/// is unavoidable: each size class has a few partly filled pages.
 const GAP_BYTES_MIN: u64 = 2 * 1024 * 1024;
-/// From this percentage on, a connection waits after a turn in which it has received this many bytes …
+/// Clients that send much data are throttled while resident memory exceeds this percentage of `maxmemory`.
 const SLOW_FROM_PERCENT: u64 = 105;
-/// Clients that send less in one turn are never slowed down.
+/// A connection that receives fewer bytes in one turn is never throttled.
 pub const SLOWED_BYTES_MIN: u64 = 4096;
-/// … at most this many times for a millisecond.
+/// The longest pause of a throttled connection.
 const SLOWED_MS_MAX: usize = 20;
-/// The process may grow by this many bytes between two measurements of its gaps.
+/// The process may grow by this many bytes between two measurements of fragmentation.
 const SLACK_BYTES: u64 = 1024 * 1024;
-/// Huge pages are turned off if the process has this much more than its blocks and gaps, and a 32nd of `maxmemory`.
+/// Huge pages are turned off if resident memory exceeds allocations plus fragmentation by this much plus 1/32 of
+/// `maxmemory`.
 const UNEXPLAINED_BYTES_MAX: u64 = 12 * 1024 * 1024;
-/// Each byte that is moved allows to visit this many more, because one small block can free a whole run of pages …
+/// Each moved byte earns credit to scan this many more bytes, because moving one small block can free many pages.
 const MOVE_CREDIT_FACTOR: u64 = 1000;
-/// … up to this many bytes. When they are used up, the remaining gaps are tolerated for a while.
+/// The cap on the scan credit of defragmentation. When the credit runs out, the remaining fragmentation is tolerated
+/// for `TOLERATED_MS`.
 const MOVE_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const MOVE_STEP_BYTES_MAX: u64 = 16 * 1024;
 const TOLERATED_MS: u64 = 10_000;
 
-/// Each byte that compression saves allows to visit this many at full pace …
+/// Each byte that compression saves earns credit to scan this many bytes at full speed, up to one pass over the store.
 const SAVE_CREDIT_FACTOR: u64 = 40;
-/// … up to a whole round. The walk also gets a round when the keys have grown by this part of the limit.
+/// Compression gets credit for another full pass when the keys have grown by the limit divided by this.
 const GROWTH_SHARE: u64 = 64;
 /// A step counts as at least this many visited bytes.
 const STEP_BYTES_MIN: u64 = 64;
-/// Without that credit the walk rests this many times as long as it has worked …
+/// Without scan credit, the compactor sleeps this many times as long as it has worked.
 const FRUITLESS_REST_FACTOR: u32 = 200;
-/// … but no longer than this. The time of the work includes the time that other threads had the processor.
+/// The longest sleep. A cap is needed because the measured working time includes preemption by other threads.
 const REST_MAX: Duration = Duration::from_millis(200);
-/// The budget is this part of the workers' threads, and at most one processor.
+/// The compactor may use one core per this many worker threads, and at most one core.
 const THREADS_SHARE: u32 = 2;
 
 /// The compactor's state and counters, for other threads.
@@ -74,13 +78,13 @@ const THREADS_SHARE: u32 = 2;
 pub struct Compaction {
     /// Whether compression may still make room. `false` without a compactor.
     pub may_gain: AtomicBool,
-    /// Whether it has been behind for longer than [`BEHIND_MS_MAX`].
+    /// Whether compression has been behind for longer than [`BEHIND_MS_MAX`].
     is_outrun: AtomicBool,
     /// Whether blocks are being moved out of half-empty pages.
     pub is_defragmenting: AtomicBool,
     /// Whether the process grows faster than it is defragmented.
     is_overgrown: AtomicBool,
-    /// Unparked when keys are evicted, because the process may be growing.
+    /// The compactor's thread. It is unparked when keys are evicted, because the process may be growing.
     pub thread: OnceLock<Thread>,
     /// How often the compactor has published its state.
     decisions: AtomicU64,
@@ -117,7 +121,8 @@ impl Memory {
         is_full && state.may_gain.load(Relaxed) && !state.is_outrun.load(Relaxed)
     }
 
-    /// Blocks the thread until there is room, or until the compactor has seen that it can make none. Returns which.
+    /// Blocks until there is room, or until the compactor finds nothing more to compress. Returns whether there is
+    /// room.
     pub fn await_compression(&self) -> bool {
         const WAITS_MAX: usize = 10_000;
         let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
@@ -140,7 +145,7 @@ impl Memory {
     }
 }
 
-/// The node's allocator may become known after the compactor has started.
+/// Looks up the allocator on each call, because it may be set after the compactor has started.
 impl Pages for Memory {
     fn is_sparse(&self, block: *const u8) -> bool {
         self.pages().is_some_and(|pages| pages.is_sparse(block))
@@ -151,31 +156,31 @@ impl Pages for Memory {
     }
 }
 
-/// The compactor's policy. It learns from the work that was done.
+/// Decides what the compactor does next and how fast, based on the gains of its recent work.
 #[derive(Debug, Default)]
 pub struct Policy {
-    /// The bytes that the walk may visit at full pace without a further gain by compression.
+    /// How many more bytes the compactor may scan at full speed without saving any by compression.
     save_credit: u64,
-    /// Since the walk last got a round: the least memory of the keys, and whether it has saved any.
+    /// The lowest memory use of the keys, and whether compression has saved anything, since `save_credit` was refilled.
     least_bytes: u64,
     has_saved: bool,
-    /// The bytes that it may visit without moving a block. `None`: it does not defragment.
+    /// How many more bytes the compactor may scan without moving a block. `None`: it is not defragmenting.
     move_credit: Option<u64>,
-    /// The size of the process when its gaps were last found small enough.
+    /// Resident memory when fragmentation was last found acceptable.
     calm_bytes: u64,
-    /// Gaps that could not be closed, and until when they are tolerated (ms).
+    /// Fragmented bytes that could not be reclaimed, and until when they are tolerated (ms).
     stuck: (u64, u64),
     /// When the compressor fell behind (ms).
     behind_since_ms: Option<u64>,
 }
 
-/// The visited bytes of a round on a full node, with a margin.
+/// The bytes scanned in one pass over a full node, plus a margin.
 fn round_bytes(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_add(limit_bytes / 8 + (STRIPES * SHARDS) as u64 * STEP_BYTES_MIN)
 }
 
 impl Policy {
-    /// Decides on the task at this moment, and publishes the compactor's state.
+    /// Chooses the compactor's next task, and publishes its state.
     pub fn task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> Task {
         let (held, state) = (memory.held(), &memory.compaction);
         let (limit_bytes, is_capped) = {
@@ -191,7 +196,7 @@ impl Policy {
         };
         self.least_bytes = self.least_bytes.min(held.by_keys());
         let has_grown = self.has_saved && held.by_keys() > self.least_bytes + limit_bytes / GROWTH_SHARE;
-        // Nothing is known about the strings that have come, or will come.
+        // New strings may be compressible, so grant credit for another full pass.
         if has_grown || percent < REPLICAS_FROM_PERCENT {
             (self.save_credit, self.least_bytes, self.has_saved) = (round_bytes(limit_bytes), held.by_keys(), false);
         }
@@ -201,7 +206,7 @@ impl Policy {
         let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
         let was_paused = self.behind_since_ms.is_some() && !state.is_outrun.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        // Beyond the limit the pause ends by itself: by compression, or else by eviction.
+        // Above the limit, the pause of slot transfers needs no timeout: compression or eviction ends it.
         let is_outrun =
             percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
         state.is_outrun.store(is_outrun, Relaxed);
@@ -214,20 +219,20 @@ impl Policy {
 
         let is_measured = settings.maxmemory_bytes > 0 && memory.pages().is_some();
         let process_bytes = is_measured.then(os::private_bytes).flatten().unwrap_or(0);
-        // A container that is nearly full allows no more than the keys' present limit.
+        // In a nearly full container, the reduced limit applies instead of `maxmemory`.
         let allowed = if is_capped { limit_bytes } else { settings.maxmemory_bytes };
         let process_bytes = process_bytes.saturating_sub(held.total - held.by_keys());
         let gaps = || {
             let gap_bytes = super::gap_bytes()?;
             if process_bytes > held.by_keys() + gap_bytes + allowed / 32 + UNEXPLAINED_BYTES_MAX {
-                // The kernel fills the pages that were freed again, to make huge ones of them.
+                // The excess comes from the kernel, which makes freed pages resident again to form huge pages.
                 os::allow_huge_pages(false);
             }
             Some(gap_bytes)
         };
         let is_overgrown = self.judge(process_bytes, allowed, gaps, now_ms);
         state.is_overgrown.store(is_overgrown, Relaxed);
-        // While compression makes room, no key is evicted for the sake of a reserve.
+        // Holding a reserve evicts keys, so wait until compression can make no more room.
         if is_overgrown && !state.may_gain.load(Relaxed) {
             memory.limit.lock().hold_reserve();
         }
@@ -236,7 +241,7 @@ impl Policy {
         Task { strings, defragments: self.move_credit.is_some(), limit_bytes }
     }
 
-    /// Decides whether to defragment. Returns whether to slow clients. Measuring the gaps takes some 50 µs.
+    /// Decides whether to defragment. Returns whether to throttle clients. Measuring fragmentation takes some 50 µs.
     fn judge(
         &mut self,
         process_bytes: u64,
@@ -266,7 +271,7 @@ impl Policy {
         gap_bytes > gap_bytes_max + SLACK_BYTES && process_bytes > allowed_bytes / 100 * SLOW_FROM_PERCENT
     }
 
-    /// Records a step.
+    /// Updates the scan credits after a step of the compactor.
     pub fn note(&mut self, task: Task, work: &Work) {
         // An empty table costs time, too.
         let spent = work.visited_bytes.max(STEP_BYTES_MIN);
@@ -275,19 +280,20 @@ impl Policy {
             self.save_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
         self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
-            // The entries of collections are small, but a round must cost about the limit for them, too.
+            // A collection counts as only a few scanned bytes. Charge a minimum per step, so that a full pass over
+            // collections also costs about `limit_bytes`.
             let spent = spent.max((task.limit_bytes / (STRIPES * SHARDS) as u64).min(MOVE_STEP_BYTES_MAX));
             *credit =
                 (*credit + work.moved_bytes * MOVE_CREDIT_FACTOR).saturating_sub(spent).min(MOVE_CREDIT_BYTES_MAX);
         }
     }
 
-    /// Records that the walk has seen all strings, and has ended.
+    /// Drops the remaining compression credit, because the compactor has scanned all strings.
     pub fn give_up(&mut self) {
         self.save_credit = 0;
     }
 
-    /// How long to rest after work that took `worked`, on a node with so many threads for requests.
+    /// How long to rest after work that took `worked`, on a node with `threads` workers.
     pub fn rest(&self, task: Task, worked: Duration, threads: usize) -> Duration {
         let threads = threads.clamp(1, THREADS_SHARE as usize) as u32;
         let is_worthwhile = self.save_credit > 0 || task.defragments;

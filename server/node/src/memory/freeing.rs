@@ -29,7 +29,7 @@ pub(super) struct Freeing {
 
 #[derive(Debug, Default)]
 struct Work {
-    /// Bound: [`WAITING_MAX`].
+    /// Removed keys that wait to be freed. Bound: [`WAITING_MAX`].
     waiting: VecDeque<Flushed>,
     has_thread: bool,
     /// The keys that wait, or are being freed.

@@ -1,8 +1,8 @@
-//! Limits the kept keys to half of `maxmemory`, so that the cache beside them goes on.
+//! Limits kept keys, which are never evicted, to half of `maxmemory`. The other half remains for cached values.
 //!
-//! Their memory is measured by a walk over the store. Writes to kept keys pay for it in proportion to their size, so the
-//! figure is behind by a fixed part of the limit at most, however fast they come. The control thread walks, too, and
-//! notices pops and the writes of other owners.
+//! An incremental scan of the store measures their memory. Each write to a kept key advances the scan in proportion to
+//! its size, so the measurement lags by at most a fixed fraction of the limit at any write rate. The control thread
+//! also advances the scan, to notice pops and replicated writes.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -17,21 +17,21 @@ use rondache_store::{Store, evict::kept::Tally};
 
 use super::Memory;
 
-/// Writes other than pushes may use this part of `maxmemory` in addition. A consumer records each job that it has popped,
-/// in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
+/// Writes other than pushes may exceed the limit by `maxmemory` divided by this. A consumer records each job that it
+/// has popped, in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
 const RESERVE_SHARE: u64 = 16;
-/// The walk makes a round while this part of `maxmemory` is written.
+/// The scan completes one pass for every `maxmemory / ROUND_SHARE` written bytes.
 const ROUND_SHARE: u64 = 32;
-/// The largest number of steps at a time, which take a few milliseconds.
+/// The maximum number of scan steps per call. They take a few milliseconds.
 const STEPS_MAX: u64 = 2048;
-/// About the memory of a new key, beyond the bytes of its request.
+/// The approximate memory overhead of a new key, beyond the bytes of its request.
 const KEY_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     tally: Mutex<Tally>,
     bytes: AtomicU64,
-    /// The written bytes for which the walk has not advanced yet.
+    /// The written bytes for which the scan has not advanced yet.
     unpaid_bytes: AtomicU64,
 }
 
@@ -45,7 +45,7 @@ impl Memory {
         self.kept.bytes.load(Relaxed)
     }
 
-    /// Whether the kept keys have used up their half.
+    /// Whether the kept keys have used up their half of `maxmemory`.
     pub fn are_kept_keys_full(&self, settings: &Settings) -> bool {
         is_beyond_share(settings, self.kept_bytes())
     }
@@ -53,13 +53,13 @@ impl Memory {
     /// Checks a client's write that may need memory.
     ///
     /// # Errors
-    /// It adds to the kept keys, and they are full. A move between kept keys is a pop, and is never refused.
+    /// The write adds to kept keys, which are full. A move between kept keys is a pop, and is never refused.
     pub fn check_kept(&self, settings: &Settings, db: usize, spec: &CommandSpec, args: &Args<'_>) -> CommandResult {
         if settings.keep.is_empty() {
             return Ok(());
         }
         let (mut adds, mut pops) = (false, false);
-        // The handler reports keys that cannot be found.
+        // Ignore malformed key arguments here: the command's handler reports them.
         let _ = for_each_key(
             spec,
             args.len(),
@@ -82,10 +82,10 @@ impl Memory {
         }
     }
 
-    /// Checks a write that adds so many bytes to the kept keys.
+    /// Checks a write that adds `bytes` to the kept keys.
     ///
     /// # Errors
-    /// They would exceed their share and the reserve.
+    /// The kept keys would exceed their share and the reserve.
     pub fn check_kept_growth(&self, settings: &Settings, bytes: usize) -> CommandResult {
         self.kept.unpaid_bytes.fetch_add(bytes as u64, Relaxed);
         let reserve_bytes = settings.maxmemory_bytes / RESERVE_SHARE;
@@ -96,7 +96,7 @@ impl Memory {
         }
     }
 
-    /// Advances the walk for the writes so far, and by at least `steps_min` steps.
+    /// Advances the scan that measures kept keys, in proportion to recent writes and by at least `steps_min` steps.
     #[inline(never)]
     pub fn measure_kept(&self, store: &Store, settings: &Settings, steps_min: u64) {
         let Kept { tally, bytes, unpaid_bytes } = &self.kept;

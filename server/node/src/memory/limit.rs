@@ -1,4 +1,4 @@
-//! Derives the limit in force from `maxmemory` and from fragmentation.
+//! Derives the effective memory limit from `maxmemory` and from fragmentation.
 //!
 //! The memory that the threads have allocated is known exactly, but the process uses more: a page stays resident as
 //! long as any block in it is in use, and after evictions many pages are half empty. Usually new entries fill the gaps.
@@ -16,8 +16,8 @@
 //! that is resident at that moment is tolerated.
 //!
 //! When members come or go, a node needs some megabytes to compare and copy slots, spread over many threads and small
-//! blocks. A *bonus* covers that. Afterwards it shrinks to what is still in use, and writes pay that back. So only writes
-//! cause evictions.
+//! blocks. A *bonus* raises the limit for that time. Afterwards the unused part of the bonus is removed at once, and
+//! the rest as writes arrive. So a membership change alone evicts nothing.
 
 /// Resident memory is tolerated up to this percentage of `maxmemory`.
 const TOLERATED_PERCENT: u64 = 103;
@@ -26,10 +26,10 @@ const TOLERATED_PERCENT: u64 = 103;
 /// filled pages.
 const TOLERATED_BYTES: u64 = 2 * 1024 * 1024;
 
-/// The largest part of the empty node's memory that does not count against a small `maxmemory`.
+/// Up to this many bytes of an empty node's memory do not count against a small `maxmemory`.
 const EMPTY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Only a `maxmemory` below this gets that allowance: the empty node would use up too much of it.
+/// The empty node's memory is exempt only if `maxmemory` is below this, where it would be a large share.
 const SMALL_BYTES: u64 = 24 * 1024 * 1024;
 
 /// The limit never falls below this percentage of `maxmemory`.
@@ -38,20 +38,21 @@ const PERCENT_MIN: u64 = 70;
 /// The excess is averaged over about this many measurements.
 const LOOKS: u64 = 16;
 
-/// The reserve is this part of `maxmemory`, and is held for this many measurements.
+/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `RESERVE_LOOKS` measurements.
 const RESERVE_SHARE: u64 = 32;
 const RESERVE_LOOKS: u32 = 100;
 
-/// The bonus, and for how many measurements it outlasts the last change of a slot.
+/// Extra memory that is allowed during membership changes. It lasts for `BONUS_LOOKS` measurements after the last
+/// change of a slot.
 const BONUS_BYTES: u64 = 8 * 1024 * 1024;
 const BONUS_LOOKS: u32 = 30;
 
-/// Computes the limit in force.
+/// Computes the effective memory limit.
 #[derive(Debug, Default)]
 pub(super) struct Limit {
     /// `maxmemory`. 0: no limit.
     maxmemory_bytes: u64,
-    /// The part of the empty node's memory that does not count.
+    /// The part of the empty node's memory that does not count against a small `maxmemory`.
     empty_bytes: u64,
     resident_bytes: u64,
     tolerated_bytes: u64,
@@ -59,7 +60,7 @@ pub(super) struct Limit {
     reserve_looks: u32,
     bonus_bytes: u64,
     bonus_looks: u32,
-    /// What the container's limit allows: see `ceiling`.
+    /// The cap that follows from the container's limit: see `ceiling`.
     cap_bytes: Option<u64>,
 }
 
@@ -90,12 +91,13 @@ impl Limit {
         self.excess_bytes = (self.excess_bytes * (LOOKS - 1) + excess) / LOOKS;
     }
 
-    /// Called while the process grows faster than it is defragmented.
+    /// Lowers the limit by the reserve for a while. Called while the process grows faster than it is defragmented.
     pub(super) fn hold_reserve(&mut self) {
         self.reserve_looks = RESERVE_LOOKS;
     }
 
-    /// Grants the bonus, unless the node is so far from its limit that only new keys could use it.
+    /// Raises the limit by `BONUS_BYTES` if the node is nearly full. On an emptier node only new keys would use the
+    /// bonus.
     pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 {
             (self.bonus_bytes, self.bonus_looks) = (BONUS_BYTES, BONUS_LOOKS);
@@ -138,7 +140,7 @@ impl Limit {
         self.uncapped_bytes().min(self.cap_bytes.unwrap_or(u64::MAX))
     }
 
-    /// `maxmemory` without the empty node. `None`: no limit.
+    /// `maxmemory` minus the memory that the empty node uses. `None`: no limit.
     pub(super) fn bytes_for_keys(&self) -> Option<u64> {
         let bytes = Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0)?;
         Some((bytes + self.allowance_bytes(bytes)).saturating_sub(self.empty_bytes))
@@ -162,7 +164,8 @@ impl Limit {
         Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
-    /// The allowance ends gradually, so that a higher `maxmemory` never gives a lower limit.
+    /// The part of the empty node's memory that is exempt from `maxmemory`. It tapers off, so that a higher `maxmemory`
+    /// never gives a lower limit.
     fn allowance_bytes(&self, maxmemory_bytes: u64) -> u64 {
         self.empty_bytes.min(SMALL_BYTES.saturating_sub(maxmemory_bytes))
     }

@@ -38,7 +38,8 @@ const PLACES: usize = 256;
 /// The counters of a thread.
 #[derive(Debug, Default)]
 struct MeterCell {
-    /// Its allocated bytes minus its freed bytes. May be negative, because it may free blocks of other threads.
+    /// The thread's allocated bytes minus its freed bytes. May be negative, because it may free blocks of other
+    /// threads.
     held: AtomicI64,
     /// The changes in size of the clients' buffers that this thread has counted.
     clients: AtomicI64,
@@ -49,11 +50,11 @@ struct MeterCell {
 pub(super) struct Meters {
     places: Box<[CachePadded<MeterCell>]>,
     taken: AtomicUsize,
-    /// The counters of all threads without their own place.
+    /// The counters for all threads that have no entry in `places`.
     shared: CachePadded<MeterCell>,
-    /// The queues of the replication streams …
+    /// The memory of the replication streams' queues.
     pub(super) backlog: Arc<Backlog>,
-    /// … and other buffers that pass: see [`Charge`](super::budget::Charge).
+    /// The memory of other in-flight buffers: see [`Charge`](super::budget::Charge).
     passing_bytes: AtomicUsize,
 }
 
@@ -66,17 +67,17 @@ struct Counters {
 
 #[derive(Clone, Copy)]
 enum Meter {
-    /// The thread lives as long as the node, and has its own place.
+    /// The thread lives as long as the node, and has its own entry in `Meters::places`.
     Own { place: usize, counters: Counters },
-    /// The thread adds its allocations since the last time to the shared place.
+    /// The thread adds its new allocations to `Meters::shared` each time it publishes.
     Shared { counters: Counters },
 }
 
 thread_local! {
     static METER: Cell<Option<Meter>> = const { Cell::new(None) };
-    /// The part of this thread's memory that is already in the shared place, or does not belong to the node.
+    /// The part of this thread's memory that is already counted in `Meters::shared`, or does not belong to the node.
     static SHARED_SEEN: Cell<i64> = const { Cell::new(0) };
-    /// Cached, because looking them up by name takes longer than a command.
+    /// Cached, because looking jemalloc's counters up by name takes longer than a command.
     static COUNTERS: Cell<Option<Counters>> = const { Cell::new(None) };
     /// The size of the buffer for replies that this thread's clients share.
     static REPLY_BUFFER: Cell<usize> = const { Cell::new(0) };
@@ -116,11 +117,11 @@ impl Default for Meters {
 /// The node's memory at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Held {
-    /// All of it.
+    /// All allocated memory.
     pub(super) total: u64,
     /// The buffers of clients.
     pub(super) clients: u64,
-    /// The other memory in flight.
+    /// Other in-flight memory, such as replication queues.
     pub(super) queued: u64,
 }
 
@@ -253,8 +254,9 @@ impl Memory {
         self.meters.publish();
     }
 
-    /// Called after every batch. A large allocation may be the copy of a request or a reply that its connection has not
-    /// counted yet, and other threads would evict keys for it. It is published with the next count, write or pause.
+    /// Publishes this thread's allocations after a batch, unless they are large. A large allocation may be a request or
+    /// reply that is not yet counted as a buffer, and other threads would evict keys for it. It is published with the
+    /// next buffer count or write, or when the thread parks.
     #[inline]
     pub fn publish_unless_large(&self) {
         let drift = self.meters.drift();
@@ -295,7 +297,7 @@ impl Memory {
     /// Records that the size of a client's buffers has changed.
     pub fn count_client_buffers(&self, before: usize, now: usize) {
         if now < before {
-            // Otherwise another thread would take the freed buffer for keys.
+            // Publish first. Otherwise another thread would count the freed buffer as memory of keys.
             self.publish();
         }
         let place = self.meters.own_place().unwrap_or(&self.meters.shared);
@@ -308,9 +310,9 @@ impl Memory {
         &self.meters.backlog
     }
 
-    /// Records that the size of a passing buffer of this thread has changed. No keys are evicted for it.
+    /// Records that the size of an in-flight buffer of this thread has changed. No keys are evicted for it.
     pub fn count_passing(&self, before: usize, now: usize) {
-        // In this order no other thread takes the difference for keys, not even for a moment.
+        // Add before publishing and subtract afterwards, so that no other thread counts the buffer as memory of keys.
         self.meters.passing_bytes.fetch_add(now.saturating_sub(before), Relaxed);
         self.publish();
         self.meters.passing_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
@@ -320,7 +322,7 @@ impl Memory {
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
     pub fn count_reply_buffer(&self, bytes: usize) {
-        // Threads of a service that embeds the node pass their buffers to each other.
+        // Count only on the node's own threads. In an embedding service, buffers move between threads.
         if REPLY_BUFFER.get() != bytes && self.meters.own_place().is_some() {
             self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
         }

@@ -51,32 +51,32 @@ use self::{
 /// The number of keys that a sampled policy compares for each eviction.
 const SAMPLES: usize = 16;
 
-/// See [`Memory::long_evictions`].
+/// A write increments [`Memory::long_evictions`] each time it has evicted this many keys.
 const LONG_EVICTION_KEYS: u64 = 1024;
 
-/// The largest step by which the limit in force falls.
+/// The largest step by which the effective limit falls.
 const PORTION_BYTES: u64 = 256 * 1024;
 
-/// [`Memory::defer_excess`] raises the limit in force by this part at most.
+/// [`Memory::defer_excess`] raises the effective limit by at most the limit divided by this.
 const DEFERRED_SHARE: u64 = 32;
 
-/// A lower limit waits this many ticks for compression to make progress.
+/// Ticks that compression gets to make room before a lowered limit evicts keys.
 const GRACE_TICKS: u64 = 10;
 
-/// See [`Memory::note_unpacked`].
+/// The most that [`Memory::note_unpacked`] adds to the limit for copied values that are not compressed yet.
 const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A node without a limit that uses less has no smaller size worth simulating.
+/// Without `maxmemory`, smaller cache sizes are simulated only if the node uses at least this much memory.
 pub(crate) const DIVISIBLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The allocator of a process that belongs to one node.
 pub trait Allocator: Pages + Sync + std::fmt::Debug {
     /// Returns free pages to the system: those that have been free for a moment, or all.
     fn return_free_pages(&self, returns_all: bool);
-    /// Makes the calling thread return each freed block to its page. It would otherwise get the same block again.
+    /// Disables the calling thread's allocation cache, which would hand a freed block straight back to the thread.
     fn bypass_thread_cache(&self);
 }
 
@@ -90,18 +90,18 @@ pub struct Memory {
     pressure: Pressure,
     ceiling: Ceiling,
     limit: Mutex<Limit>,
-    /// The limit in force. 0: no limit. Only written while `limit` is locked.
+    /// The effective limit. 0: no limit. Only written while `limit` is locked.
     limit_bytes: AtomicU64,
-    /// For so many more ticks a lower limit waits for compression.
+    /// Ticks left for compression to make room before a lowered `maxmemory` evicts keys.
     grace_ticks: AtomicU64,
     /// The limit for the buffers of all clients together. 0: no limit.
     client_bytes_max: AtomicU64,
     evicts: AtomicBool,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
-    /// See [`Memory::evict_unless_futile`].
+    /// No eviction is attempted until this time: see [`Memory::evict_unless_futile`].
     futile_until_ms: AtomicU64,
-    /// Grows while a single write evicts very many keys, which is progress although no command ends.
+    /// Incremented while a single write evicts very many keys, so that the worker does not look stalled.
     pub(crate) long_evictions: AtomicU64,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
@@ -147,7 +147,7 @@ impl Memory {
     }
 
     /// The room for keys if `maxmemory` were multiplied by a factor, relative to what they use now. `empty_bytes` is
-    /// the node's use without keys. Without a limit a lower factor applies to the present use.
+    /// the node's use without keys. Without a limit a lower factor applies to the current use.
     pub fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
         let used = self.held().by_keys() as f64;
         let limit = self
@@ -178,14 +178,14 @@ impl Memory {
         limit_bytes == 0 || self.key_bytes() <= limit_bytes
     }
 
-    /// Whether the keys use more than the limit and a part of it: with 8, an eighth more.
+    /// Whether the keys use more than `limit + limit / part`.
     pub fn exceeds_limit_by(&self, part: u64) -> bool {
         let limit_bytes = self.limit_bytes.load(Relaxed);
         limit_bytes != 0 && self.held().by_keys() > limit_bytes + limit_bytes / part
     }
 
-    /// Whether there is no room, and [`Memory::make_room`] has failed. A node that can evict is over its limit for
-    /// moments, too.
+    /// Whether there is no room, and [`Memory::make_room`] has failed. Lack of room alone is not enough: a node that
+    /// can evict also exceeds its limit briefly.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.lacks_victims.load(Relaxed) && !self.has_room()
@@ -199,8 +199,8 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
-    /// A writer for a command's reply, within the node's limit. Only one that `is_repeatable` is dropped for the sake of
-    /// the container: any other may be the last copy of what its command has removed.
+    /// Returns a size-limited writer for a command's reply. The container's limit applies only if the command
+    /// `is_repeatable`: any other reply may hold the last copy of data that the command has removed.
     #[inline]
     pub fn reply_writer<'a>(
         &'a self,
@@ -249,7 +249,7 @@ impl Memory {
                 return true;
             }
             if has_failed && self.pressure.has_owners() && scope_of(settings.maxmemory_policy) == Some(Scope::All) {
-                // All its keys are replicas, whose owners are about to evict.
+                // This node holds only replicas, and their owners are about to evict. Let the write proceed.
                 return true;
             }
             if self.lacks_victims.load(Relaxed) != has_failed {
@@ -263,8 +263,9 @@ impl Memory {
         true
     }
 
-    /// One write can allocate much: the first eviction, for example, creates the ghost, which has a hundredth of the memory.
-    /// The limit in force then rises with it, and falls again in steps.
+    /// Raises the effective limit after a large allocation, so that a single write does not have to evict for all of
+    /// it. The limit then falls in steps. For example, the first eviction allocates S3-FIFO's ghost, about 1 % of the
+    /// memory.
     fn defer_excess(&self) {
         let (limit, used) = (self.limit.lock(), self.held().by_keys());
         if used > self.limit_bytes.load(Relaxed) + 4 * PORTION_BYTES && !limit.is_capped() {
@@ -272,7 +273,8 @@ impl Memory {
         }
     }
 
-    /// To find that all keys have kept prefixes means to read them all. Such searches get a tenth of the time at most.
+    /// Evicts one key, and backs off after a failure. If all keys have kept prefixes, a search scans the whole store in
+    /// vain, so failed searches get at most 10 % of the time.
     fn evict_unless_futile(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if settings.keep.prefixes.is_empty() {
             return evict_one(ks, settings, None, rng);
@@ -285,7 +287,7 @@ impl Memory {
         has_evicted
     }
 
-    /// Records the present use as that of an empty node. It does not count against a small `maxmemory`.
+    /// Records the current memory use as the empty node's baseline, which does not count against a small `maxmemory`.
     pub fn note_empty(&self) {
         let mut limit = self.limit.lock();
         limit.set_empty(self.held().by_keys());
@@ -305,7 +307,7 @@ impl Memory {
         let held = self.held();
         self.peak_bytes.fetch_max(held.total, Relaxed);
         if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
-            // The node works without them, too.
+            // Best effort: the node also works without huge pages.
             os::allow_huge_pages(true);
         }
         if let Some(allocator) = self.allocator.get() {
@@ -332,7 +334,8 @@ impl Memory {
         self.limit.lock().prolong_bonus();
     }
 
-    /// Called when members come or go, after a freeze, and when copies arrive, so that no key is evicted for the memory that this takes.
+    /// Raises the limit temporarily, so that the working memory of cluster changes evicts no keys. Called when members
+    /// join or leave, after a freeze, and when slot copies arrive.
     pub fn grant_bonus(&self) {
         if self.evicts() {
             let mut limit = self.limit.lock();
@@ -341,8 +344,8 @@ impl Memory {
         }
     }
 
-    /// Called after copies of keys have arrived at a node whose values compress. They are plain for a moment, and no key
-    /// shall be evicted for that. So the limit in force rises with them, and then follows the compression down.
+    /// Raises the effective limit for copied or loaded keys, which arrive uncompressed, so that they cause no
+    /// evictions. The limit falls again as they are compressed. Does nothing if this node has no compressed values.
     pub fn note_unpacked(&self, store: &Store) {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
         let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
@@ -353,8 +356,8 @@ impl Memory {
         }
     }
 
-    /// Lowers the limit in force by the room that compression has made. As long as that goes on, no key is evicted for a
-    /// lower `maxmemory`.
+    /// Lowers the effective limit by the room that compression has made. As long as compression makes progress, no key
+    /// is evicted for a lower `maxmemory`.
     fn follow_compression(&self) {
         let limit = self.limit.lock();
         let now = self.limit_bytes.load(Relaxed);
@@ -366,7 +369,7 @@ impl Memory {
         }
     }
 
-    /// Lowers the limit in force by one step. Returns whether the caller has to evict, and then to call this again.
+    /// Lowers the effective limit by one step. Returns whether the caller has to evict, and then to call this again.
     pub fn lower_limit(&self) -> bool {
         let limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
@@ -379,10 +382,12 @@ impl Memory {
             return false;
         }
         if self.pressure.has_owners() {
-            // One step per tick, within the margin, so that the owners evict their shares.
+            // Take one step per tick, smaller than the margin, so that the owners of this node's replicas evict their
+            // shares too.
             let (margin, used) = (pressure::margin_bytes(now), self.held().by_keys());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // In a large node they need many ticks for that, and the next write would have to do their work.
+            // Cap the step. On a large node the owners need many ticks to evict half a margin, and the next local write
+            // would have to evict in their place.
             let next = next.max(now.min(used).saturating_sub(2 * PORTION_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

@@ -9,8 +9,8 @@
 //!    └─► Ack::Shed on every incoming stream ─► each owner evicts that share ─► UNLINK effects arrive
 //! ```
 //!
-//! Keys then live equally long on every owner. The margin below the limit takes the writes that arrive meanwhile.
-//! If the policy lets an owner evict nothing, it refuses writes to the slots of a full replica.
+//! Keys then live equally long on every owner. The margin below the limit absorbs the writes that arrive meanwhile. If
+//! the policy lets an owner evict nothing, it refuses writes to the slots of a full replica.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -27,31 +27,31 @@ use super::{Memory, evict_one, scope_of};
 
 /// A node with replicas starts to evict this far below its limit, in percent.
 const MARGIN_PERCENT: u64 = 2;
-/// A smaller share is not worth a message, unless it is [`ROUND_KEYS_MAX`] keys.
+/// The smallest fraction of keys that owners are asked to evict, unless it would exceed [`ROUND_KEYS_MAX`] keys.
 const SHARE_MIN: f64 = 0.001;
-/// The largest share of one round.
+/// The largest fraction of keys that is evicted in one round.
 const SHARE_MAX: f64 = 0.05;
-/// The largest number of the node's keys in one round, which limits how long a worker evicts.
+/// The maximum number of keys that are evicted in one round. It limits how long a worker is busy evicting.
 const ROUND_KEYS_MAX: f64 = 4096.0;
-/// The part of the awaited deletions that is still awaited one tick later. An owner may have died, or have no key to
-/// evict.
+/// The decay per tick of the number of evictions expected from owners. Some never arrive: an owner may have died, or
+/// have no key to evict.
 const AWAITED_PER_TICK: f64 = 0.95;
 /// From this percentage of its own limit on, an owner would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
-/// A node's request to the owners of its replicas.
+/// A node's request to the owners of its replicas to evict keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Demand {
-    /// The sum of all shares so far, in parts of [`SHARE_ALL`].
+    /// The running total of the requested fractions of keys. [`SHARE_ALL`] means 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
     pub is_full: bool,
 }
 
-/// The state of the division.
+/// The state for dividing eviction between this node and the owners of its replicas.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
-    /// Each incoming stream has a receiver.
+    /// The current eviction request. Each incoming replication stream has a receiver.
     demand: watch::Sender<Demand>,
     /// No other lock is taken while it is held.
     balance: Mutex<Balance>,
@@ -63,15 +63,15 @@ pub(super) struct Pressure {
 /// Evictions that were decided and have not happened yet, in keys.
 #[derive(Debug, Default)]
 struct Balance {
-    /// Those of other owners.
+    /// Evictions expected from other owners.
     awaited: f64,
-    /// Those of this node. Negative if its writes have evicted more than their share.
+    /// Evictions that this node still has to make. Negative if its writes have evicted more than their share.
     own: f64,
 }
 
 impl Balance {
-    /// Starts a round, so that the part `excess` of the memory becomes free. Returns its share, and the number of own
-    /// keys to evict.
+    /// Starts an eviction round that frees the fraction `excess` of the memory. Returns the fraction of keys to evict,
+    /// and the number of this node's own keys to evict.
     fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
         let share_max = SHARE_MAX.min(ROUND_KEYS_MAX / held_keys);
         let share = (excess - self.awaited / held_keys).min(share_max);
@@ -87,12 +87,12 @@ impl Balance {
 }
 
 impl Pressure {
-    /// Whether other nodes send their writes to this one.
+    /// Whether this node has incoming replication streams.
     pub(super) fn has_owners(&self) -> bool {
         self.demand.receiver_count() > 0
     }
 
-    /// Lets each incoming stream tell its owner of this node's state.
+    /// Wakes each incoming stream, so that it sends this node's memory state to its owner.
     pub(super) fn repeat_demand(&self) {
         self.demand.send_modify(|_| {});
     }
@@ -104,7 +104,7 @@ impl Pressure {
     }
 }
 
-/// The room below a limit for the writes of other owners.
+/// The headroom below the limit that absorbs replicated writes.
 pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
     limit_bytes / 100 * MARGIN_PERCENT
 }
@@ -124,7 +124,7 @@ impl Memory {
         }
     }
 
-    /// The part of the used memory that is in the margin, or beyond it.
+    /// The fraction of the used memory that exceeds the limit minus the margin.
     fn excess(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
         let used_bytes = self.held().by_keys();
@@ -144,7 +144,7 @@ impl Memory {
         self.excess().is_some() || self.pressure.demand.borrow().is_full
     }
 
-    /// Evicts this node's share, and updates the demand.
+    /// Evicts this node's share of keys, and updates the eviction request to the owners.
     pub fn relieve(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
         let (share, is_full) = match scope_of(settings.maxmemory_policy) {
             Some(scope) => (self.run_round(scope, ks, settings, rng), self.must_evict()),
@@ -156,7 +156,7 @@ impl Memory {
         });
     }
 
-    /// Returns the round's share, or `None` if no round is needed.
+    /// Runs one eviction round. Returns the fraction of keys to evict, or `None` if no round is needed.
     fn run_round(
         &self,
         scope: Scope,
@@ -185,7 +185,8 @@ impl Memory {
         rng: &mut fastrand::Rng,
     ) -> bool {
         let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
-        // The policy chooses best among all keys. But an owner with room keeps the keys of its other slots.
+        // Eviction chooses better victims among all keys. But an owner with free memory evicts only from the slots of
+        // the full replica.
         let limit_bytes = self.limit_bytes.load(Relaxed);
         let has_room = limit_bytes == 0 || self.held().by_keys() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
         let replica = has_room.then_some(replica);
@@ -208,7 +209,7 @@ impl Memory {
     }
 }
 
-/// Whether the policy lets this node make room at a replica.
+/// Whether the eviction policy lets this node evict keys that `replica` holds.
 pub fn can_shed(ks: &mut Keyspace<'_>, settings: &Settings, replica: Identity) -> bool {
     scope_of(settings.maxmemory_policy).is_some_and(|scope| {
         scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica), keep: &settings.keep })

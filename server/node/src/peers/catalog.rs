@@ -4,9 +4,9 @@
 //! - Of two changes of an item the later one wins, by a hybrid logical clock (Kulkarni et al., OPODIS 2014). A deletion
 //!   leaves a tombstone. For users and rules a *mark* keeps the version of the newest tombstone that was dropped: an
 //!   older item that the catalog lacks was deleted.
-//! - A node's configuration fills the catalog when that node starts a cluster. Later it counts only if all members have
-//!   the same value for an item, and that is not the one which was configured before. An item that was removed
-//!   from a configuration returns to its default when no member names it any more.
+//! - A node's configuration fills the catalog when that node starts a cluster. Later, a configured value takes effect
+//!   only if all members have it, and it differs from the previously configured value. An item that was removed from a
+//!   configuration returns to its default when no member names it any more.
 //!
 //! This module has no I/O. The caller sends the changes, and applies them.
 
@@ -28,19 +28,20 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The largest number of entries, tombstones included.
 const ENTRIES_MAX: usize = USERS_MAX + 64 * 1024;
-/// The longest value, and about the longest message.
+/// The maximum length of a value, and the approximate maximum length of a message.
 const VALUE_LEN_MAX: usize = 4 * 1024 * 1024;
-/// The number of tombstones that are kept of each kind. A node that was away for more deletions brings some code back.
+/// The number of tombstones that are kept of each kind. A node that has missed more deletions than this can resurrect
+/// deleted scripts and libraries.
 const TOMBSTONES_MAX: usize = 1024;
 
-/// The parameter whose parts are items of their own.
+/// The setting with the shield rules. Each rule is a separate catalog item.
 pub const SHIELD_RULES: &str = "shield-rules";
 
-/// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item ends
-/// when all members have removed it from their lists.
+/// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item is
+/// deleted when all members have removed it from their lists.
 const LISTS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
 
-/// The kinds of items. The last two are code, which is applied by a thread that may compile it.
+/// The kinds of items. Libraries and scripts are *code*. A separate task applies them, because they must be compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
     /// A parameter that all nodes share, as `CONFIG GET` shows it.
@@ -82,9 +83,9 @@ pub struct Version {
 pub struct Change {
     /// The item.
     pub item: Item,
-    /// `None`: it was deleted.
+    /// The new value. `None`: the item was deleted.
     pub value: Option<String>,
-    /// When.
+    /// When and on which node the change was made.
     pub version: Version,
 }
 
@@ -105,7 +106,7 @@ pub struct Remembered {
     pub cluster: ClusterId,
     /// The latest change of each entry.
     pub changes: Vec<Change>,
-    /// The items that the operator has changed in the node's configuration since.
+    /// The items that the operator has changed in the node's configuration since the catalog was saved.
     pub edited: Vec<Item>,
 }
 
@@ -118,12 +119,13 @@ pub struct Catalog {
     /// The node's own values at its start, and which of them its configuration names.
     own: BTreeMap<Item, String>,
     configured: Configured,
-    /// Items that its configuration named before its start or a reload.
+    /// Items that the node's configuration contained before the last restart or reload.
     formerly_named: BTreeSet<Item>,
     started_ms: u64,
     /// The cluster versions that this program speaks.
     versions: (u16, u16),
-    /// Kept aside until the node knows the present catalog, because this one may be out of date.
+    /// The catalog saved by the previous run. It may be outdated, so it is set aside until the node has the current
+    /// catalog.
     remembered: Option<Remembered>,
 }
 
@@ -143,7 +145,7 @@ fn items_of(settings: &Settings) -> BTreeMap<Item, String> {
     shared.chain(users).chain(rules).collect()
 }
 
-/// The items that the configuration names. For all others a node takes the cluster's value.
+/// Returns the items that the configuration sets explicitly. For all other items a node adopts the cluster's value.
 pub fn configured_in(settings: &Settings) -> Configured {
     let defaults = items_of(&Settings::default());
     let is_named = |(item, value): &(Item, String)| {
@@ -163,33 +165,36 @@ fn names(configured: &Configured, item: &Item) -> bool {
     configured.iter().any(|(named, _)| named == item)
 }
 
-/// A user's rules about its passwords, and its other rules.
+/// Splits a user's ACL rules into password rules and all other rules.
 fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
     rules.split(' ').partition(|rule| rule.starts_with('#') || *rule == "nopass")
 }
 
-/// The entry that has what was configured for an item.
+/// The key of the entry that stores the hash of an item's configured value.
 fn marker_of((kind, name): &Item) -> Item {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The entry with the mark of a kind. Only messages with all users and rules contain it. Version 0.1 passes it on.
+/// The key of the entry that stores the version of the newest dropped tombstone of `kind`. The entry is sent only
+/// together with all users and rules. Release 0.1 forwards it unchanged.
 fn mark_of(kind: Kind) -> Item {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
 
-/// The entry with a cluster version. The number is also its time, so the highest one wins, and all nodes make the same.
+/// Builds the entry for a cluster version. The number also serves as its timestamp, so the highest version wins, and
+/// all nodes build identical entries.
 pub(super) fn version_entry(number: u16) -> Change {
     let version = Version { time: number.into(), node: NodeId(0) };
     Change { item: (Kind::Version, String::new()), value: Some(number.to_string()), version }
 }
 
-/// The cluster version in some entries.
+/// Returns the cluster version, if `changes` contains it.
 pub fn version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u16> {
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The entry that has what was configured for the default user before it was removed.
+/// The key of the entry that keeps the hash of the default user's configuration after its removal, so that one node can
+/// restore the password.
 fn removed_password() -> Item {
     (Kind::Configured, "removed password".to_owned())
 }
@@ -216,8 +221,8 @@ impl Catalog {
         }
     }
 
-    /// Takes a configuration that was read again, as if the node had been started with it now. Returns the items that
-    /// have to be applied.
+    /// Adopts a reloaded configuration, as if the node had been started with it now. Returns the items that have to be
+    /// applied.
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
         let own = items_of(settings);
         let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
@@ -254,7 +259,7 @@ impl Catalog {
         &self.configured
     }
 
-    /// Makes this node's values those of a new cluster, where the catalog has none.
+    /// Fills the missing entries from this node's settings. Called when the node starts a cluster.
     pub(crate) fn found(&mut self) {
         let version = Version { time: 1, node: self.node };
         let markers = self.configured.iter().map(|(item, hash)| (marker_of(item), hash.to_string()));
@@ -263,7 +268,8 @@ impl Catalog {
         }
     }
 
-    /// Notes that the node was in a cluster before. Its own values count only if it has to start that cluster again.
+    /// Stores the catalog of the node's previous run. The node's own settings then apply only if it restarts that
+    /// cluster.
     pub(super) fn remember(&mut self, remembered: Remembered) {
         self.entries.clear();
         self.remembered = Some(remembered);
@@ -280,7 +286,8 @@ impl Catalog {
             self.found();
             return self.merge(vec![version_entry(self.versions.1)]);
         };
-        // A cluster that has never saved its catalog must not get the version of a program that came later.
+        // Default to the first version. A cluster that never saved its catalog must not jump to this program's newest
+        // version.
         let mut items = self.merge(vec![version_entry(super::version::FIRST)]);
         items.extend(self.merge(changes));
         if self.is_known() {
@@ -303,7 +310,7 @@ impl Catalog {
         change
     }
 
-    /// Records the present value of these items of the settings, and of every rule that has changed.
+    /// Records the current value of these items of the settings, and of every rule that has changed.
     pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
         let value_of = |(kind, name): &Item| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
@@ -337,7 +344,8 @@ impl Catalog {
         values.into_iter().chain([(marker_of(item), hash)]).map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
-    /// A configuration that only gives the default user a password leaves the permissions that a command has given it.
+    /// Returns an item's configured value. If the configuration sets only the default user's password, permissions set
+    /// by ACL SETUSER are preserved.
     fn configured_value(&self, item: &Item) -> Option<String> {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
@@ -350,7 +358,8 @@ impl Catalog {
         })
     }
 
-    /// The items for which this node's configuration has another value than was configured before.
+    /// The items whose value in this node's configuration differs from the last configuration that the cluster agreed
+    /// on.
     pub fn pending(&self) -> impl Iterator<Item = &(Item, u64)> {
         self.configured.iter().filter(|(item, hash)| self.get(&marker_of(item)) != Some(&hash.to_string()))
     }
@@ -414,16 +423,17 @@ impl Catalog {
             }
         }
         if self.is_known() && !was_known {
-            // The node's own users and rules end unless the cluster has them, too.
+            // Users and rules from this node's configuration are removed unless the cluster has them too.
             items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
         }
-        // Whether this node accepts its own password depends on what was configured.
+        // Apply the default user again if its agreed configuration has changed: `with_own_password` depends on it.
         items.extend(items.contains(&marker_of(&default_user())).then(default_user).filter(|_| self.is_known()));
         self.limit_tombstones();
         items
     }
 
-    /// Drops on each side the items that the other side lacks, and that are older than its mark. Returns them.
+    /// Removes deleted items whose tombstones are gone, from this catalog and from `theirs`. An item counts as deleted
+    /// if the other side lacks it, and has dropped a newer tombstone. Returns the removed items.
     fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<Item> {
         let (mark, mut dropped) = (mark_of(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
@@ -440,8 +450,8 @@ impl Catalog {
         dropped
     }
 
-    /// The changes that the node remembers, once it knows the present catalog. The cluster may have missed some.
-    /// A cluster version above `version_max` is not among them.
+    /// Takes the changes saved by the previous run, which the cluster may have missed. Returns nothing until the node
+    /// has the current catalog. Leaves out a cluster version above `version_max`.
     pub(super) fn take_remembered(&mut self, version_max: u16) -> Vec<Change> {
         let is_known = self.is_known();
         let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
@@ -466,18 +476,18 @@ impl Catalog {
         }
     }
 
-    /// All entries, the code last.
+    /// All entries, with libraries and scripts last.
     pub fn changes(&self) -> impl Iterator<Item = &Change> {
         self.entries.values()
     }
 
-    /// Nodes with the same digest need not send each other anything. Every node gives code a version of its own, so
-    /// these do not count.
+    /// A hash of the catalog. Nodes with equal digests are in sync. The versions of libraries and scripts are left out,
+    /// because each node assigns its own.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
         for Change { item, value, version } in self.entries.values() {
-            // Not by `Hash`, whose output may change with the compiler.
+            // Avoid the trait `Hash`, whose output may change with the compiler.
             hash.update(&[item.0 as u8, u8::from(value.is_some())]);
             for text in [&item.1].into_iter().chain(value) {
                 hash.update(&(text.len() as u64).to_le_bytes());
@@ -524,8 +534,9 @@ impl Catalog {
         }
     }
 
-    /// While the members are restarted with a new password, those that have it accept it besides the cluster's, and
-    /// demand one. A change of the user after this node's start ends that.
+    /// Adds this node's configured password to the default user's rules. During a rolling restart with a new password,
+    /// a restarted node thus requires a password and accepts both. This ends when the user is changed after the node's
+    /// start.
     fn with_own_password(&self, item: &Item, rules: &str) -> String {
         let is_pending = *item == default_user() && self.pending().any(|(pending, _)| pending == item);
         let is_earlier = self.entries.get(item).is_some_and(|change| change.version.time <= self.started_ms);
@@ -534,7 +545,8 @@ impl Catalog {
     }
 }
 
-/// Divides changes into messages. The first has all but code, so that a node learns its users at once.
+/// Divides changes into messages. The first has all entries other than libraries and scripts, so that a node learns its
+/// users at once.
 pub(crate) fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
     let (mut messages, mut len) = (Vec::<Vec<Change>>::new(), 0);
     for change in changes {
@@ -550,7 +562,8 @@ pub(crate) fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<
     messages
 }
 
-/// Sets or deletes a user. One that cannot be read may have lost permissions, so it keeps none.
+/// Sets or deletes a user. If the rules cannot be parsed, the user gets no permissions, because the change may have
+/// revoked some.
 pub fn put_user(settings: &mut Settings, name: &str, rules: Option<&str>) -> Result<(), String> {
     let users = Arc::make_mut(&mut settings.users);
     let changed = match rules {

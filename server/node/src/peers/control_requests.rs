@@ -20,11 +20,11 @@ pub struct ControlRequests {
     pub membership: Mutex<Option<Membership>>,
     /// How often `/readyz` has said that the node is leaving.
     pub checks_refused: AtomicU64,
-    /// Set if the node ends with a failure: a leave has given up, or its snapshot cannot be loaded.
+    /// The error message if the node exits with a failure: it could not hand off its slots, or load its snapshot.
     pub loss: std::sync::OnceLock<String>,
     /// Set if the node has stopped in order to join this other cluster.
     pub winner: std::sync::OnceLock<Introduction>,
-    /// Kills that the other members have not received yet. Bound: one of each kind.
+    /// SCRIPT KILL and FUNCTION KILL requests that the other members have not received yet. Bound: one of each kind.
     kills: Mutex<Vec<Kind>>,
     has_kills: Notify,
     /// Dead members that are to be forgotten. Bound: the members.
@@ -32,11 +32,11 @@ pub struct ControlRequests {
     changed: Notify,
 }
 
-/// A node's cluster, its own run, and those of all live members.
+/// The cluster's id, this node's `Run`, and the `Run` of each live member.
 pub(crate) type Membership = (ClusterId, Option<Run>, Vec<Run>);
 
 impl ControlRequests {
-    /// `None`: the node is in no cluster yet.
+    /// Returns the node's cluster and its live members. `None`: the node is in no cluster yet.
     pub fn membership(&self) -> Option<Membership> {
         self.membership.lock().clone()
     }
@@ -79,7 +79,7 @@ impl ControlRequests {
         self.changed.notify_one();
     }
 
-    /// Requests that a dead member counts no more.
+    /// Requests that a dead member is forgotten, so that it no longer counts for the quorum.
     pub fn request_forget(&self, member: NodeId) {
         let mut forgotten = self.forgotten.lock();
         if !forgotten.contains(&member) {
@@ -88,7 +88,7 @@ impl ControlRequests {
         self.changed.notify_one();
     }
 
-    /// Takes these requests.
+    /// Takes the members that were passed to `request_forget`.
     pub fn take_forgotten(&self) -> Vec<NodeId> {
         std::mem::take(&mut self.forgotten.lock())
     }

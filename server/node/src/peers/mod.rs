@@ -55,7 +55,7 @@ pub struct Cluster {
     pub read_routes: ReadRoutes,
     /// Whether this node may execute requests.
     pub guard: Guard,
-    /// The latest snapshot for users and operators.
+    /// The latest cluster status for users and operators.
     pub status: StatusCell,
     /// Requests of operators to the cluster layer.
     pub control: ControlRequests,
@@ -117,7 +117,7 @@ impl Cluster {
         status
     }
 
-    /// Whether this node may execute writes. Without a quorum it may not if `partition-policy` is `majority`.
+    /// Whether this node may execute writes. `false` if it has no quorum and `partition-policy` is `majority`.
     #[inline]
     #[must_use]
     pub fn may_write(&self) -> bool {

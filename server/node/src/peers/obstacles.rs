@@ -1,7 +1,7 @@
-//! The commands and scripts that work on a single node, and that a cluster refuses.
+//! Records *obstacles*: commands and scripts that work on a single node, but that a cluster refuses.
 //!
-//! A single node notes them, to answer "can I add a node?". In a cluster they are problems, because many applications
-//! swallow the errors.
+//! A single node records them, to answer "can I add a node?". In a cluster they are reported as problems, because many
+//! applications swallow the errors.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -12,7 +12,7 @@ use rondache_system::clock;
 
 use super::problems::{Problem, RECENT};
 
-/// The most commands that are named for one database and remedy. Each has at most as many clients.
+/// The maximum number of commands listed per database and remedy, and of clients listed per command.
 const NAMED_MAX: usize = 8;
 /// Names are cut to this many characters.
 const NAME_LEN_MAX: usize = 80;
@@ -20,7 +20,7 @@ const NAME_LEN_MAX: usize = 80;
 /// Why a cluster refuses a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Its keys are in several slots.
+    /// The command's keys are in several slots.
     SeveralSlots,
     /// A script or a SORT uses keys that its arguments do not name.
     UnnamedKeys,
@@ -28,7 +28,7 @@ pub enum Cause {
     AllKeys,
     /// A transaction watches keys of several slots.
     Watch,
-    /// It would fail in a whole database, too.
+    /// The command works only on a single node. A whole database would not help.
     NeedsOneNode,
 }
 
@@ -53,7 +53,7 @@ pub struct Obstacles(Mutex<BTreeMap<(usize, bool), Group>>);
 struct Group {
     /// Each command with its clients. The most recent is last.
     commands: Vec<(String, Cause, Vec<String>)>,
-    /// Until when it is a problem, by the boot clock.
+    /// Until when the group is reported as a problem, by the boot clock.
     until_ms: u64,
 }
 
@@ -75,7 +75,7 @@ impl Obstacles {
         }
     }
 
-    /// Makes problems of all obstacles, because a second node has joined.
+    /// Reports all recorded obstacles as problems. Called when a second node has joined.
     pub fn raise_all(&self) {
         self.0.lock().iter_mut().for_each(|((db, _), group)| group.raise(*db));
     }
@@ -112,7 +112,7 @@ impl Obstacles {
     }
 }
 
-/// The question and its answer, for a single node with these obstacles.
+/// Returns the line that answers "Can I add a node?" for a single node with these obstacles.
 #[must_use]
 pub fn answer(obstacles: &[Problem]) -> &'static str {
     match obstacles {

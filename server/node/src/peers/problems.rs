@@ -1,7 +1,7 @@
 //! What is wrong with this node, each with its remedy. The log, the status and `rondache doctor` show the same list.
 //!
-//! The part of the node that finds a problem raises it again and again. A problem that is not raised any more ends by
-//! itself. Only its beginning is logged.
+//! The code that detects a problem raises it repeatedly. A problem expires when it is no longer raised. Only the first
+//! occurrence is logged.
 
 use std::{
     collections::BTreeMap,
@@ -17,15 +17,15 @@ use super::{
     status::{ClusterStatus, MemberState, MemberStatus},
 };
 
-/// How long a state lasts that is checked at least once a second.
+/// How long a problem is shown if its condition is checked at least once a second.
 pub const PRESENT: Duration = Duration::from_secs(3);
-/// How long an event is shown.
+/// How long a problem is shown if it is a one-time event.
 pub const RECENT: Duration = Duration::from_mins(5);
 
 /// The largest number of problems. Further ones are dropped.
 const LEN_MAX: usize = 256;
 
-/// Clocks that differ by more, and replicas that lag by more, are problems.
+/// Clock skew and replication lag above these limits are reported as problems.
 const SKEW_MS_MAX: u64 = 1_000;
 const LAG_MS_MAX: u64 = 5_000;
 
@@ -38,26 +38,26 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// The present problems.
+/// The current problems.
 #[derive(Debug, Default)]
 pub struct Problems {
-    /// The remedy for each, and its end.
+    /// Maps each problem's description to its remedy and its expiry time.
     present: Mutex<BTreeMap<String, (&'static str, Instant)>>,
     losses: Mutex<Losses>,
     /// The commands that a cluster refuses.
     pub obstacles: Obstacles,
 }
 
-/// A kind of loss. Its name gives the unit of its count.
+/// A kind of data loss. The variant's name says what is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Slots that began without their keys, or with only some.
+    /// Slots that started serving with some or all of their keys missing.
     EmptySlots,
     /// Snapshots that were not loaded, or not completely.
     RefusedSnapshots,
-    /// Keys that were deleted because another node's changes are not known one by one.
+    /// Keys that were deleted as a precaution, because it is unknown which keys another node has changed.
     DoubtfulKeys,
-    /// Whole databases that went on with data that may be old.
+    /// Whole databases that continued to serve possibly outdated data.
     OldDatabases,
 }
 
@@ -65,7 +65,7 @@ pub enum Loss {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Losses {
     counts: [u64; 4],
-    /// The Unix time of the latest. 0: there was none.
+    /// The Unix time of the latest loss. 0: there was none.
     pub last_ms: u64,
 }
 
@@ -90,7 +90,7 @@ impl Problems {
         all.insert(what, (remedy, now + lasts));
     }
 
-    /// Records that keys are lost now. That is shown for an hour, so that it can still be found after an alert.
+    /// Records a loss of keys. It is shown for an hour, so that an operator can still find it after an alert.
     pub fn raise_loss(&self, loss: Loss, count: u64, what: &str, remedy: &'static str) {
         if count == 0 {
             return;

@@ -35,7 +35,7 @@ const FORMER_MAX: usize = 64;
 /// A cluster that a node was in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedCluster {
-    /// `cluster-name`
+    /// The setting `cluster-name`.
     pub name: String,
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
@@ -49,19 +49,19 @@ pub struct SavedCluster {
 /// Another member of that cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedMember {
-    /// Its own info.
+    /// The info that the member has announced.
     pub info: MemberInfo,
-    /// When it was last known to be a member (Unix time in ms).
+    /// When the node was last known to be a member (Unix time in ms).
     pub seen_ms: u64,
 }
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SavedError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It is damaged, or was written by another program.
+    /// The file is damaged, or was written by another program.
     #[error("it is damaged, or of another version")]
     Damaged,
 }
@@ -76,7 +76,7 @@ impl SavedCluster {
     /// Reads a file. `None`: there is none.
     ///
     /// # Errors
-    /// It cannot be read, or is invalid.
+    /// The file cannot be read, or is invalid.
     pub fn read(path: &Path) -> Result<Option<Self>, SavedError> {
         let text = match disk::read_text(path) {
             Ok(text) => text,
@@ -125,7 +125,7 @@ impl SavedCluster {
     }
 }
 
-/// The first line for this content.
+/// The file's header line, with the checksum of `body`.
 pub fn head_of(body: &str) -> String {
     format!("{MAGIC}{:016x}", xxhash_rust::xxh3::xxh3_64(body.as_bytes()))
 }
@@ -141,7 +141,8 @@ pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: P
     loop {
         let view = net.view.borrow_and_update().clone();
         if view.live().any(|other| other.info.dir_id == me.dir_id && other.info.identity > me.identity) {
-            // That node has not replaced this one, which is alive: the directory is shared, or was copied.
+            // A newer member has this node's directory id, so the directory is shared or was copied. Choose a new id,
+            // or that member would count as this node's replacement.
             let dir_id = Some(fastrand::u64(..));
             (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
             net.change(move |me| me.dir_id = dir_id).await;
@@ -173,11 +174,11 @@ pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: P
 pub struct SavedAt {
     /// The file.
     pub path: PathBuf,
-    /// Its content when the node started.
+    /// The file's content when the node started.
     pub before: Option<SavedCluster>,
 }
 
-/// The file with the catalog that belongs to a cluster's file.
+/// The path of the catalog file beside the cluster file at `path`.
 pub fn catalog_path(path: &Path) -> PathBuf {
     path.with_extension("catalog")
 }

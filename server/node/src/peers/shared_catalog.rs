@@ -1,4 +1,4 @@
-//! The node's [`Catalog`], as its threads share it, and the messages by which it follows those of the other members.
+//! The node's [`Catalog`], as its threads share it, and the messages that keep it in sync with the other members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +18,8 @@ use super::{
     version::{self, Rise},
 };
 
-/// Commands that change a library run on every member, which may take this long. Meanwhile the catalog does not send
-/// them that library, or they would refuse the command because they have it already.
+/// How long a changed library is left out of catalog sync. The command that changes it runs on every member, and would
+/// fail at a member that already got the library from the catalog.
 const CODE_SETTLING_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
@@ -33,22 +33,22 @@ pub enum CatalogMessage {
     Compare {
         /// The sender's digest.
         digest: u64,
-        /// Counts the sender's reads from a quorum.
+        /// The sequence number of the sender's quorum read.
         round: u64,
     },
-    /// The end of the reply.
+    /// Ends the reply to `Compare`.
     Compared {
-        /// As in the question.
+        /// The `round` of the `Compare` message.
         round: u64,
         /// The items that the sender's configuration names.
         configured: Configured,
     },
 }
 
-/// Messages, each for one member or for all others.
+/// Outgoing messages with their receivers. `None`: all other members.
 pub type Outbox = Vec<(Option<Identity>, CatalogMessage)>;
 
-/// The catalog behind its lock. Lock order: this one, then that of the settings. So both always agree.
+/// The catalog behind its lock. Lock order: the catalog, then the settings. This keeps the two consistent.
 #[derive(Debug)]
 pub struct SharedCatalog {
     state: Mutex<State>,
@@ -66,12 +66,12 @@ struct State {
     catalog: Catalog,
     /// Changes that the other members have not been sent. Bound: one per item.
     unsent: BTreeMap<Item, Change>,
-    /// Code that has not been applied yet. Bound: the items.
+    /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
     code: BTreeSet<Item>,
     /// When each live member was first seen, and when each library was changed lately, by the boot clock.
     met_ms: BTreeMap<Identity, u64>,
     settling_ms: BTreeMap<Item, u64>,
-    /// The latest read from a quorum that a command wants, and the latest that was sent.
+    /// The numbers of the latest quorum read that a command has requested, and of the latest that was sent.
     round: u64,
     sent_round: u64,
     /// Each member's last answer: its round, and the member's configuration.
@@ -106,7 +106,7 @@ impl SharedCatalog {
         Self { state: Mutex::new(state), has_answers: Condvar::new(), has_news, has_changed, has_code }
     }
 
-    /// Looks at the catalog.
+    /// Calls `read` with the catalog locked.
     pub fn read<R>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
         read(&self.state.lock().catalog)
     }
@@ -129,7 +129,7 @@ impl SharedCatalog {
         self.apply(&mut state, items, cell);
     }
 
-    /// Takes a configuration that was read again.
+    /// Adopts a reloaded configuration.
     pub fn reconfigure(&self, configured: &Settings, cell: &SettingsCell) {
         let mut state = self.state.lock();
         let items = state.catalog.reconfigure(configured, clock::unix_ms());
@@ -143,7 +143,8 @@ impl SharedCatalog {
         self.send(&mut state, changes);
     }
 
-    /// Records that a client has loaded or deleted code. Every node runs its command, so nothing is sent.
+    /// Records that a client has loaded or deleted a script or library. Every node runs that command, so nothing is
+    /// sent.
     pub fn note_code(&self, item: Item, text: Option<&[u8]>) {
         let (mut state, value) = (self.state.lock(), text.map(code_as_value));
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
@@ -155,21 +156,21 @@ impl SharedCatalog {
         }
     }
 
-    /// Records that a client has deleted all code of a kind.
+    /// Records that a client has deleted all scripts or all libraries.
     pub fn note_flush(&self, kind: Kind) {
         let items: Vec<Item> = self.read(|catalog| catalog.names(kind).cloned().collect());
         items.into_iter().for_each(|item| self.note_code(item, None));
         self.state.lock().catalog.limit_tombstones();
     }
 
-    /// Takes the code that other members have changed. `None`: it was deleted.
+    /// Takes the scripts and libraries that other members have changed, with their source. `None`: deleted.
     pub fn take_code(&self) -> Vec<(Item, Option<Vec<u8>>)> {
         let state = &mut *self.state.lock();
         let with_text = |item: Item| (state.catalog.get(&item).map(code_of_value), item);
         std::mem::take(&mut state.code).into_iter().map(with_text).map(|(text, item)| (item, text)).collect()
     }
 
-    /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if there is none.
+    /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
     pub(crate) fn read_from_quorum(&self) -> bool {
         let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_PATIENCE);
         state.round += 1;
@@ -225,7 +226,7 @@ impl SharedCatalog {
         self.state.lock().question()
     }
 
-    /// Takes a new view of the members.
+    /// Updates the quorum and the state per member after a membership change.
     pub fn see(&self, view: &View) {
         let mut state = self.state.lock();
         (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
@@ -268,7 +269,7 @@ impl SharedCatalog {
         }
     }
 
-    /// Raises the cluster version if that is due.
+    /// Raises the cluster version once all members have supported a higher one for `upgrade-delay`.
     pub fn raise_version(&self, view: &View, cell: &SettingsCell) {
         let (state, settings) = (&mut *self.state.lock(), cell.load());
         let due = state.rise.due(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
@@ -282,7 +283,7 @@ impl SharedCatalog {
         }
     }
 
-    /// Changes the items on whose configuration all members agree, and returns the names of the others. Changes
+    /// Applies the configured values on which all members agree, and returns the names of the disputed items. Changes
     /// nothing while a member is dead, or has not said what its configuration is.
     pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
@@ -319,7 +320,7 @@ impl State {
     }
 }
 
-/// Code may have any bytes. Each becomes the character with its number.
+/// Converts source code to a string as Latin-1, because it may contain bytes that are not valid UTF-8.
 fn code_as_value(text: &[u8]) -> String {
     text.iter().copied().map(char::from).collect()
 }

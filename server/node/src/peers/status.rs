@@ -39,7 +39,7 @@ pub const RELEASE: [u16; 3] = {
 pub struct ClusterStatus {
     /// The cluster's random id in hex. Empty if the node is not in a cluster yet.
     pub cluster_id: String,
-    /// `cluster-name`
+    /// The setting `cluster-name`.
     pub cluster_name: String,
     /// See [`super::version`]. 0: not known yet.
     pub cluster_version: u16,
@@ -47,12 +47,12 @@ pub struct ClusterStatus {
     pub upgrade_delay_ms: Option<u64>,
     /// The index in `members` of the node that made this snapshot.
     pub myself: u16,
-    /// Whether it has ever known another member. From then on the rules of a cluster apply.
+    /// Whether the node has ever known another member. From then on the rules of a cluster apply.
     pub is_clustered: bool,
     /// Whether more than half of the known members are alive.
     pub has_majority: bool,
-    /// Whether the node has had all the slots that the placement gave it, or is a single node. It stays so while further
-    /// slots move to it.
+    /// Whether the node has received all slots of its placement at least once, or is a single node. Stays `true` during
+    /// later rebalancing.
     pub is_warm: bool,
     /// Whether nothing is left to move: every slot has the planned owner and replicas, for the current live members.
     #[serde(rename = "settled")]
@@ -65,12 +65,12 @@ pub struct ClusterStatus {
     pub view_version: u64,
     /// The number of the placement that the node knows. 0: none.
     pub plan_version: u64,
-    /// `replicas`
+    /// The setting `replicas`.
     pub replicas: usize,
     /// The members. Dead ones are included until they are forgotten.
     pub members: Vec<MemberStatus>,
-    /// Which members own and replicate the slots: consecutive slots with the same members form a range. In order, and
-    /// together all slots.
+    /// Which members own and replicate the slots: consecutive slots with the same members form a range. The ranges are
+    /// sorted and cover all slots.
     pub ranges: Vec<SlotRange>,
     /// Slots that are moving.
     pub rebalancing: Rebalancing,
@@ -95,17 +95,17 @@ pub struct ClusterStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It has joined and is receiving its slots.
+    /// The member has joined and is receiving its slots.
     Joining,
-    /// It serves requests.
+    /// The member serves requests.
     Active,
-    /// It is handing off its slots.
+    /// The member is handing off its slots.
     Leaving,
-    /// It missed a probe.
+    /// The member has missed a gossip probe.
     Suspect,
-    /// It is gone without having left.
+    /// The member has failed without leaving gracefully.
     Dead,
-    /// It left in order, or was replaced after its death. No slot is missing.
+    /// The member left gracefully, or was replaced after its death. No slot is missing.
     Left,
 }
 
@@ -133,45 +133,45 @@ impl MemberState {
 /// One member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its id: 40 hex digits, as in `CLUSTER NODES`.
+    /// The member's id: 40 hex digits, as in `CLUSTER NODES`.
     pub id: String,
-    /// When its current run began (Unix time in ms).
+    /// When the member's current run began (Unix time in ms).
     pub generation: u64,
-    /// Its name for people.
+    /// The member's display name.
     pub name: String,
-    /// Its program's release.
+    /// The member's program's release.
     pub release: String,
-    /// The highest cluster version that it speaks.
+    /// The highest cluster version that the member supports.
     pub cluster_version_max: u16,
-    /// Its addresses.
+    /// The member's addresses.
     pub addrs: Addrs,
-    /// Its state.
+    /// The member's state.
     pub state: MemberState,
-    /// Its weight in hundredths.
+    /// The member's weight in hundredths.
     pub weight: u32,
-    /// Its zone; empty: none.
+    /// The member's zone; empty: none.
     pub zone: String,
     /// Slots that it owns.
     pub slots_owned: u32,
     /// Slots that the placement gives it.
     pub slots_planned: u32,
-    /// Slots of other nodes of which it has a replica in sync.
+    /// The number of slots for which the member is an in-sync replica.
     pub slots_copied: u32,
     /// Keys that it owns, if known.
     pub keys: Option<u64>,
-    /// Its reads, if known.
+    /// The member's hits and misses, if known.
     pub reads: Option<Reads>,
     /// Memory that it uses, if known.
     pub memory_bytes: Option<u64>,
-    /// Its `maxmemory`, if known. 0: no limit.
+    /// The member's `maxmemory`, if known. 0: no limit.
     pub memory_bytes_max: Option<u64>,
-    /// Memory that compression saves there, if known.
+    /// Memory that compression saves on the member, if known.
     pub saved_bytes: Option<u64>,
-    /// The largest delay of the replicas that it feeds (ms), if known.
+    /// The largest replication lag among the replicas of the member's slots (ms), if known.
     pub lag_ms: Option<u64>,
-    /// How far its clock is ahead of this node's (ms), if known.
+    /// How far the member's clock is ahead of this node's (ms), if known.
     pub clock_skew_ms: Option<i64>,
-    /// Its recent traffic, if known.
+    /// The member's recent traffic, if known.
     #[serde(skip)]
     pub pulse: Option<Pulse>,
 }
@@ -179,9 +179,9 @@ pub struct MemberStatus {
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reads {
-    /// Those that found their key.
+    /// Lookups that found their key.
     pub hits: u64,
-    /// Those that did not.
+    /// Lookups that did not find their key.
     pub misses: u64,
 }
 
@@ -224,20 +224,20 @@ impl SlotRange {
 pub struct Rebalancing {
     /// Slots whose owner or replicas are not as planned yet.
     pub slots_left: u32,
-    /// Slots of those that are being copied now.
+    /// The part of `slots_left` that is being copied now.
     pub slots_moving: u32,
     /// Slots that have moved since this rebalancing began.
     pub slots_done: u32,
-    /// Estimated bytes that have been sent since it began.
+    /// Estimated bytes that have been sent since the rebalancing began.
     pub bytes_done: u64,
     /// Estimated bytes that are left.
     pub bytes_left: u64,
-    /// Mean bytes per second since it began.
+    /// Mean bytes per second since the rebalancing began.
     pub bytes_per_s: u64,
 }
 
 impl Rebalancing {
-    /// Estimated seconds until it is complete. `None`: nothing is moving, or the speed is unknown.
+    /// Estimated seconds until the rebalancing is complete. `None`: nothing is moving, or the speed is unknown.
     #[must_use]
     pub fn seconds_left(&self) -> Option<u64> {
         (self.slots_left > 0).then(|| self.bytes_left.checked_div(self.bytes_per_s)).flatten()
@@ -254,11 +254,11 @@ impl Rebalancing {
 /// Failovers in which this node took over the slots of dead nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeovers {
-    /// With a quorum.
+    /// Failovers with a quorum.
     pub firm: u64,
-    /// Without a quorum. They lose to failovers with a quorum.
+    /// Failovers without a quorum. They lose to failovers with a quorum.
     pub provisional: u64,
-    /// Slots of these that had no replica left.
+    /// Slots that failed over with no replica left.
     pub cold: u64,
 }
 
@@ -340,7 +340,7 @@ impl ClusterStatus {
         (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
     }
 
-    /// A word by which `rondache forget` finds only this member: its name, or its address if another one has that name.
+    /// An unambiguous argument for `rondache forget`: its name, or its address if another one has that name.
     #[must_use]
     pub fn unique_name(&self, member: &MemberStatus) -> String {
         let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
@@ -353,7 +353,7 @@ impl ClusterStatus {
         self.members.get(usize::from(self.myself))
     }
 
-    /// The pulses of the other live members, and this node's `own`.
+    /// The recent traffic figures of the other live members, and this node's `own`.
     pub fn pulses(&self, own: Pulse) -> Vec<Pulse> {
         let others = self.known_members().filter(|(place, member)| *place != self.myself && !member.state.is_gone());
         others.filter_map(|(_, member)| member.pulse).chain([own]).collect()
@@ -381,7 +381,7 @@ impl ClusterStatus {
         self.ranges.iter().filter(is_served).map(SlotRange::len).sum()
     }
 
-    /// Slots with fewer live replicas than `replicas`, or than the members could hold, if they are fewer.
+    /// The number of slots with too few live replicas. The target is `replicas`, capped by the number of other members.
     #[must_use]
     pub fn slots_short_of_replicas(&self) -> u32 {
         let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
@@ -428,7 +428,7 @@ impl StatusCell {
     }
 }
 
-/// The snapshot with the owners from the routes. A slot without a current owner keeps the one in the snapshot.
+/// Updates the snapshot's owners from the current routes. A slot without a current owner keeps the one in the snapshot.
 ///
 /// A client that got `MOVED` and then asks for the slots must see the new owner.
 #[must_use]
@@ -577,38 +577,38 @@ pub struct GossipStats {
 pub struct Report {
     /// Keys that it owns.
     pub keys: u64,
-    /// Its reads.
+    /// The member's hits and misses.
     pub reads: Reads,
     /// Memory that it uses.
     pub memory_bytes: u64,
-    /// Its `maxmemory`; 0: no limit.
+    /// The member's `maxmemory`; 0: no limit.
     pub memory_bytes_max: u64,
-    /// Memory that compression saves there.
+    /// Memory that compression saves on the member.
     pub saved_bytes: u64,
-    /// The largest lag of the replicas that it feeds, in ms.
+    /// The largest lag of the replicas of the member's slots, in ms.
     pub lag_ms: u64,
     /// The bytes that it has sent to fill replicas, since its start.
     pub copied_bytes: u64,
-    /// Whether clients have changed keys there that its change lists no longer show. A merge needs to know.
+    /// Whether the member's change lists have dropped some clients' writes. A cluster merge relies on those lists.
     pub has_dropped_changes: bool,
-    /// Its clock (Unix time in ms).
+    /// The member's clock (Unix time in ms).
     pub now_ms: u64,
-    /// Its recent traffic.
+    /// The member's recent traffic.
     pub pulse: Pulse,
 }
 
 /// Counters, for metrics.
 #[derive(Debug, Default)]
 pub struct ReplicationStats {
-    /// Replicas that were started.
+    /// Slot copies to replicas that were started.
     pub copies_begun: AtomicU64,
-    /// Replicas that were completed.
+    /// Slot copies to replicas that were completed.
     pub copies_synced: AtomicU64,
     /// Replicas that were lost, for any reason.
     pub copies_lost: AtomicU64,
     /// Bytes of slot data that were sent to make replicas.
     pub copied_bytes: AtomicU64,
-    /// Records of other nodes that this node refused.
+    /// Replication records from other nodes that this node refused.
     pub refused: AtomicU64,
     /// Replicas that were found to differ from their owner.
     pub diverged: AtomicU64,

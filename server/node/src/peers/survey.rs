@@ -9,13 +9,13 @@ use crate::advice::Observed;
 /// A member's traffic in the last seconds. It is part of each of its reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse {
-    /// The time in which the next four were counted.
+    /// The interval that `commands`, `hits`, `misses` and `loads_saved` cover.
     pub elapsed_ms: u64,
     /// Executed commands.
     pub commands: u64,
     /// Reads that found their key.
     pub hits: u64,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: u64,
     /// Loads from the origin that the shield has prevented.
     pub loads_saved: u64,
@@ -25,7 +25,7 @@ pub struct Pulse {
     pub observed: Observed,
 }
 
-/// A question, or its answer.
+/// A query for the console's data between members, or its reply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SurveyMessage {
     /// Asks for [`SurveyMessage::Details`].
@@ -38,7 +38,7 @@ pub enum SurveyMessage {
     Found(u64, Option<KeyFacts>),
 }
 
-/// All that a member knows for the console.
+/// The data that a member contributes to the console.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Details {
     /// The member's name.
@@ -46,13 +46,13 @@ pub struct Details {
     /// The results of its samples.
     pub observed: Observed,
     pub(crate) families: Vec<Family>,
-    /// Its most read keys.
+    /// The member's most read keys.
     pub hot_keys: Vec<HotKey>,
-    /// Its counters for each rule of the shield.
+    /// The member's counters for each rule of the shield.
     pub rules: Vec<RuleCounts>,
-    /// Its latest slow commands.
+    /// The member's latest slow commands.
     pub slow: Vec<SlowCommand>,
-    /// Its present problems.
+    /// Its current problems.
     pub problems: Vec<Problem>,
 }
 
@@ -87,11 +87,11 @@ impl RuleCounts {
 pub struct SlowCommand {
     /// When the command ran (Unix time).
     pub at_ms: u64,
-    /// How long it took.
+    /// How long the command took.
     pub duration_us: u64,
     /// The command, as the console shows it.
     pub command: String,
-    /// Its first key.
+    /// The command's first key.
     pub key: Option<Vec<u8>>,
 }
 
@@ -100,8 +100,8 @@ pub struct SlowCommand {
 pub struct KeyFacts {
     /// The key's type, as TYPE names it.
     pub kind: String,
-    /// The time until the key expires. `None`: it does not.
+    /// The time until the key expires. `None`: the key has no TTL.
     pub ttl_ms: Option<u64>,
-    /// As MEMORY USAGE counts them.
+    /// The key's size, as MEMORY USAGE reports it.
     pub bytes: u64,
 }

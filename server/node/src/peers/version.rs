@@ -30,8 +30,9 @@ pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
 
 /// The highest version that at least half of the live members speak.
 ///
-/// A restarted node brings the version of its files up to this one. The members that lack it have missed the rise, and
-/// end. If most members lack it, the node has risen alone, and the cluster must not end because of that.
+/// A restarted node may raise the cluster to the version in its files, but no higher than this. Members that do not
+/// support that version have missed the upgrade, and exit. The cap keeps a node that upgraded alone from shutting down
+/// most of the cluster.
 pub(super) fn spoken_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();
@@ -44,9 +45,9 @@ const GAP_MS_MAX: u64 = 5_000;
 /// Decides when the version rises.
 #[derive(Debug, Default)]
 pub(super) struct Rise {
-    /// The members at the last call, if all of them were there and spoke a higher version.
+    /// The members at the last call of `due`, if all were alive and supported a higher version.
     members: Vec<Identity>,
-    /// The time of that call, and since when none of them has been away.
+    /// The time of the last call of `due`, and since when all `members` have been alive without interruption.
     checked_ms: u64,
     since_ms: u64,
 }
@@ -54,7 +55,7 @@ pub(super) struct Rise {
 impl Rise {
     /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
     ///
-    /// A member that is away may be on its way back to the release before. So the delay then begins anew.
+    /// The delay restarts whenever a member is down, because that member may be rolling back to the previous release.
     pub(super) fn due(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
         let before = std::mem::take(&mut self.members);
         let common = view.live().map(|member| member.info.protocol.1).min().filter(|common| *common > version)?;

@@ -46,23 +46,23 @@ const MODE: u32 = 0o600;
 pub enum Event<'a> {
     /// A client has logged in.
     Login {
-        /// Its user.
+        /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
     },
     /// A login has failed.
     LoginFailed {
         /// The name that the client has given.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
     },
     /// A command was denied.
     Denied {
         /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
         /// The command.
         command: &'a str,
@@ -76,7 +76,7 @@ pub enum Event<'a> {
     Command {
         /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
         /// The command.
         command: &'a str,
@@ -85,18 +85,18 @@ pub enum Event<'a> {
     UserChanged {
         /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
         /// The name of the changed user.
         changed: &'a str,
-        /// Its permissions.
+        /// The changed user's permissions.
         rules: &'a str,
     },
     /// A user was deleted.
     UserDeleted {
         /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
         /// The name of the deleted user.
         deleted: &'a str,
@@ -105,42 +105,42 @@ pub enum Event<'a> {
     SettingChanged {
         /// The client's user.
         user: &'a str,
-        /// Its address.
+        /// The client's address.
         client: String,
         /// The parameter.
         setting: &'a str,
-        /// Its new value, unless that is a secret.
+        /// The setting's new value, unless that is a secret.
         value: &'a str,
     },
     /// The cluster's secrets were read again.
     SecretsChanged {
-        /// `cluster-secret-file`
+        /// The path in `cluster-secret-file`.
         file: &'a str,
     },
     /// A node has joined the cluster.
     MemberJoined {
-        /// Its name.
+        /// The member's name.
         member: &'a str,
         /// The address of its bus port.
         address: String,
     },
     /// A node has left the cluster, or counts as dead.
     MemberLeft {
-        /// Its name.
+        /// The member's name.
         member: &'a str,
         /// The address of its bus port.
         address: String,
     },
     /// A connection to the bus port was refused.
     MemberRefused {
-        /// Where it came from.
+        /// The connection's source address.
         address: String,
-        /// Why.
+        /// The reason for the refusal.
         reason: &'a str,
     },
-    /// Lines are missing here.
+    /// Audit lines were lost at this point of the log.
     LinesLost {
-        /// How many.
+        /// The number of lost lines.
         count: u64,
     },
 }
@@ -157,7 +157,7 @@ struct Line<'a> {
 pub struct Audit {
     is_on: AtomicBool,
     shows_keys: AtomicBool,
-    /// `audit-log`
+    /// The destination, from the setting `audit-log`.
     path: Mutex<String>,
     lines: mpsc::Sender<String>,
     /// Taken by [`Audit::run`].
@@ -196,7 +196,7 @@ impl Audit {
         self.is_on.load(Relaxed)
     }
 
-    /// A key, channel or database for [`Event::Denied`], if the settings want it.
+    /// A key, channel or database for [`Event::Denied`], if `audit-log-keys` is on.
     #[must_use]
     pub(crate) fn object(&self, object: &str) -> Option<String> {
         self.shows_keys.load(Relaxed).then(|| cut(object).to_owned())
@@ -255,17 +255,17 @@ fn line_of(event: &Event<'_>) -> String {
     let mut time = String::new();
     // Writing to a String cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    // Nor can the encoding: all keys are strings.
+    // Encoding as JSON cannot fail, because all keys are strings.
     serde_json::to_string(&Line { time, event }).unwrap_or_default() + "\n"
 }
 
-/// The beginning of a text that may be long.
+/// Truncates a text to `TEXT_LEN_MAX` bytes.
 #[must_use]
 pub fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_LEN_MAX)]
 }
 
-/// Appends to the file. It is opened each time, so that it can be renamed and a new one begins.
+/// Appends to the file. It is opened each time, so that log rotation can rename it.
 fn write(path: &str, text: &str) -> io::Result<()> {
     if path == STDOUT {
         let mut out = io::stdout().lock();

@@ -31,11 +31,11 @@ pub struct CommandLogs {
 pub struct LoggedCommand {
     /// Counts up from 0 since the start of the node.
     pub id: u64,
-    /// When it was executed (Unix time in seconds).
+    /// When the command was executed (Unix time in seconds).
     pub time_s: u64,
-    /// Its duration or size.
+    /// The command's duration or size.
     pub amount: u64,
-    /// Its arguments, shortened.
+    /// The command's arguments, shortened.
     pub args: Vec<Vec<u8>>,
     /// The client's address.
     pub client_addr: String,
@@ -105,7 +105,7 @@ fn trimmed(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>> {
             let whole = |arg: &[u8]| (arg[..arg.len().min(ARG_LEN_MAX)].to_vec(), arg.len());
             let (mut bytes, len) = match args.storable(index) {
                 _ if redact::hides(spec, args, index) => whole(redact::REPLACEMENT),
-                // Joining its pieces would copy megabytes.
+                // Copy only the start of a long value. Joining all of its pieces would copy megabytes.
                 Some(long) => (long.pieces().flatten().take(ARG_LEN_MAX).copied().collect(), long.len()),
                 None => whole(args.get(index)),
             };

@@ -95,8 +95,8 @@ impl Distribution {
         counts
     }
 
-    /// Pairs of a power of two in µs and the number of values up to it, for `LATENCY HISTOGRAM`. From the first power
-    /// with any value to the first with all.
+    /// Pairs of a power of two in µs and the number of values up to it, for `LATENCY HISTOGRAM`. The counts are
+    /// cumulative, and run from the first non-empty bucket to the last.
     #[must_use]
     pub fn powers_of_two_us(&self) -> Vec<(u64, u64)> {
         let total = self.count();

@@ -12,7 +12,7 @@ pub(crate) const SAMPLES_MAX: usize = 160;
 pub struct Sample {
     /// Unix time in seconds.
     pub time_s: u64,
-    /// Its duration.
+    /// The event's duration.
     pub ms: u64,
 }
 

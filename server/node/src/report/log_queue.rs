@@ -1,8 +1,8 @@
 //! Passes log lines to a thread of their own, so that a disk or a pipe that hangs stops no other thread.
 //!
-//! A thread that logs waits a moment for its line, so the line is usually out before a crash, or before the reply that
-//! follows it. While the output is behind, no thread waits. The two buffers are allocated once, because the writing
-//! thread belongs to no node, and has no meter.
+//! A thread that logs waits briefly until its line is written, so the line is usually out before a crash, or before the
+//! reply that follows it. While the output is behind, no thread waits. The two buffers are allocated once, because the
+//! writing thread belongs to no node, and its memory is not metered.
 
 use std::{
     io,
@@ -11,11 +11,11 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// Further lines are dropped and counted.
+/// The queue's capacity. Lines that do not fit are dropped and counted.
 const QUEUE_BYTES_MAX: usize = 64 * 1024;
-/// The longest wait for a line.
+/// How long a logging thread waits for its line to be written.
 const LINE_WAIT: Duration = Duration::from_millis(20);
-/// The longest wait for the last lines.
+/// How long the process waits at exit for the remaining lines to be written.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
 struct Queue {
@@ -30,7 +30,7 @@ struct Queue {
 static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: Vec::new(), dropped: 0, busy_since: None, writing_since: None });
 static CHANGED: Condvar = Condvar::new();
 
-/// Takes one whole line with each write.
+/// A writer that queues log lines. Each write must be one whole line.
 pub(super) struct Lines;
 
 impl io::Write for Lines {
@@ -52,7 +52,7 @@ impl io::Write for Lines {
     }
 }
 
-/// Returns the work of the thread that writes the lines.
+/// Returns the closure that the log thread runs.
 pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
     QUEUE.lock().lines.reserve_exact(QUEUE_BYTES_MAX);
     move || {
@@ -63,7 +63,7 @@ pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
             queue.writing_since = Some(Instant::now());
             let dropped = std::mem::take(&mut queue.dropped);
             MutexGuard::unlocked(&mut queue, || {
-                // On a full disk the lines are lost, and so would be a report of that.
+                // Ignore write errors, such as a full disk: they could not be logged either.
                 let _ = write(&lines);
                 if dropped > 0 {
                     tracing::warn!("{dropped} lines of the log were dropped, because it could not be written in time");
@@ -79,7 +79,7 @@ pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
     }
 }
 
-/// For how long the running write has waited for the output.
+/// How long the current write to the log has been blocked.
 pub fn wait() -> Duration {
     QUEUE.lock().writing_since.map(|since| since.elapsed()).unwrap_or_default()
 }

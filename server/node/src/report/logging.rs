@@ -21,8 +21,9 @@ use super::log_queue;
 /// The level in force. Global, because the process has only one subscriber.
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned work on a new thread.
-/// Only the binary calls this. A service that embeds a node has its own subscriber, which this would not replace.
+/// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned closure on a new
+/// thread. Only the binary calls this. A service that embeds a node has its own subscriber, which this would not
+/// replace.
 ///
 /// # Errors
 /// The file cannot be opened.
@@ -62,7 +63,7 @@ pub fn warn_without_effect(names: &[&str]) {
     }
 }
 
-/// Says what `appendonly yes` means here.
+/// Warns that `appendonly yes` gives frequent snapshots and no append-only file.
 pub fn warn_of_append_only(settings: &Settings) {
     if settings.snapshots.wants_log {
         tracing::warn!(
@@ -72,7 +73,8 @@ pub fn warn_of_append_only(settings: &Settings) {
     }
 }
 
-/// Says that clients are served. Scripts wait for this line, and those for Redis for its wording.
+/// Logs that the node accepts connections. Startup scripts wait for this line, and scripts written for Redis depend on
+/// its exact wording.
 pub fn say_ready(settings: &Settings) {
     let (threads, pid) = (settings.threads, std::process::id());
     let ready = if settings.as_redis.is_some() { "Ready" } else { "ready" };
@@ -158,7 +160,7 @@ pub const SILENCE: Duration = Duration::from_secs(60);
 /// The number of sources and kinds that are remembered. Further ones are not logged.
 pub const SOURCES_MAX: usize = 1024;
 
-/// Decides which problems are logged. `K` is the kind of problem. There must be few kinds.
+/// Rate-limits log lines by source address and kind of problem. `K` is the kind of problem. There must be few kinds.
 #[derive(Debug)]
 pub struct Quiet<K> {
     mentioned_ms: HashMap<(IpAddr, K), u64>,

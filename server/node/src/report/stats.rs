@@ -39,13 +39,13 @@ impl Counter {
 /// The counters of one command.
 #[derive(Debug, Default)]
 pub struct CommandCounters {
-    /// How often it was executed.
+    /// How often the command was executed.
     pub calls: Counter,
     /// The total execution time in ns.
     pub ns: Counter,
-    /// How often it was refused before its execution.
+    /// How often the command was refused before its execution.
     pub rejected: Counter,
-    /// How often its execution failed.
+    /// How often the command's execution failed.
     pub failed: Counter,
     /// The distribution of its execution times. Created at the first execution.
     pub(crate) times: OnceLock<Histogram>,
@@ -58,11 +58,11 @@ pub struct WorkerStats {
     pub commands: Box<[CommandCounters]>,
     /// Executed commands.
     pub executed: Counter,
-    /// Grows as long as the worker's runtime executes its tasks, even without commands.
+    /// A liveness counter. It grows while the worker's runtime runs tasks, even without commands.
     pub(crate) beats: Counter,
     /// Reads that found their key.
     pub hits: Counter,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: Counter,
     /// Changes to keys.
     pub changes: Counter,
@@ -74,7 +74,7 @@ pub struct WorkerStats {
     pub evicted: Counter,
     /// Relative TTLs that were shortened by jitter.
     pub ttls_jittered: Counter,
-    /// Reads of other nodes' keys that got the reply to an equal read.
+    /// Remote reads that were coalesced with an identical read, and shared its reply.
     pub merged_reads: Counter,
     /// Received bytes.
     pub bytes_in: Counter,
@@ -262,7 +262,7 @@ impl Stats {
         Some(self.times_in(slot..slot + 1)).filter(|sum| sum.count() > 0)
     }
 
-    /// The same for a range of counters together.
+    /// Like `times_of`, summed over a range of command counters.
     #[must_use]
     pub fn times_in(&self, slots: std::ops::Range<usize>) -> Distribution {
         let mut sum = Distribution::default();

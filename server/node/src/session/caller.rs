@@ -5,7 +5,7 @@
 pub enum Caller {
     /// A client at one of the node's ports. Only this caller has to log in.
     Client(PortKind),
-    /// The service that embeds this node. It sends requests for other nodes' slots there itself.
+    /// The service that embeds this node. The service routes requests for other nodes' slots by itself.
     Embedding,
     /// A node on behalf of one client. The client's own session has checked the request, and delivers messages.
     Node,
@@ -22,14 +22,14 @@ pub enum PortKind {
     Main,
     /// Has the rules of Redis Cluster.
     Redirect,
-    /// The same for reads from replicas. It accepts no writes.
+    /// Like `Redirect`, but for reads from replicas. Accepts no writes.
     Replica,
     /// Answers as a Sentinel, and has no keys.
     Sentinel,
 }
 
 impl Caller {
-    /// Whether an entry node has done everything except the execution.
+    /// Whether the requests come from an entry node, which has already checked them.
     #[inline]
     #[must_use]
     pub const fn is_node(self) -> bool {

@@ -49,7 +49,7 @@ impl Session {
         self.refresh_mode();
     }
 
-    /// Makes the client one that has not logged in. It may run commands if the default user needs no password.
+    /// Logs the client out. It may run commands if the default user needs no password.
     pub fn log_out(&mut self, users: &Users) {
         self.login.users_version = users.version();
         self.login.is_authenticated = users.default_user().is_open();
@@ -57,8 +57,8 @@ impl Session {
         self.refresh_mode();
     }
 
-    /// Takes changed permissions into account. Called once per batch. Returns whether those of the client's user have
-    /// changed.
+    /// Reloads the client's user after an ACL change. Called once per batch. Returns whether this user's permissions
+    /// have changed.
     #[inline]
     pub fn follow(&mut self, users: &Users) -> bool {
         self.login.users_version != users.version() && self.look_up_user(users)
@@ -74,7 +74,7 @@ impl Session {
         has_changed
     }
 
-    /// The id of the client's user for another node. 0: the default user, and it may do everything.
+    /// The user id that is sent with remote requests. 0: the default user without restrictions.
     pub fn user_id(&self) -> u64 {
         let is_special = self.login.is_restricted || self.user_name() != DEFAULT_USER;
         self.login.user.as_ref().filter(|_| is_special).map_or(0, |user| user.id())
@@ -86,7 +86,8 @@ impl Session {
     }
 
     fn set_user(&mut self, user: &Arc<User>) {
-        // Every user may look for the master. That port has no command for which rules would matter.
+        // ACL rules do not apply at the sentinel port: every user may look up the master, and no command there needs
+        // protection.
         self.login.is_restricted = !user.is_unrestricted() && !self.caller.is_on_sentinel_port();
         self.client.facts.lock().user = Some(user.name().clone());
         self.login.user = Some(user.clone());

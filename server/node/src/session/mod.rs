@@ -61,31 +61,32 @@ pub struct Session {
     pub pushes: Pushes,
     /// The state of the client's remote requests.
     pub remote: RemoteState,
-    /// The wait of the client's last reads for other clients' loads.
+    /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: ReadWait,
-    /// The second in which the client last caused an obstacle, and hashes of those in that second.
+    /// Deduplicates reports of commands that a cluster refuses: the second of the last report, and the hashes of the
+    /// reports in that second.
     pub(crate) obstacles: (u64, Vec<u64>),
     /// Whether none of the special states applies, so that the common path checks only one flag: see
     /// [`Session::refresh_mode`].
     pub is_plain: bool,
 }
 
-/// Who the client is.
+/// The client's authentication state.
 #[derive(Debug, Default)]
 pub struct Login {
     /// Whether the connection may run commands.
     pub is_authenticated: bool,
     /// The client's user. `None` if its calls need no check: they come from another node, or from this program itself.
     pub user: Option<Arc<User>>,
-    /// Whether the user may not do everything, so that each call is checked.
+    /// Whether the user has ACL restrictions, so that each call must be checked.
     pub is_restricted: bool,
     /// The version of the users that `user` was looked up in.
     pub users_version: u64,
-    /// Whether the audit log lacks the last call that was allowed.
+    /// Whether the last allowed call still has to be written to the audit log.
     pub is_audited: bool,
 }
 
-/// What the client has asked for.
+/// The connection options that the client has set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Modes {
     /// Which replies are sent.
@@ -96,7 +97,7 @@ pub struct Modes {
     pub reads_replicas: bool,
     /// CLIENT CAPA shared: many callers share the connection, so that its reads must not wait.
     pub is_shared: bool,
-    /// Whether the connection closes after the present reply (QUIT, protocol errors).
+    /// Whether the connection closes after the current reply (QUIT, protocol errors).
     pub closes: bool,
 }
 
@@ -111,7 +112,7 @@ pub struct Pushes {
     pub tracked_by: Option<Writer>,
 }
 
-/// What the client has left at other nodes.
+/// The client's state at other nodes.
 #[derive(Debug, Default)]
 pub struct RemoteState {
     /// The slots of keys that are watched at other nodes.
@@ -122,16 +123,19 @@ pub struct RemoteState {
     pub acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub is_held: bool,
-    /// That of the running requests, if they come from another node or were blocked at an earlier owner.
+    /// The context (client address and queue position) of the running requests, if they come from another node or were
+    /// blocked at an earlier owner.
     pub preface: Option<Arc<Preface>>,
 }
 
-/// The wait of the reads at the end of a pipeline, or of the keys of an MGET. They wait together, and only once.
+/// The shared wait of a pipeline's last reads, or of an MGET's keys, for other clients' loads. The reads wait together,
+/// and only once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadWait {
-    /// When the first of them began to wait (Unix time in ms).
+    /// When the first read began to wait (Unix time in ms).
     pub since_ms: Option<u64>,
-    /// Whether none of them waits any more. The client has a lease, for which others may wait, or has sent more.
+    /// Whether the reads must stop waiting: the client holds a lease that other clients may wait for, or has sent more
+    /// requests.
     pub is_over: bool,
     /// Whether the last batch has left received requests for the next one.
     pub continues: bool,
@@ -140,7 +144,7 @@ pub struct ReadWait {
 /// The watched keys of a client.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// Raised when one of them changes.
+    /// Raised when a watched key changes.
     pub flag: WatchFlag,
     /// The keys with their databases, and whether each existed when the watch started.
     pub keys: KeyedMap<(usize, Box<[u8]>), bool>,
@@ -161,11 +165,11 @@ pub enum ReplyMode {
     /// Every reply is sent.
     #[default]
     On,
-    /// None is sent.
+    /// No reply is sent.
     Off,
     /// The next command's reply is not sent (CLIENT REPLY SKIP).
     SkipNext,
-    /// The present command's reply is not sent.
+    /// The current command's reply is not sent.
     Skipping,
 }
 
@@ -207,7 +211,7 @@ impl Session {
         }
     }
 
-    /// A new session. That of a client needs a user, too: see [`Session::connected`].
+    /// A new session. A client's session needs a user, too: see [`Session::connected`].
     #[must_use]
     pub fn new(client: Arc<Client>, caller: Caller) -> Self {
         let is_authenticated = !matches!(caller, Caller::Client(_));
@@ -258,7 +262,7 @@ impl Session {
             && self.pushes.tracking.is_none()
             && self.pushes.tracked_by.is_none();
         self.is_plain = is_plain && self.transaction.is_none();
-        // One that stands for a client only shares its facts.
+        // A session that runs on behalf of a client shares its `Client`, and must not overwrite this flag.
         if !self.caller.is_node() {
             self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }
@@ -272,7 +276,7 @@ impl Session {
         }
     }
 
-    /// The turn that the running command had at an earlier owner. 0: none.
+    /// The running command's position among blocked clients at the slot's previous owner. 0: none.
     pub fn earlier_turn(&self) -> u64 {
         self.remote.preface.as_ref().map_or(0, |preface| preface.turn)
     }
@@ -285,7 +289,7 @@ impl Session {
         RequestLimits { bulk_len_max: settings.bulk_len_max, ..RequestLimits::default() }
     }
 
-    /// The client as the shield sees it. `patience` is that of its next request.
+    /// The client as the shield sees it. `patience` says how its next request may wait for a load.
     pub fn reader(&self, patience: Patience, now_ms: u64) -> ReadingClient {
         let wait = self.read_wait;
         ReadingClient {
@@ -324,7 +328,8 @@ impl Session {
         self.refresh_mode();
     }
 
-    /// Takes the state that a client had when it sent a remote request, which `origin` has numbered.
+    /// Adopts the connection state (database, protocol, modes) that came with a remote request. `origin` identifies the
+    /// sending worker.
     pub fn take_manner(&mut self, manner: &Manner, origin: u64) {
         self.pushes.tracked_by = manner.is_tracked.then_some((origin, manner.client));
         self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
@@ -342,7 +347,7 @@ impl Session {
     }
 }
 
-/// Whether the client wants no reply to the present command (CLIENT REPLY). Call it once per command.
+/// Whether the client wants no reply to the current command (CLIENT REPLY). Call it once per command.
 pub fn take_silence(session: &mut Session) -> bool {
     let (is_silent, next) = match session.modes.reply_mode {
         ReplyMode::On => return false,

@@ -19,11 +19,11 @@ pub struct Transaction {
     bytes: usize,
     /// The database that the connection uses after the queued commands, if they change it.
     selects: Option<usize>,
-    /// The version of the users by which the commands were checked.
+    /// The version of the user list against which the queued commands were checked.
     pub users_version: u64,
     /// In a cluster: whether a command has keys.
     pub has_keys: bool,
-    /// Whether a queued command changes how the connection works. Together with keys that is refused.
+    /// Whether a queued command changes how the connection works. Such a command cannot be combined with `has_keys`.
     pub changes_session: bool,
     /// Whether a command could not be queued. EXEC will fail then.
     pub is_broken: bool,

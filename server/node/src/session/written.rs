@@ -3,7 +3,7 @@
 use hashbrown::HashMap;
 use rondache_protocol::{bus::replicate::SlotPosition, slot::SLOTS};
 
-/// The number of slots whose positions are remembered. With more, only the slots are.
+/// The maximum number of slots whose write positions are stored. Beyond it, only the set of slots is kept.
 const POSITIONS_MAX: usize = 1024;
 
 /// The slots that a connection has written to, with the position of the last write in each.
@@ -103,7 +103,8 @@ pub fn parse(words: &[u8]) -> Option<Vec<(u16, Option<SlotPosition>)>> {
     words.split(',').filter(|word| !word.is_empty()).map(entry).collect()
 }
 
-/// Takes the place of the timeout between nodes. The slots to count follow, in the format of [`describe`].
+/// The prefix of the argument that replaces WAIT's timeout in a remote request. The slots whose replicas are counted
+/// follow, in the format of [`describe`].
 pub const COUNTED_SLOTS: &str = "slots:";
 
 #[cfg(test)]

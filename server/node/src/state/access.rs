@@ -77,8 +77,8 @@ impl Node {
         }
     }
 
-    /// Logs a client in as the first user that its certificate names. If there is none, the client stays one that has
-    /// not logged in.
+    /// Logs a client in as the first user that its certificate names. If there is none, the client stays
+    /// unauthenticated.
     pub fn log_in_certified(&self, session: &mut Session, names: &[String]) {
         let users = self.settings.load().users.clone();
         if let Some(user) = names.iter().filter_map(|name| users.get(name)).find(|user| user.is_on()) {

@@ -46,9 +46,9 @@ pub const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\
 pub struct BlockedCommand {
     /// The client that waits.
     pub client: Arc<Client>,
-    /// Those of its first attempt. A retry of a remote request finds the reply by their write id.
+    /// The context of the command's first attempt. A retry of a remote request finds the reply by the write id in it.
     pub circumstances: Circumstances,
-    /// Its rank among the waiting clients: see [`BlockedCommands::take_turn`].
+    /// The command's position among blocked clients: see [`BlockedCommands::take_turn`].
     pub turn: u64,
     /// The protocol version of its reply.
     pub resp: RespVersion,
@@ -64,13 +64,13 @@ pub struct BlockedCommand {
     pub keys: Vec<Box<[u8]>>,
     /// Whether the command also runs again when a key is deleted or gets another type.
     pub needs_keys: bool,
-    /// The reply if none of them is ready in time.
+    /// The reply if no key is ready in time.
     pub on_timeout: TimeoutReply,
     /// Set if the command waits for another client's load.
     pub load: Option<Wait>,
-    /// Ends the wait like its timeout.
+    /// Cancelling this token ends the wait as if it had timed out.
     pub until: Option<CancellationToken>,
-    /// Set when a retry waits in its place, because the link of this one is broken.
+    /// Set when a retry has replaced this command, because the link that carried it broke.
     pub is_replaced: AtomicBool,
     /// Taken by the thread that sends the reply. Lock order: before any shard, never while one is locked.
     pub answer: Mutex<Option<oneshot::Sender<Answer>>>,
@@ -89,7 +89,7 @@ impl BlockedCommand {
 #[derive(Default)]
 pub struct BlockedCommands {
     next_ticket: AtomicU64,
-    /// The highest turn so far.
+    /// The highest queue position (`turn`) assigned so far.
     last_turn: AtomicU64,
     by_ticket: DashMap<Ticket, Arc<BlockedCommand>>,
     by_client: DashMap<u64, Ticket>,
@@ -104,7 +104,7 @@ pub struct Answer {
     pub unacked: Vec<UnackedWrite>,
     /// The command's writes, for WAIT.
     pub written: Vec<Written>,
-    /// How many messages the client's mailbox had got when the command ran. They precede the reply.
+    /// The mailbox's message count when the command ran. These messages must be sent before the reply.
     pub messages_before: u64,
 }
 
@@ -122,8 +122,9 @@ pub struct Blocked {
 }
 
 impl BlockedCommands {
-    /// Returns the turn of a command that blocks: `earlier`, or if that is 0, one behind all that this node knows. New
-    /// turns follow the clock, so they are also behind those that are still on their way from an earlier owner.
+    /// Returns the queue position for a command that blocks: `earlier` if a previous owner has assigned one, or else
+    /// the end of the queue. Positions are timestamps, so new commands also rank behind commands still in transit from
+    /// a previous owner.
     pub fn take_turn(&self, earlier: u64) -> u64 {
         self.last_turn.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
         let next = self.last_turn.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
@@ -141,7 +142,7 @@ impl BlockedCommands {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         let waiting = Arc::new(BlockedCommand { answer: Mutex::new(Some(sender)), ..waiting });
-        // Commands that only read do not take anything away from those behind them.
+        // A read-only command consumes no element, so the waiters behind it can still be served.
         let takes = command::spec(waiting.command).flags.contains(Flags::WRITE);
         waiting.client.facts.lock().is_blocked = true;
         self.by_ticket.insert(ticket, waiting.clone());
@@ -157,7 +158,8 @@ impl BlockedCommands {
         Blocked { ticket, waiting, is_silent, reply, timeout_ms }
     }
 
-    /// Makes sure that the first attempt of a retry takes nothing. The shards of its keys must be locked.
+    /// Marks earlier attempts of `retry` as replaced, so that they pop no element. The shards of its keys must be
+    /// locked.
     pub fn replace(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
         let Some(key) = retry.keys.first() else { return };
         let shard = ks.key(key).shard();
@@ -174,7 +176,7 @@ impl BlockedCommands {
         self.by_ticket.len()
     }
 
-    /// Whether there is none.
+    /// Whether no command is blocked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_ticket.is_empty()
@@ -207,8 +209,8 @@ impl BlockedCommands {
         })
     }
 
-    /// Ends a client's wait if `refusal` returns an error for the command, which it gets with its arguments and its
-    /// database.
+    /// Unblocks a client with the error that `refusal` returns, if any. `refusal` gets the command, its arguments and
+    /// its database.
     pub(crate) fn end_if_refused(
         &self,
         stats: &Stats,
@@ -265,7 +267,7 @@ impl BlockedCommands {
 /// How the wait of a blocked command has ended. The command has left the queues of its keys.
 #[derive(Debug)]
 pub enum Unblocked {
-    /// It has a reply, which may be that of its timeout.
+    /// The command has a reply, possibly the timeout reply.
     Answered(Answer),
     /// The slot of one of its keys has moved. The command must be sent to the new owner.
     Moved,
@@ -332,7 +334,7 @@ impl Blocked {
         self.waiting.load.is_some()
     }
 
-    /// Its rank among the waiting clients, which the next owner must get.
+    /// The command's position among blocked clients. It is passed to the next owner if the slot moves.
     #[must_use]
     pub fn turn(&self) -> u64 {
         self.waiting.turn

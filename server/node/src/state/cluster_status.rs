@@ -23,9 +23,9 @@ const COUNT_PATIENCE: Duration = Duration::from_millis(100);
 /// The number of keys on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
-    /// In slots that it owns.
+    /// Keys in slots that the node owns.
     pub owned: u64,
-    /// In slots that it replicates.
+    /// Keys in slots that the node replicates.
     pub copied: u64,
 }
 
@@ -36,7 +36,8 @@ impl Node {
         status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
-    /// The same, with the node's own keys, memory and problems. `keys` is the number of keys in slots that it owns.
+    /// Like `cluster_status`, with the node's own keys, memory and problems. `keys` is the number of keys in slots that
+    /// it owns.
     #[must_use]
     pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
@@ -102,12 +103,12 @@ impl Node {
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_known)
             && !self.snapshots.is_loading()
-            // The awaited members may be started only once this one is ready.
+            // Report ready while waiting for members: an orchestrator may start them only after this node is ready.
             && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
 }
 
-/// Says that a longer `WAIT` would save loads.
+/// Returns a hint if a longer `WAIT` in the shield rule would avoid duplicate loads.
 fn wait_hint(rule: &Rule) -> Option<Problem> {
     let (wait_ms, prefix) = (rule.advised_wait_ms(clock::unix_ms())?, show_prefix(&rule.prefix));
     Some(Problem {

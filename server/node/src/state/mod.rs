@@ -71,7 +71,7 @@ pub struct Node {
     pub blocked: BlockedCommands,
     /// The running INVALIDATEs by their requests, each with the time of its last step.
     ///
-    /// Bound: one for each connection of the cluster, and those that were abandoned within a minute.
+    /// Bound: one for each connection of the cluster, plus the INVALIDATEs that were abandoned in the last minute.
     pub invalidations: DashMap<(u64, u64), (Invalidation, u64)>,
     /// Pub/sub, keyspace events and invalidations.
     pub hub: hub::Hub,
@@ -97,11 +97,11 @@ pub struct Node {
     pub rates: stats::Rates,
     /// Slow and large commands.
     pub command_logs: command_log::CommandLogs,
-    /// What the console and the advice need.
+    /// Collects the data for the console and for `rondache advise`.
     pub survey: survey::Survey,
     /// Slow events.
     pub latency: latency::LatencyMonitor,
-    /// Log lines about clients.
+    /// Rate-limited log lines about misbehaving clients.
     pub incidents: logging::Incidents,
     /// ACL LOG, and the audit log.
     pub records: Records,
@@ -174,7 +174,7 @@ impl Node {
         })
     }
 
-    /// Applies those settings that also exist in other places. The caller must not have locked any shard.
+    /// Propagates the memory limit and the log level from the settings. The caller must not have locked any shard.
     pub fn apply_settings(&self) {
         self.stay_awake();
         let settings = self.settings.load();
@@ -182,8 +182,8 @@ impl Node {
         logging::set_level(settings.log_level);
     }
 
-    /// Checks the next command of a transaction or a script. Nothing is evicted or sent to replicas before their end,
-    /// so their memory needs a bound of its own.
+    /// Checks the next command of a transaction or a script. Nothing is evicted or sent to replicas until the
+    /// transaction or script ends, so its memory needs a bound of its own.
     ///
     /// # Errors
     /// The command would write, and the earlier ones have used up `UNIT_BYTES_MAX`.
@@ -197,7 +197,8 @@ impl Node {
     /// Records that a cluster refuses a client's command in a database, or would refuse it.
     #[cold]
     pub fn note_obstacle(&self, session: &mut Session, db: usize, name: &str, cause: Cause) {
-        /// A client's repetitions, and its further obstacles in one second, take no lock that other threads need.
+        /// The maximum number of distinct obstacles recorded per client and second. Duplicates and further ones are
+        /// skipped, to avoid a shared lock.
         const PER_SECOND_MAX: usize = 32;
         let ((second, noted), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
         if std::mem::replace(second, now_s) != now_s {
@@ -213,7 +214,7 @@ impl Node {
         let client = if client.is_empty() { session.client.facts.lock().lib_name.clone() } else { client };
         let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
         let cause = if self.store.database(db).whole_slot().is_some() { Cause::NeedsOneNode } else { cause };
-        // A script's name has a blank, and keeps its case.
+        // Upper-case command names only. A script's name is recognised by the space in it.
         let name = if name.contains(' ') { name.to_owned() } else { name.to_ascii_uppercase() };
         self.cluster.problems.obstacles.note(db, (&name, cause), &client, self.cluster.routing.is_clustered());
     }
@@ -248,7 +249,7 @@ impl Node {
         self.show(session, &session.client.shown_addrs().0, spec, args);
     }
 
-    /// Shows the monitors a command that a script runs, or the one that runs a script.
+    /// Sends to MONITOR a command that a script calls, or the command that starts a script.
     #[cold]
     pub fn show_nested(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         match spec.flags.contains(Flags::RUNS_COMMANDS) {
@@ -265,7 +266,7 @@ impl Node {
         self.hub.monitors.show(clock::unix_us(), session.db, source, words);
     }
 
-    /// Checks that a snapshot would not replace a better one.
+    /// Refuses a save while the node restarts or leaves, because an incomplete snapshot would replace a good one.
     pub fn check_may_save(&self) -> CommandResult {
         if self.snapshots.is_restarting.load(Relaxed) {
             return Err(CommandError::coded("LOADING The node has not got its keys back yet"));
@@ -289,7 +290,7 @@ impl Node {
     }
 }
 
-/// Switches and statistics of the sweep.
+/// Switches and statistics of the background sweep for expired keys.
 #[derive(Debug)]
 pub struct Housekeeping {
     /// Whether expired keys are deleted before a command accesses them (DEBUG SET-ACTIVE-EXPIRE).
@@ -298,7 +299,7 @@ pub struct Housekeeping {
     pub is_paused: AtomicBool,
     /// The number of rounds that took longer than the interval between rounds.
     pub long_rounds: AtomicU64,
-    /// The time of all slices in µs.
+    /// The total working time of the sweep in µs.
     pub busy_us: AtomicU64,
     /// The share of recently visited keys that had expired, in thousandths.
     pub stale_permille: AtomicU64,

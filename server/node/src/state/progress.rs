@@ -33,9 +33,9 @@ const SUSPICIONS: u64 = 3;
 pub struct Progress {
     /// Each worker's counters.
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
-    /// For how long a worker has been stalled, in ms. 0: none is.
+    /// For how long a worker has been stalled, in ms. 0: no worker is stalled.
     stalled_ms: AtomicU64,
-    /// See [`Progress::note_killable_script`].
+    /// Heartbeats of long-running scripts: see [`Progress::note_killable_script`].
     script_beats: AtomicU64,
 }
 
@@ -53,7 +53,8 @@ impl Progress {
     }
 }
 
-/// Counts beats, which shows that a worker's runtime executes its tasks. Runs on that worker until it ends.
+/// Increments a heartbeat counter, which shows that a worker's runtime executes its tasks. Runs on that worker until it
+/// ends.
 pub async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
     node.progress.workers.lock().push(stats.clone());
     let mut ticks = node.activity.ticks(Duration::from_millis(BEAT_INTERVAL_MS));
@@ -101,7 +102,7 @@ impl StallWatch {
         }
         let settings = node.settings.load();
         let suspicion_ms = settings.cluster.suspicion_ms;
-        // Workers that have ended have no more beats.
+        // During shutdown the workers stop their heartbeats, which is not a stall.
         let mut is_stalled = || {
             !node.shutdown.is_cancelled()
                 && self.look(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)

@@ -11,10 +11,10 @@ use rondache_cluster::restart::Run;
 use rondache_protocol::bus::replicate::SlotPosition;
 use tokio::sync::Notify;
 
-/// A client that has not asked for the result of its SAVE for this long is gone.
+/// A client that has not polled for the result of its SAVE for this long is assumed to be gone.
 const ABANDONED_AFTER: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The shared state of saving and loading snapshots.
 #[derive(Debug, Default)]
 pub struct Snapshots {
     /// Requests to save, and their results.
@@ -27,11 +27,11 @@ pub struct Snapshots {
     pub recording: Mutex<()>,
     /// Whether a file is being loaded.
     pub is_loading: AtomicBool,
-    /// The length of that file.
+    /// The length of the file that is being loaded.
     pub bytes_total: AtomicU64,
     /// The progress of the running load.
     pub bytes_loaded: AtomicU64,
-    /// The keys of the running save.
+    /// The number of keys that the running save has to write.
     pub keys_total: AtomicU64,
     /// The progress of the running save.
     pub keys_saved: AtomicU64,
@@ -41,14 +41,14 @@ pub struct Snapshots {
     pub awaits_members: AtomicBool,
 }
 
-/// The part behind the lock.
+/// The part of `Snapshots` that needs a lock.
 #[derive(Debug, Default)]
 pub struct State {
     /// Saves are numbered from 1. This is the last one that was asked for.
     pub wanted: u64,
     /// The number of the last save that has begun.
     pub begun: u64,
-    /// The number of the last save whose content is fixed.
+    /// The number of the last save whose point in time is fixed, so that later writes are not part of it.
     pub fixed: u64,
     /// The number of the last save that has ended.
     pub ended: u64,
@@ -56,45 +56,46 @@ pub struct State {
     pub began: Option<Instant>,
     /// The duration of the last save.
     pub took: Option<Duration>,
-    /// Why that one has failed.
+    /// The error of the last save, if it failed.
     pub failure: Option<String>,
     /// The end of the last successful save (Unix time).
     pub saved_ms: Option<u64>,
-    /// The node's count of changes when that save began.
+    /// The node's count of changes when the last successful save began.
     pub saved_changes: u64,
     /// The keys that the last load has stored.
     pub loaded_keys: u64,
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
-    /// The run that the `.run` file named at the start. It still does if the file cannot be written.
+    /// The run that the `.run` file recorded at startup. The file still has this run if it cannot be written.
     pub run_at_start: Option<Run>,
     /// SHUTDOWN SAVE or NOSAVE.
     pub saves_at_end: Option<bool>,
-    /// How the node has parted from its cluster.
+    /// How the node has left its cluster.
     pub parting: Option<Parting>,
-    /// For each client that waits: its save, and when it last asked. Bound: the connections.
+    /// For each client that waits for a save: the save's number, and when the client last polled. Bound: the
+    /// connections.
     waiting: BTreeMap<u64, (u64, Instant)>,
 }
 
-/// How a node has parted from its cluster.
+/// How a node has left its cluster.
 #[derive(Debug)]
 pub enum Parting {
-    /// These members stay.
+    /// The node has left, and these members keep running.
     Left(Vec<Run>),
-    /// No member stays.
+    /// The whole cluster has stopped.
     Stopped(Stopped),
 }
 
 /// The outcome of a stop of all members.
 #[derive(Debug, Default)]
 pub struct Stopped {
-    /// Those that have stopped together, this one included.
+    /// The members that have stopped together, including this node.
     pub members: Vec<Run>,
     /// See [`Header::absent`](rondache_cluster::restart::Header::absent).
     pub absent: Vec<Run>,
-    /// Whether the members were no quorum.
+    /// Whether the members that stopped lacked a quorum.
     pub is_minority: bool,
-    /// The last positions of the others' slots.
+    /// The final replication positions of the slots that other members own.
     pub positions: BTreeMap<u16, SlotPosition>,
 }
 
@@ -118,12 +119,12 @@ impl Snapshots {
         state.wanted
     }
 
-    /// Asks for a save at a client's first call. Returns its result once it has ended.
+    /// Requests a save on a client's first call. Later calls return the result once the save has ended.
     pub fn poll(&self, client: u64) -> Option<Result<(), String>> {
         self.poll_until(client, |state| state.ended)
     }
 
-    /// As [`Snapshots::poll`], until later writes cannot get into the snapshot any more.
+    /// As [`Snapshots::poll`], but ready as soon as the snapshot's point in time is fixed.
     pub fn poll_begin(&self, client: u64) -> Option<()> {
         self.poll_until(client, |state| state.fixed.max(state.ended)).map(drop)
     }

@@ -32,14 +32,14 @@ use crate::{
     report::command_log::LoggedCommand,
 };
 
-/// Answers are used for this long after the question …
+/// How long the members' answers are cached, counted from the query.
 const ROUND: Duration = Duration::from_millis(1500);
-/// … and are awaited for this long.
+/// How long to wait for the members' answers.
 const PATIENCE: Duration = Duration::from_millis(700);
 /// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
 const SHARD_PATIENCE: Duration = Duration::from_millis(200);
-/// Counts cover the present period and the one before. The first periods are short, so that the misses of a cold start
-/// soon stop counting.
+/// The statistics for the advice cover the current period and the one before. The first periods are short, so that the
+/// misses of a cold start soon stop counting.
 const PERIOD_MIN: Duration = Duration::from_mins(5);
 const PERIOD_MAX: Duration = Duration::from_mins(30);
 /// The messages that may wait for the admin thread. Further ones are dropped.
@@ -52,18 +52,19 @@ pub(crate) type Received = (Identity, SurveyMessage);
 
 type Answers = HashMap<Identity, Arc<Details>>;
 
-/// The state of the gathering. No other lock is taken while one of these is held, but for the sampler's after `periods`.
+/// The state of collecting the members' details. No other lock is taken while one of these locks is held, except the
+/// sampler's lock after `periods`.
 #[derive(Debug, Default)]
 pub struct Survey {
     links: OnceLock<ControlLinks>,
     inbox: OnceLock<mpsc::Sender<Received>>,
     /// When the members were last asked, and their answers. Bound: one for each member.
     round: Mutex<Option<(Instant, Answers)>>,
-    /// Bound: one for each connection of the admin port.
+    /// Key lookups that wait for their owner's reply. Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
-    /// The beginnings of the present period, of the one before, and of the first.
+    /// The beginnings of the current period, of the one before, and of the first.
     periods: Mutex<Option<[Mark; 3]>>,
-    /// This node's latest pulse.
+    /// This node's latest traffic figures.
     pub pulse: Mutex<Pulse>,
 }
 
@@ -75,7 +76,7 @@ struct Mark(Instant, [u64; 3]);
 pub struct Gathered {
     /// The reports of the members that have replied.
     pub members: Vec<Arc<Details>>,
-    /// The names of the others.
+    /// The names of the members that have not replied.
     pub silent: Vec<String>,
 }
 
@@ -92,7 +93,8 @@ impl Survey {
         receiver
     }
 
-    /// Passes a message to the admin thread. If that is busy, the sender will find this node silent.
+    /// Passes a message to the admin thread. If its inbox is full, the message is dropped, and the sender gets no
+    /// reply.
     pub fn receive(&self, from: Identity, message: SurveyMessage) {
         if let Some(inbox) = self.inbox.get() {
             let _ = inbox.try_send((from, message));
@@ -136,7 +138,8 @@ impl Node {
         Mark(Instant::now(), [reads.hits, reads.misses, self.stats.sum(|worker| worker.evicted.get())])
     }
 
-    /// Forgets the counts behind the advice. They describe another size, or the node's counters were reset.
+    /// Resets the statistics for the advice. Called when the cluster's size has changed, or the node's counters were
+    /// reset.
     pub fn restart_observation(&self) {
         let mark = self.mark();
         let mut periods = self.survey.periods.lock();
@@ -144,7 +147,7 @@ impl Node {
         *periods = Some([mark; 3]);
     }
 
-    /// This node's counts behind the advice. Begins a new period if one is due.
+    /// Returns this node's statistics for the advice. Begins a new period if one is due.
     pub fn observe(&self) -> Observed {
         let (now, settings) = (self.mark(), self.settings.load());
         let mut periods = self.survey.periods.lock();
@@ -168,7 +171,7 @@ impl Node {
         }
     }
 
-    /// The live members that hold keys, and `replicas`.
+    /// The number of live members that hold keys, and `replicas`.
     pub fn shape(&self) -> Shape {
         let settings = self.settings.load();
         let status = self.cluster.status(&settings);
@@ -222,7 +225,7 @@ impl Node {
         }
     }
 
-    /// The details of the members. `None`: they were asked, and the caller has to try again shortly.
+    /// Returns the members' details. `None`: their replies are still outstanding, so the caller must retry shortly.
     pub fn try_gather(&self) -> Option<Gathered> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
@@ -284,7 +287,7 @@ impl Node {
         }))
     }
 
-    /// Asks the owner of a key about it.
+    /// Asks a key's owner for the key's type, TTL and size.
     ///
     /// # Errors
     /// The slot has no owner, or the owner has not answered.

@@ -1,9 +1,10 @@
 //! Replies that wait until enough replicas have acknowledged their writes: `write-acks`.
 //!
 //! While a command holds its shards, the batch notes the replicas of each write and the write's place in their streams.
-//! The next commands run on. The replies of the whole batch are sent together, after all acknowledgements. A reply
-//! whose write is not acknowledged by the deadline becomes an error. If the slot has moved to an owner that may lack
-//! the write, no acknowledgement will come. Then the wait ends early, and the new owner is asked by the write's id.
+//! The next commands run without waiting. The replies of the whole batch are sent together, after all acknowledgements.
+//! A reply whose write is not acknowledged by the deadline becomes an error. If the slot has moved to an owner that may
+//! lack the write, no acknowledgement will come. Then the wait ends early, and the write is retried at the new owner
+//! with the same write id.
 
 use std::{
     future::poll_fn,
@@ -22,7 +23,7 @@ use super::Node;
 /// How often a waiting write checks for new replicas.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a reply waits for a confirmation that is optional.
+/// How long a reply waits for a best-effort acknowledgement: see `UnackedWrite::is_optional`.
 const OPTIONAL_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The streams of a slot's replicas. The number is a position in the stream: a replica that has acknowledged it has the
@@ -38,11 +39,11 @@ pub struct UnackedWrite {
     pub others: Vec<Written>,
     /// The replicas that may confirm the write.
     pub replicas: Replicas,
-    /// How many replicas must confirm it.
+    /// How many replicas must confirm the write.
     pub wanted: usize,
     /// The range of its reply among the batch's replies.
     pub reply: Range<usize>,
-    /// The request's index, if the requests of the batch are told apart.
+    /// The index of the write's request, if the batch tracks its requests individually.
     pub nth: Option<usize>,
     /// Whether this node has lost one of the slots without handing it off. Then no replica will confirm the write.
     pub is_lost: bool,
@@ -56,7 +57,7 @@ impl UnackedWrite {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    /// Whether the reply may be sent. If so, the store is told that.
+    /// Returns whether enough replicas have the write. If so, also marks the write as confirmed in the store.
     fn confirm(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =
@@ -81,7 +82,7 @@ impl UnackedWrite {
             match groups.iter_mut().find(is_same) {
                 Some(group) => {
                     group.others.push(written);
-                    // At the highest of the slots' positions the replica has all of the writes.
+                    // Keep the highest stream position: a replica that has reached it has the writes of all slots.
                     group
                         .replicas
                         .iter_mut()
@@ -108,7 +109,7 @@ impl UnackedWrite {
 
     /// Checks the slot again, because replicas may have been lost or added.
     ///
-    /// - This node still owns the slot: its present replicas count.
+    /// - This node still owns the slot: its current replicas count.
     /// - This node has handed the slot off: the new owner had all writes by then, and counts as one confirmation. If
     ///   more are wanted, the earlier replicas still count.
     /// - The slot was taken from this node: the new owner may not have the write, so no acknowledgement counts any

@@ -59,15 +59,16 @@ impl Node {
         if self.cluster.may_write() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Fetches the catalog from a quorum before an item is edited. The edit of an old version could undo a deletion.
+    /// Fetches the catalog from a quorum before an item is edited. Editing an outdated version of the item could undo a
+    /// deletion.
     pub fn refresh_catalog(&self) -> Result<(), CommandError> {
         if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Checks that the present members would be admitted with these settings.
+    /// Checks that the current members would be admitted with these settings.
     ///
     /// # Errors
-    /// Why they would not.
+    /// The reason why the members would be refused.
     pub fn check_trust(&self, settings: &Settings) -> Result<(), Refusal> {
         match self.cluster.routing.has_others() {
             true => settings.admits_node(Ipv4Addr::LOCALHOST.into()),
@@ -75,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Tells the cluster, the audit log and the open connections that a client has changed users.
+    /// Notifies the cluster, the audit log and the open connections that a client has changed users.
     pub fn follow_users(&self, session: &mut Session, before: &Users) {
         let users = self.settings.load().users.clone();
         let changed: Vec<Item> =
@@ -103,9 +104,8 @@ impl Node {
         }
     }
 
-    /// Applies changes of users to the open connections: closes those of deleted users, and those that listen to
-    /// channels which are now denied, and ends waits for commands that are now denied. Other commands are checked when
-    /// they arrive.
+    /// Applies ACL changes to open connections. Closes the connections of deleted users, and of subscribers to channels
+    /// that are now denied. Unblocks commands that are now denied. Other commands are checked when they arrive.
     pub fn enforce_users(&self, before: &Users) {
         let users = self.settings.load().users.clone();
         let changed: HashSet<&Arc<str>> = users.differences(before).collect();
@@ -142,7 +142,7 @@ impl Node {
             let denial = user.check(&call).err()?;
             Some(self.deny(client, user, &call, denial, Context::TopLevel))
         });
-        // If its command waits at another node, the connection checks that itself.
+        // Wake the connection, so that it rechecks a command that is blocked at another node.
         client.mailbox.nudge();
     }
 }

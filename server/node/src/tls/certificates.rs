@@ -27,13 +27,13 @@ use super::ciphers;
 /// The attribute CN of a certificate's subject.
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// Why TLS cannot be used with the present settings.
+/// Why TLS cannot be used with the current settings.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A parameter that is needed is empty.
     #[error("No {0} configured!")]
     Missing(&'static str),
-    /// Clients need certificates, but there is nobody to sign them.
+    /// Client certificates are required, but no certificate authority is configured.
     #[error(
         "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-auth-clients is enabled! 'tls-auth-clients no' \
          accepts clients without a certificate"
@@ -52,7 +52,7 @@ pub enum TlsError {
     Content {
         /// The file.
         path: String,
-        /// The mistake.
+        /// What is wrong with the content.
         problem: &'static str,
     },
     /// The key does not belong to the certificate.
@@ -61,10 +61,10 @@ pub enum TlsError {
     /// A list selects no cipher suite.
     #[error("{0} names no supported cipher suite: all have ECDHE, and AES-GCM or ChaCha20")]
     NoCipher(&'static str),
-    /// rustls refuses something else.
+    /// Any other error of rustls.
     #[error(transparent)]
     Rustls(#[from] RustlsError),
-    /// rustls refuses the authorities.
+    /// rustls rejects the CA certificates.
     #[error("the certificates of the authorities: {0}")]
     Authorities(#[from] VerifierBuilderError),
 }
@@ -73,7 +73,7 @@ pub enum TlsError {
 pub(super) fn configure(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
     let chain = certificates(required("tls-cert-file", &settings.cert_file)?)?;
     let key = private_key(required("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
-    // Set explicitly, because the default depends on the other crates in the process.
+    // Set the crypto provider explicitly, because the default depends on the other crates in the process.
     let provider = Arc::new(provider(settings)?);
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_protocol_versions(&versions(settings.versions))?;
@@ -106,7 +106,7 @@ fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
     Ok(CryptoProvider { cipher_suites: [newer, older].concat(), ..ring::default_provider() })
 }
 
-/// Session tickets that contain their deadline. Those of rustls alone are valid for hours.
+/// Session tickets with an embedded expiry time. Plain rustls tickets stay valid for hours.
 #[derive(Debug)]
 struct Tickets {
     keys: Arc<dyn ProducesTickets>,
@@ -144,12 +144,13 @@ pub fn names_in(certificate: &CertificateDer<'_>, field: UserField) -> Vec<Strin
     }
 }
 
-/// When the first certificate in the node's chain ends (Unix time in s). `None`: none has a date that can be read.
+/// The earliest expiry time in the node's certificate chain (Unix time in s). `None`: no date can be parsed.
 pub(super) fn expiry_s(settings: &TlsSettings) -> Option<u64> {
     certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
 }
 
-/// The validity is the third sequence in the signed part of a certificate (RFC 5280, section 4.1).
+/// Parses a certificate's expiry time. The validity is the third sequence in the signed part of a certificate (RFC
+/// 5280, section 4.1).
 fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let signed = elements(elements(certificate).next()?).next()?;
     let validity = values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
@@ -194,7 +195,7 @@ fn verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<Cli
         authorities.append(&mut certificates(&settings.ca_cert_file)?);
     }
     for path in files_in(&settings.ca_cert_dir)? {
-        // Other files in the directory do not matter.
+        // Skip files that are not certificates.
         authorities.append(&mut certificates(&path).unwrap_or_default());
     }
     if authorities.is_empty() {

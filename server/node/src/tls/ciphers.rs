@@ -24,7 +24,7 @@ pub(super) fn of_1_2(list: &str) -> Vec<SupportedCipherSuite> {
     select(&known, list)
 }
 
-/// The same for TLS 1.3.
+/// The suites of TLS 1.3 that a list selects, in its order.
 pub(super) fn of_1_3(list: &str) -> Vec<SupportedCipherSuite> {
     let known = [
         (ring::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
@@ -34,8 +34,8 @@ pub(super) fn of_1_3(list: &str) -> Vec<SupportedCipherSuite> {
     select(&known, list)
 }
 
-/// A word adds its suites. With `-` it removes them, with `!` for good, and with `+` it moves them to the end. `A+B`
-/// stands for the suites that belong to both groups.
+/// Evaluates an OpenSSL cipher list. A word adds its suites. With `-` it removes them, with `!` permanently, and with
+/// `+` it moves them to the end. `A+B` stands for the suites that belong to both groups.
 fn select(known: &[Suite], list: &str) -> Vec<SupportedCipherSuite> {
     let list = if list.is_empty() { "DEFAULT" } else { list };
     let (mut allowed, mut chosen) = (known.to_vec(), Vec::new());

@@ -12,7 +12,7 @@ use super::certificates::{self, TlsError};
 #[derive(Debug, Default)]
 pub struct CurrentTls(Mutex<Option<Loaded>>);
 
-/// A configuration, and what it was made from.
+/// A TLS configuration, with the settings and files that it was built from.
 #[derive(Debug)]
 pub struct Loaded {
     config: Arc<ServerConfig>,
@@ -27,7 +27,7 @@ struct Source {
     files: Vec<Option<FileState>>,
 }
 
-/// Differs after every change of a file, and if another file has taken its place.
+/// A fingerprint that changes when a file is modified or replaced.
 #[derive(Debug, PartialEq, Eq)]
 struct FileState {
     inode: u64,
@@ -62,7 +62,7 @@ impl Loaded {
         if !settings.needs_certificate() {
             return Ok(None);
         }
-        // Before the files are read: if one changes in between, it is read again at the next check.
+        // Fingerprint the files before reading them. A file that changes in between is then reloaded at the next check.
         let source = Source::look(&settings.tls);
         let config = Arc::new(certificates::configure(&settings.tls)?);
         Ok(Some(Self { config, expiry_s: certificates::expiry_s(&settings.tls), source }))
@@ -70,7 +70,7 @@ impl Loaded {
 }
 
 impl CurrentTls {
-    /// Replaces the configuration. Present connections keep theirs.
+    /// Replaces the configuration. Open connections keep the old one.
     pub fn set(&self, loaded: Option<Loaded>) {
         *self.0.lock() = loaded;
     }
@@ -80,7 +80,7 @@ impl CurrentTls {
         self.0.lock().as_ref().map(|loaded| loaded.config.clone())
     }
 
-    /// When the first certificate of the chain in force ends (Unix time in s).
+    /// The earliest expiry time in the current certificate chain (Unix time in s).
     pub fn expiry_s(&self) -> Option<u64> {
         self.0.lock().as_ref()?.expiry_s
     }
@@ -88,8 +88,8 @@ impl CurrentTls {
     /// Loads the configuration again if the settings or the files have changed. If they cannot be used, the previous
     /// configuration stays until the next change.
     ///
-    /// `CONFIG SET` may set a newer configuration meanwhile, which must stay. So the settings are read after the
-    /// configuration in force, and only that one is replaced.
+    /// A concurrent `CONFIG SET` may install a newer configuration, which must not be overwritten. So the current
+    /// configuration is read before the settings, and is replaced only if it is still current.
     pub fn refresh(&self, settings: impl FnOnce() -> Arc<Settings>) {
         let Some(seen) = self.config() else { return };
         let is_seen = |loaded: &Loaded| Arc::ptr_eq(&loaded.config, &seen);

@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 /// Publishers wait while more bytes than this are unsent.
 const UNSENT_BYTES_MAX: usize = 256 * 1024;
 
-/// If this many bytes wait for a peer, further messages are lost for it. Only messages whose cause cannot be slowed get
-/// that far, such as the events of expiring keys.
+/// Once this many bytes are queued for a peer, further messages to it are dropped. Only messages without backpressure
+/// reach this limit, such as expiry events.
 pub const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 thread_local! {
@@ -36,11 +36,11 @@ pub fn take_published_bytes() -> usize {
 /// Encoded messages.
 #[derive(Debug, Default)]
 pub struct Messages {
-    /// One frame for each.
+    /// One frame per message.
     pub frames: Vec<u8>,
-    /// Their number.
+    /// The number of messages in `frames`.
     pub count: u64,
-    /// The number of further ones that did not fit.
+    /// The number of messages that were dropped because the queue was full.
     pub dropped: u64,
 }
 
@@ -81,7 +81,7 @@ impl Broadcasts {
         }
         let begun = frame::begin(frames, kind::PUBLISH, 0);
         Publish { kind, channel, message }.encode(frames);
-        // The limit of a request is below that of a frame.
+        // Cannot fail: the size limit of a request is below the size limit of a frame.
         let _ = frame::finish(frames, begun, FRAME_LEN_MAX);
         *count += 1;
         self.unsent_bytes.fetch_add(frames.len() - before, Ordering::Relaxed);

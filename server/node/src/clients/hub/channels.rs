@@ -35,7 +35,7 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// The names of one kind.
+    /// The subscribed channels or patterns of one kind.
     #[must_use]
     pub fn of(&self, kind: Kind) -> &HashSet<Box<[u8]>, Keyed> {
         &self.names[kind as usize]

@@ -1,4 +1,4 @@
-//! The queue of a link for invalidations, and for replies to requests that have waited.
+//! A link's outgoing queue for invalidations and for delayed replies, such as replies to blocked commands.
 
 use std::task::{Context, Waker};
 
@@ -12,7 +12,7 @@ use rondache_request::encode::FRAME_LEN_MAX;
 /// Bytes of invalidations that wait for a link's socket. Beyond that, one invalidation of all keys replaces them.
 const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Frames for a link's socket from other tasks than the one that serves it.
+/// Frames that other tasks queue for a link. The link's own task writes them to the socket.
 ///
 /// Bound: one reply per waiting client, one frame per waiting batch of the other node, and `INVALIDATIONS_BYTES_MAX`.
 /// No other lock is taken while this one is held; shards may be locked already.
@@ -74,7 +74,7 @@ impl Late {
             stale => (stale, stale == Invalidation::All),
         };
         if is_full {
-            // It covers all earlier invalidations.
+            // Invalidating all keys makes the queued invalidations redundant.
             queue.invalidations.clear();
         }
         write_invalidation(stale, &mut queue.invalidations);

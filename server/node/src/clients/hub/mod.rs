@@ -74,9 +74,9 @@ impl AsRef<[u8]> for Charged {
 }
 
 impl Live {
-    /// Makes a message for mailboxes. No key is evicted for it, however slowly its receivers read.
+    /// Wraps a message for delivery to mailboxes. It counts as in-flight memory, so slow receivers cause no evictions.
     fn message(&self, message: Vec<u8>) -> Bytes {
-        /// Its shared header, and its place in a mailbox.
+        /// The memory of a message's shared header and of its mailbox entry.
         const OVERHEAD_BYTES: usize = 128;
         Bytes::from_owner(Charged { _charge: self.memory.charge(message.capacity() + OVERHEAD_BYTES), message })
     }

@@ -16,9 +16,9 @@ use crate::clients::client::Client;
 /// The clients that use MONITOR.
 #[derive(Debug)]
 pub struct Monitors {
-    /// Their number. Read before each command.
+    /// The number of monitors. Read without the lock before each command.
     len: AtomicUsize,
-    /// One lock, so that all of them see the commands in the same order.
+    /// One lock, so that all monitors see the commands in the same order.
     list: Mutex<Vec<Arc<Client>>>,
     live: Arc<Live>,
 }

@@ -1,7 +1,7 @@
 //! The messages of the cluster layer.
 //!
 //! Messages may be lost when a link breaks, and the link never repeats them. The sender repeats important messages, and
-//! regular comparisons of the states make up for the others. Messages on one link keep their order.
+//! regular state comparisons (anti-entropy) repair other losses. Messages on one link keep their order.
 
 use std::cmp::Reverse;
 
@@ -35,31 +35,31 @@ pub const QUESTION_KIND: u8 = KINDS_FROM + 1;
 /// Messages between members. CONTRIBUTING.md says how to add one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Control {
-    /// Push-pull of the membership.
+    /// A push-pull exchange of the member list.
     Members(Exchange),
-    /// Coordinators: which node owns which slot.
+    /// A message between coordinators about slot ownership.
     Coordinator(CoordinatorMessage),
     /// Settings, users, rules and code.
     Catalog(CatalogMessage),
     /// The state of the sender: keys, memory, lag.
     Report(Box<Report>),
-    /// The datagram keys that the sender knows.
+    /// The encryption keys for gossip datagrams that the sender knows.
     DatagramKeys(Vec<DatagramKey>),
     /// SCRIPT KILL or FUNCTION KILL.
     Kill(Kind),
-    /// A script runs for too long at the sender. It is repeated while that is so.
+    /// A script runs for too long at the sender. The message is repeated until the script ends.
     Busy,
     /// The copy of a gossip datagram, for networks that do not carry UDP.
     Datagram(Vec<u8>),
     /// The sender cannot connect to this member. The receiver should try it, too.
     Doubt(Identity),
-    /// The cluster merges into this one.
+    /// The sender's and receiver's cluster must merge into the described cluster.
     Yield(Box<Introduction>),
     /// The stop of the whole cluster, and its restart.
     Restart(RestartMessage),
-    /// What the console and `rondache advise` show.
+    /// A query or reply with data for the console and `rondache advise`.
     Survey(SurveyMessage),
-    /// Stands for the message of a later release.
+    /// A placeholder for a message of a later release, for upgrade tests.
     #[cfg(feature = "testing")]
     Next,
 }
@@ -90,17 +90,18 @@ impl Control {
 /// A cluster, as one of its members describes it to a node that is not a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
-    /// Its id and hash seed.
+    /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
-    /// The answering member. If it is a seed of a node outside its cluster, all other live members follow.
+    /// The answering member first. All other live members are listed too if the asker is outside the cluster and uses
+    /// this member as a seed.
     pub members: Vec<MemberInfo>,
-    /// How many members count for its quorum.
+    /// How many members count for the cluster's quorum.
     pub(crate) counted: usize,
-    /// When its oldest live member started (Unix time in ms).
+    /// When the cluster's oldest live member started (Unix time in ms).
     pub(crate) since_ms: u64,
     /// The other clusters that the answering member has found among its seeds.
     pub(crate) at_seeds: Vec<ClusterId>,
-    /// Its cluster version, if the answering member knows it.
+    /// The cluster version, if the answering member knows it.
     pub(crate) version: Option<u16>,
 }
 
@@ -121,8 +122,8 @@ pub struct Outdated {
     pub slots: Vec<(u16, Vec<Change>)>,
 }
 
-/// A question on a connection of its own. It may be the node's first connection to the cluster, or one after the others
-/// have declared it dead.
+/// A one-off request on a connection of its own. It needs no control link, so it works before a node has joined, and
+/// after it was declared dead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Question {
     /// Asks for the receiver's cluster.
@@ -149,7 +150,7 @@ pub enum Answer {
         facts: ClusterFacts,
         /// The key with which the answering member encrypts its datagrams.
         datagram_key: DatagramKey,
-        /// Its members, the answering one included.
+        /// The cluster's members, the answering one included.
         members: Vec<MemberRecord>,
     },
     /// The answering node's cluster.
@@ -169,10 +170,10 @@ pub enum Answer {
 /// Why a message could not be sent or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MessageError {
-    /// It cannot be encoded or decoded, or is too long.
+    /// The message cannot be encoded or decoded, or is too long.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// It is too long for a frame.
+    /// The message is too long for a frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
@@ -180,7 +181,7 @@ pub(crate) enum MessageError {
 /// The message as a frame.
 ///
 /// # Errors
-/// It is too long.
+/// The message is too long.
 pub(crate) fn to_frame<T: Serialize>(kind: u8, message: &T) -> Result<Vec<u8>, MessageError> {
     let payload = codec::encode(message)?;
     let mut bytes = Vec::with_capacity(frame::HEADER_LEN + payload.len());

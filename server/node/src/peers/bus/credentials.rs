@@ -30,9 +30,9 @@ pub struct Credentials {
     identity: Identity,
     keys: watch::Sender<Keys>,
     admits: Admits,
-    /// Set once, when the node has joined or started a cluster.
+    /// The cluster's id and fixed parameters. Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
-    /// The cluster version, or 0, and the versions that this program speaks.
+    /// The cluster version (0 if unknown), and the range of versions that this program supports.
     versions: watch::Sender<(u16, (u16, u16))>,
     /// The results of the attempts to connect with these credentials.
     pub(crate) paths: Paths,
@@ -40,12 +40,13 @@ pub struct Credentials {
     pub traffic: Traffic,
 }
 
-/// The keys of the node's secrets, the first one first. Each has a token that is cancelled when the key is removed.
+/// The keys derived from the node's secrets, starting with the key used for dialing. Each has a token that is cancelled
+/// when the key is removed.
 #[derive(Debug)]
 pub(crate) struct Keys(Vec<(ClusterKey, CancellationToken)>);
 
 impl Keys {
-    /// One key or two.
+    /// Returns all keys: one, or two while the secret is being rotated.
     #[must_use]
     pub(crate) fn all(&self) -> Vec<ClusterKey> {
         self.0.iter().map(|(key, _)| key.clone()).collect()
@@ -106,7 +107,7 @@ impl Credentials {
         self.keys.send_if_modified(|keys| keys.replace(&new));
     }
 
-    /// Sets the versions that later handshakes name.
+    /// Sets the versions that future handshakes announce.
     pub fn set_versions(&self, of_cluster: u16, of_program: (u16, u16)) {
         self.versions.send_replace((of_cluster, of_program));
     }
@@ -116,8 +117,9 @@ impl Credentials {
         Some(self.versions.borrow().0).filter(|version| *version > 0)
     }
 
-    /// Checks that the cluster admits a program with these versions. A node that has just joined waits for the catalog
-    /// first, unless it speaks only one version itself, or none that the other program lacks.
+    /// Checks that a program with this version range may join. If the cluster version is still unknown, waits for the
+    /// catalog. The wait is skipped if this node supports only one version, or the other program supports all of this
+    /// node's versions.
     ///
     /// # Errors
     /// The reason why not, with the remedy.
@@ -132,7 +134,7 @@ impl Credentials {
         crate::peers::version::check(version.max(min), of_program)
     }
 
-    /// The keys, now and after each change.
+    /// Subscribes to changes of the keys.
     #[must_use]
     pub(crate) fn keys(&self) -> watch::Receiver<Keys> {
         self.keys.subscribe()
@@ -143,7 +145,7 @@ impl Credentials {
     /// # Errors
     /// The key was removed during the handshake.
     pub(super) fn revocation_of(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
-        // A child has a lock of its own, so the connections of different threads share none.
+        // A child token has a lock of its own, so the connections of different threads share none.
         let token = self.keys.borrow().token_of(key).map(CancellationToken::child_token);
         token.ok_or(Refusal::WrongSecret { mine: self.facts().map(|facts| facts.id) })
     }

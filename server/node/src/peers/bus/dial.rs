@@ -28,15 +28,15 @@ use super::{
     stream::BusStream,
 };
 
-/// Limit for establishing the TCP connection.
+/// Timeout for establishing the TCP connection.
 pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
-/// Limit for a handshake.
+/// Timeout for a handshake.
 pub(crate) const HELLO_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Limit for the answer to a question.
+/// Timeout for the answer to a question.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Limit for [`check_advertised`], on which an answer may wait.
+/// Timeout for [`check_advertised`]. It is below `ANSWER_DEADLINE`, because the answer to a join waits for the check.
 const CHECK_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// Why a connection could not be opened.
@@ -57,7 +57,7 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Whether the reason is temporary, because one of both sides is about to join a cluster.
+    /// Whether the error is temporary, because one of the two nodes is still joining a cluster.
     #[must_use]
     pub(crate) fn is_of_joining(&self) -> bool {
         matches!(
@@ -121,7 +121,7 @@ pub(super) async fn connect(addr: SocketAddr, credentials: &Credentials) -> Resu
 /// Sets the options of a socket between nodes.
 pub(super) fn prepare(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true).and_then(|()| notice_silence(stream)) {
-        // The connection also works without them.
+        // The connection also works without these options.
         tracing::debug!(%error, "a connection between nodes does without some of its options");
     }
 }
@@ -141,8 +141,8 @@ pub(super) async fn shake_hands(
     Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
 }
 
-/// The dialing side of the handshake with a node that passes the connection on to the member `to`. The bytes after it
-/// are exchanged with that member.
+/// Runs the dialing side of the handshake with a relay. Afterwards the stream carries bytes to and from the member
+/// `to`.
 pub(super) async fn shake_hands_with_relay(
     stream: &mut TcpStream,
     credentials: &Credentials,

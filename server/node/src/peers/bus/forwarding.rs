@@ -31,7 +31,7 @@ impl Forwarding {
         *self.dialler.write() = dialler;
     }
 
-    /// The present way to connect to other nodes.
+    /// Sets the dialler for new links.
     pub fn dialler(&self) -> Arc<dyn Dial> {
         self.dialler.read().clone()
     }

@@ -1,5 +1,5 @@
-//! Connections of peers that have proven nothing: running handshakes at the bus port, and those of the admin port.
-//! Their number is limited. When there are too many, an old one is ended for a new one.
+//! Limits unauthenticated connections: handshakes in progress at the bus port, and connections to the admin port. At
+//! the limit, an old connection is closed to admit a new one.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use rondache_system::limits;
 use tokio::sync::oneshot;
 
-/// Limit of running handshakes. A node of this cluster needs two round trips for its own.
+/// The maximum number of concurrent handshakes. A legitimate handshake takes only two round trips.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
-/// The share of one address while others want to start a handshake. A node that opens all its links at once needs a few
-/// for each of its threads.
+/// The number of concurrent handshakes that one address may keep when the limit is reached. A node that opens all its
+/// links at once needs a few per thread.
 const SHARE: usize = 32;
 
 /// The running handshakes, the oldest first.
@@ -24,7 +24,7 @@ pub struct Handshakes {
 }
 
 impl Default for Handshakes {
-    /// They get at most a quarter of the files that clients leave.
+    /// Handshakes get at most a quarter of the file descriptors that are not reserved for clients.
     fn default() -> Self {
         let len_max = ((limits::files() - limits::files_for_clients()) / 4).clamp(1, HANDSHAKES_MAX);
         Self { running: Mutex::default(), len_max }
@@ -39,7 +39,7 @@ struct Handshake {
 }
 
 impl Handshakes {
-    /// With a lower limit.
+    /// Like `default`, but allows at most `len_max` handshakes.
     pub fn at_most(len_max: usize) -> Self {
         let all = Self::default();
         Self { len_max: all.len_max.min(len_max), ..all }

@@ -19,9 +19,9 @@ use tokio::{
 };
 
 use super::{credentials::Credentials, paths::Path, relay::dial_member, stream::BusStream};
-/// The first pause between two attempts to connect; it doubles with every failure …
+/// The initial backoff between two attempts to connect. It doubles with every failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// … up to this.
+/// The maximum backoff between two attempts to connect.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long a write may take before the link counts as broken.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ pub(super) async fn run(mut link: Link) {
                 }
             }
         }
-        // Between half of the pause and all of it, so that nodes do not all reconnect at the same time.
+        // Add jitter, so that nodes do not all reconnect at the same time.
         let share = 0.5 + fastrand::f64() / 2.0;
         sleep(pause.mul_f64(share)).await;
         pause = (pause * 2).min(PAUSE_MAX);

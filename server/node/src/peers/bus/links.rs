@@ -19,10 +19,10 @@ use super::{
     credentials::Credentials,
     link::{self, Link},
 };
-/// Messages that may wait for one member's link. When the queue is full, the newest message is dropped:
-/// later comparisons of the states make up for it, and messages must not overtake each other.
+/// Messages that may wait for one member's link. When the queue is full, the newest message is dropped: later state
+/// comparisons repair the loss, and messages must not overtake each other.
 pub(crate) const QUEUE_LEN_MAX: usize = 1024;
-/// Bytes that may wait for one member's link. The same rule applies.
+/// Bytes that may wait for one member's link. Beyond this, new messages are dropped.
 pub(crate) const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Sends control messages to members. Cheap to clone, usable from any thread.
@@ -34,9 +34,9 @@ pub struct ControlLinks {
 struct Shared {
     /// No other lock is taken while this one is held.
     queues: Mutex<HashMap<Identity, Queue>>,
-    /// To the [`Keeper`], which runs the links. At most one entry per member waits there.
+    /// Sends new links to the [`Keeper`], which runs the links. At most one entry per member waits there.
     opened: mpsc::UnboundedSender<Opened>,
-    /// The cluster version. Messages of later ones are not sent.
+    /// The cluster version. Messages that need a later version are not sent.
     version: AtomicU16,
 }
 

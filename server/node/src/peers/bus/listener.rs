@@ -35,7 +35,7 @@ use super::{
 };
 use crate::report::logging::Quiet;
 
-/// Limit for a node to send its question.
+/// How long a node may take to send its question after the handshake.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(2);
 /// The pause when the system has no file descriptor left for another connection.
 const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
@@ -44,15 +44,15 @@ const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
 /// credentials. It is called on the cluster's thread and passes the connection to a worker.
 pub type OnStream = Arc<dyn Fn(Peer, DetachedStream, &Arc<Credentials>) + Send + Sync>;
 
-/// Is told of refused connections: where they came from, and why. Limited like the log lines about them.
+/// A callback for refused connections, with their address and the reason. It is rate-limited like their log lines.
 pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 
-/// Arrivals at the bus port for the cluster's thread itself.
+/// A message from the bus port that the cluster thread handles itself.
 #[derive(Debug)]
 pub(crate) enum Inbound {
-    /// A control message from that node.
+    /// A control message and its sender.
     Control(Identity, Control),
-    /// A question of that node, and where to send the answer.
+    /// A question, its sender, and the channel for the answer.
     Question(Peer, Question, oneshot::Sender<Answer>),
 }
 
@@ -64,11 +64,11 @@ pub(crate) struct BusListener {
     pub(crate) handshakes: Handshakes,
     /// The members.
     pub view: watch::Receiver<Arc<View>>,
-    /// Takes forward links and replication streams.
+    /// Receives accepted connections for remote requests and replication.
     pub(crate) on_stream: OnStream,
-    /// For the audit log.
+    /// Reports refused connections to the audit log.
     pub(crate) on_refusal: OnRefusal,
-    /// Takes everything else. While it is full, the links wait.
+    /// Receives control messages and questions. While the channel is full, their connections are not read.
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Limits log lines about rejected connections.
     pub(crate) quiet: Mutex<Quiet<Option<Discriminant<Refusal>>>>,
@@ -104,7 +104,7 @@ impl BusListener {
                             this.serve(stream, peer).await;
                         }
                     });
-                    // Lets a displaced connection close its file.
+                    // Yield, so that a handshake that this connection has displaced can close its socket.
                     yield_now().await;
                 }
                 Err(error) => {
@@ -138,8 +138,8 @@ impl BusListener {
         }
     }
 
-    /// Whether an authenticated peer is accepted. A member that was declared dead may still send control messages, by
-    /// which it learns that.
+    /// Whether an authenticated peer is accepted. A member that was declared dead may still send control messages, so
+    /// that it can learn of that verdict.
     fn gate(&self, peer: &Peer) -> Result<(), Refusal> {
         let view = self.view.borrow();
         let known = view.members.get(&peer.identity.id);
@@ -191,13 +191,13 @@ impl BusListener {
         }
     }
 
-    /// Refuses a node that wants to join, and that members could not reach.
+    /// Refuses a joining node if its address is not allowed or not reachable, or if its version is incompatible.
     async fn check_joiner(&self, question: &Question) -> Result<(), String> {
         let Question::Join(_, info) = question else { return Ok(()) };
         self.credentials.admits(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
         self.credentials.check_version(info.protocol).await?;
         if self.view.borrow().get(&info.identity).is_some() {
-            // A member that was cut off asks again.
+            // The node is already a member, and rejoins after a partition.
             return Ok(());
         }
         let checked = check_advertised(info, &self.credentials).await;

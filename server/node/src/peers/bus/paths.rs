@@ -1,19 +1,19 @@
-//! What this node's attempts to connect have shown about the other members. Any thread reports, and the cluster
-//! thread acts on it.
+//! Collects the results of attempts to connect to other members. Any thread reports them, and the cluster thread uses
+//! them for failure detection.
 
 use parking_lot::Mutex;
 use rondache_protocol::bus::identity::Identity;
 use tokio::sync::Notify;
 
-/// Findings that may wait. Further ones are dropped, because attempts are repeated.
+/// The maximum number of queued results. Further ones are dropped, because attempts are repeated.
 const LEN_MAX: usize = 1024;
 
 /// The result of an attempt to connect to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Path {
-    /// It was reached.
+    /// The member was reached directly.
     Direct,
-    /// It was reached through a third node.
+    /// The member was reached through a third node.
     Relayed,
     /// There was no reply, or the connection broke.
     Silent,
@@ -21,7 +21,7 @@ pub(crate) enum Path {
     Refused,
 }
 
-/// The findings that the cluster thread has not taken yet.
+/// The connection results that the cluster thread has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct Paths {
     found: Mutex<Vec<(Identity, Path)>>,
@@ -37,7 +37,7 @@ impl Paths {
         self.has_news.notify_one();
     }
 
-    /// Waits for findings, and takes them. Only one task may wait.
+    /// Waits for connection results, and takes them. Only one task may wait.
     pub(in crate::peers) async fn take(&self) -> Vec<(Identity, Path)> {
         self.has_news.notified().await;
         std::mem::take(&mut self.found.lock())

@@ -28,11 +28,11 @@ use super::{
     stream::BusStream,
 };
 
-/// How long a direct connection is tried alone. After that another member is asked as well.
+/// The head start of the direct connection. After this time a relay is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The largest number of members that are asked, one after the other.
+/// The maximum number of relays that are tried, one after the other.
 const ASKED_MAX: usize = 2;
-/// How much longer they may take after the direct connection has failed.
+/// How much longer the relays may take after the direct connection has failed.
 const DETOUR_DEADLINE: Duration = Duration::from_millis(700);
 
 /// A connection through a third node is closed after this time. The next one may be direct again.
@@ -58,7 +58,7 @@ pub async fn dial_member(
     connected
 }
 
-/// Reports its path when it ends, also if the caller has stopped waiting.
+/// A connection attempt. It reports its result when dropped, so a cancelled attempt is reported too.
 struct Attempt<'a> {
     credentials: &'a Credentials,
     to: Identity,
@@ -71,7 +71,7 @@ impl Drop for Attempt<'_> {
     }
 }
 
-/// As [`dial_member`]. There is no path if one side has rejected the other.
+/// As [`dial_member`], but returns the path that was found. The path is `None` if either side rejected the handshake.
 pub(in crate::peers) async fn try_paths(
     addr: SocketAddr,
     credentials: &Credentials,

@@ -26,7 +26,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 const READ_LEN: usize = 2 * RECORD_LEN_MAX;
 
 thread_local! {
-    /// Encrypted bytes during a read or write. Nothing in it is kept between calls.
+    /// A scratch buffer for encrypted bytes during one read or write.
     static SEALED: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_LEN].into_boxed_slice());
 }
 
@@ -128,7 +128,7 @@ impl DetachedStream {
     }
 }
 
-/// Not encrypted.
+/// Wraps a socket without encryption.
 impl From<std::net::TcpStream> for DetachedStream {
     fn from(tcp: std::net::TcpStream) -> Self {
         Self { tcp, cipher: None, sent_bytes: Arc::default() }
@@ -199,7 +199,7 @@ impl Cipher {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<bool>> {
         let before = self.received.len();
-        // Not more than the reader has room for, because the rest would have to be copied.
+        // Read no more than the caller's buffer has room for, because the rest would have to be copied.
         let len_max = buf.remaining().clamp(RECORD_LEN_MAX, sealed.len());
         if before >= len_max {
             // No valid record is that long.
@@ -245,7 +245,7 @@ impl Cipher {
             match opened {
                 Ok(()) => used += record.len(),
                 Err(error) if is_empty => return Err(io::Error::other(error)),
-                // The records before it are returned first. The next call fails.
+                // Return the valid records first. The next call reports the bad record.
                 Err(_) => break,
             }
         }

@@ -1,4 +1,4 @@
-//! The bytes that this node sends to each other node. Clouds charge for those that leave a zone.
+//! Counts the bytes that this node sends to each other node. Cloud providers charge for traffic between zones.
 
 use std::sync::{
     Arc,
@@ -14,7 +14,7 @@ use rondache_protocol::bus::identity::Identity;
 pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 
 impl Traffic {
-    /// The counter for a new connection to this node.
+    /// The counter for a new connection to `peer`.
     pub(super) fn meter(&self, peer: Identity) -> Arc<AtomicU64> {
         let meter = Arc::default();
         self.0.lock().push((peer, Arc::clone(&meter)));

@@ -14,7 +14,7 @@ pub struct AwaitedReplicas {
     words: Box<[AtomicU64]>,
     /// Whether any bit may be set. If not, there is no need to check all words.
     has_any: AtomicBool,
-    /// How many replicas a slot can have with the present members.
+    /// How many replicas a slot can have with the current members.
     possible: AtomicUsize,
 }
 
@@ -29,7 +29,7 @@ impl Default for AwaitedReplicas {
 }
 
 impl AwaitedReplicas {
-    /// How many replicas a slot can have with the present members. 0 while none are made.
+    /// How many replicas a slot can have with the current members. 0 while none are made.
     #[must_use]
     pub fn possible(&self) -> usize {
         self.possible.load(Relaxed)
@@ -61,7 +61,7 @@ impl AwaitedReplicas {
         self.words.get(usize::from(slot) / WORD_BITS).is_some_and(|word| word.load(Relaxed) & bit(slot) != 0)
     }
 
-    /// Whether certainly no write waits for replicas.
+    /// Returns `true` only if no write waits for replicas. May return `false` spuriously.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.has_any.load(Relaxed)

@@ -19,11 +19,13 @@ pub struct Guard {
     gap_max_ms: AtomicU64,
     /// The time of the last heartbeat, by the boot-time clock in ms.
     beat_ms: AtomicU64,
-    /// The heartbeat that has ended the latest gap, and the latest such end after which the slots were checked.
+    /// When the latest heartbeat gap ended. `checked_ms` is the end of the latest gap after which the slots were
+    /// checked.
     gap_end_ms: AtomicU64,
     checked_ms: AtomicU64,
     opened: Notify,
-    /// The last heartbeat before the latest long gap that has ended, and before the latest one that was taken.
+    /// When the latest finished long gap began. `taken_from_ms` is the start of the last gap that `take_long_gap`
+    /// reported.
     gap_from_ms: AtomicU64,
     taken_from_ms: AtomicU64,
 }
@@ -48,7 +50,7 @@ impl Guard {
                 && self.gap_end_ms.load(Ordering::Acquire) <= self.checked_ms.load(Ordering::Acquire)
     }
 
-    /// When the latest gap has ended. That is the present time as long as it lasts, and 0 if there was none.
+    /// When the latest heartbeat gap ended. Returns the current time during a gap, and 0 if there was none.
     #[must_use]
     pub fn gap_end_ms(&self, now_boot_ms: u64) -> u64 {
         if self.has_gap(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
@@ -62,8 +64,8 @@ impl Guard {
         self.beat_ms.store(now_boot_ms, Ordering::Release);
     }
 
-    /// Returns `true` once for each gap of twice the limit. Others may have declared this node dead then. The caller may
-    /// be the first to run after the gap, before the next heartbeat.
+    /// Returns `true` once for each heartbeat gap of twice `gap_max_ms`. Other members may have declared this node dead
+    /// then. The caller may be the first to run after the gap, before the next heartbeat.
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_from_ms(now_boot_ms);
@@ -76,7 +78,8 @@ impl Guard {
         if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
     }
 
-    /// Lets requests run, unless there is a later gap than the one that has ended at this time. Call it with every tick.
+    /// Lets requests run again after the gap that ended at `gap_end_ms`. A later gap still blocks them. Call it on
+    /// every tick.
     pub fn open(&self, gap_end_ms: u64) {
         self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();

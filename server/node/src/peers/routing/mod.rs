@@ -33,9 +33,9 @@ pub enum Route {
     Mine,
     /// Another node, by its index for [`Routing::peer`].
     Peer(PeerIndex),
-    /// None at the moment: the slot is changing its owner. Requests wait.
+    /// No node at the moment: the slot is changing its owner. Requests wait.
     Parked,
-    /// None for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses`). Requests
+    /// No node for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses`). Requests
     /// fail.
     Down,
 }
@@ -49,9 +49,9 @@ pub struct PeerIndex(pub u16);
 pub struct Peer {
     /// The node and its generation.
     pub identity: Identity,
-    /// Its addresses.
+    /// The peer's addresses.
     pub addrs: Addrs,
-    /// Whether the view sees it as dead. Nothing is sent to it then.
+    /// Whether gossip has declared the peer dead. Nothing is sent to a dead peer.
     pub is_dead: bool,
 }
 
@@ -107,7 +107,7 @@ impl Routing {
             MINE => Route::Mine,
             PARKED => Route::Parked,
             ORPHANED if self.refuses() => Route::Down,
-            // A replica is about to take it over.
+            // A replica is about to become the owner.
             ORPHANED => Route::Parked,
             word => Route::Peer(PeerIndex((word - PEERS_FROM) as u16)),
         }
@@ -177,7 +177,7 @@ impl Routing {
         self.changed.notify_waiters();
     }
 
-    /// Counts the changes: see [`Routing::wait_beyond`].
+    /// Counts the changes of routes: see [`Routing::wait_beyond`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
@@ -232,7 +232,7 @@ impl Routing {
         self.peers.read().clone()
     }
 
-    /// Where the live peers except one listen for nodes.
+    /// The bus addresses of all live peers except `left_out`.
     #[must_use]
     pub fn bus_addrs_but(&self, left_out: &Identity) -> Vec<SocketAddr> {
         let peers = self.peers.read();

@@ -65,7 +65,7 @@ impl ReadRoutes {
 pub struct ChosenBy(u64, u64, ReadFrom);
 
 impl ChosenBy {
-    /// Chooses again if the inputs have changed.
+    /// Recomputes the read routes if the slot table, the view or `read-from` has changed.
     pub fn look(&mut self, cluster: &Cluster, sources: (&SlotTable, &View), read_from: ReadFrom) {
         let (table, view) = sources;
         let chosen_by = match read_from {
@@ -80,7 +80,7 @@ impl ChosenBy {
     }
 }
 
-/// One of the nodes, a different one for each slot, so that they share the load.
+/// Picks one of the nodes by slot number, to spread the load.
 fn one_of<'a>(slot: u16, nodes: impl Iterator<Item = &'a Identity> + Clone) -> Option<Identity> {
     let count = nodes.clone().count();
     nodes.copied().nth(usize::from(slot) % count.max(1))

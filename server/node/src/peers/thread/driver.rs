@@ -1,4 +1,4 @@
-//! Drives the membership's state machine: passes in what happens, and carries out its outputs.
+//! Drives the membership's state machine: passes in events, and carries out its outputs.
 
 use std::{
     collections::HashMap,
@@ -56,13 +56,14 @@ const EAGER_LINKS_MAX: usize = 32;
 const DATAGRAMS_AT_ONCE: usize = 64;
 /// Messages and questions that are handled before other events.
 const INBOUND_AT_ONCE: usize = 64;
-/// A member asks its seeds again for nodes that it does not know: another cluster, or a part of its own that it has
-/// forgotten. The pause is an eighth of its age, within these limits, because such mistakes happen at a start.
+/// Bounds of the interval at which a member polls its seeds for unknown nodes: another cluster, or a forgotten part of
+/// its own. The interval is 1/8 of the node's uptime, because such splits mostly arise at startup.
 const LOOK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Another cluster is a problem if it has not merged after this time, and until it has not been seen for as long.
+/// Another cluster is reported as a problem if it has not merged after this time. The report ends when that cluster has
+/// not been seen for the same time.
 const MERGE_PATIENCE: Duration = Duration::from_secs(15);
-/// Connections for single probes and datagrams that may be open. Further datagrams travel only by UDP.
+/// The maximum number of open one-off TCP connections for probes and datagrams. Further datagrams travel only by UDP.
 const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
@@ -88,15 +89,15 @@ pub(super) struct Driver {
     membership: Membership,
     reach: Reach,
     search: Search,
-    /// The other clusters at the seeds, by the last look.
+    /// The other clusters that the last poll of the seeds found.
     at_seeds: Vec<ClusterId>,
     /// When each other cluster was first and last seen. Bound: those of the last [`MERGE_PATIENCE`].
     other_clusters: HashMap<ClusterId, (Instant, Instant)>,
-    /// Set once the node is in a cluster.
+    /// Encrypts and decrypts datagrams. Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines. `None`: datagrams from an address that is not admitted.
     quiet: Quiet<Option<SealError>>,
-    /// The zero of the driver's clock.
+    /// The instant from which the driver's clock counts.
     started: Instant,
     look_again_at: Instant,
     /// While the node leaves: the channel to notify when the departure has been sent, and the time for that.
@@ -242,7 +243,7 @@ impl Driver {
         });
     }
 
-    /// Two clusters merge if each finds the other among its own seeds.
+    /// Handles the result of polling the seeds. Two clusters merge if each finds the other among its own seeds.
     fn on_lookout(&mut self, Lookout { welcome, others, version_refusals }: Lookout) {
         for refusal in version_refusals {
             let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
@@ -257,14 +258,15 @@ impl Driver {
         let Some(own) = self.introduction(false) else { return };
         let is_mutual = |other: &Introduction| other.at_seeds.contains(&own.facts.id);
         others.iter().for_each(|other| self.raise_other_cluster(other.facts.id, "is among this node's seeds"));
-        // Only the best one counts. Otherwise two lesser clusters could merge first, and then outrank it.
+        // Consider only the highest-ranked cluster. Otherwise two lesser clusters could merge first, and then outrank
+        // it.
         let winner = others.into_iter().max_by_key(Introduction::rank).filter(is_mutual);
-        // A member that yields has lost its keys by the time that it could be refused.
+        // Check versions now. A merging member drops its keys before the other cluster could refuse it.
         let view = self.membership.view();
         let suits_all = |version| view.live().all(|member| version::check(version, member.info.protocol).is_ok());
         let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
         if let Some(winner) = winner.filter(|winner| winner.rank() > own.rank()) {
-            // If the channel is full, the next look finds the same.
+            // If the channel is full, the next poll of the seeds tries again.
             let _ = self.ends.merges.try_send(Merge::Yield(winner));
         }
     }
@@ -340,16 +342,16 @@ impl Driver {
         self.on_opened(datagram, opened.ok(), false);
     }
 
-    /// Handles the copy of a datagram that has come over a connection.
+    /// Handles the copy of a datagram that has come over TCP.
     fn on_replica(&mut self, datagram: &[u8]) {
-        // The original has usually arrived already.
+        // Read the UDP socket first: the original datagram has usually arrived already.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
             self.on_opened(datagram, Some(payload), true);
         }
     }
 
-    /// `payload`: `None` if the datagram has arrived before.
+    /// Handles a decrypted datagram. `payload` is `None` for a duplicate.
     fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_copy: bool) {
         let Some(from) = Sealer::sender(datagram) else { return };
         self.reach.note_datagram(from, is_copy);
@@ -369,7 +371,8 @@ impl Driver {
         self.sealer.as_ref().map(|sealer| Control::DatagramKeys(sealer.keys().collect()))
     }
 
-    /// Adds the keys of members that started the same cluster again separately, and passes on the new ones.
+    /// Adds datagram keys, and forwards the new ones. Members that restarted the cluster independently have different
+    /// keys.
     fn learn_keys(&mut self, keys: &[DatagramKey]) {
         let Some(sealer) = &mut self.sealer else { return };
         let new_count = keys.iter().filter(|key| sealer.learn(key)).count();
@@ -378,7 +381,7 @@ impl Driver {
         {
             let (me, view) = (self.credentials.identity(), self.ends.view.borrow().clone());
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
-            // Further members get them with the next push-pull.
+            // Further members get the keys with the next push-pull.
             self.ends.links.send_all(others.take(EAGER_LINKS_MAX), &keys);
         }
     }
@@ -413,7 +416,7 @@ impl Driver {
         }
     }
 
-    /// A question that gets no answer here is asked again.
+    /// Handles a question. It may be left unanswered, because the asker retries.
     fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
         let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
         let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
@@ -446,7 +449,7 @@ impl Driver {
         match command {
             Command::Change(change) => self.membership.change(now_ms, change),
             Command::Forget(member) => _ = self.membership.forget(now_ms, member),
-            // No other node knows a node that is not in a cluster.
+            // The node has not joined a cluster, so there is no member to notify.
             Command::Depart(told) if self.sealer.is_none() => drop(told.send(())),
             Command::Depart(told) => {
                 self.membership.depart(now_ms);
@@ -479,9 +482,9 @@ impl Driver {
         if self.credentials.admits(to.ip()).is_err() {
             return;
         }
-        // A member with this node's address is an earlier run of it.
+        // Do not send to this node's own address: the member there is an earlier run of this node.
         let Some(datagram) = sealer.seal(payload).filter(|_| to != self.membership.me().addrs.bus) else { return };
-        // A datagram that the system does not take is lost, as it may be in the network.
+        // Ignore a failed send. Gossip tolerates lost datagrams.
         if self.ends.udp.try_send_to(&datagram, to).is_ok() {
             self.ends.stats.datagrams_sent.fetch_add(1, Relaxed);
             self.ends.stats.bytes_sent.fetch_add(datagram.len() as u64, Relaxed);

@@ -2,8 +2,9 @@
 //!
 //! 1. The node asks for the cluster at its seeds, and at the addresses of its former members. Those addresses may
 //!    belong to anybody by now, so there only the node's own cluster counts.
-//! 2. It chooses one cluster, checks that its members are where they say, and asks them to admit it.
-//! 3. Those members connect back to the address that the node advertises, and then send their lists.
+//! 2. It chooses one cluster, checks that its members are reachable at their advertised addresses, and asks them to
+//!    admit it.
+//! 3. Those members connect back to the address that the node advertises, and then send their member lists.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,24 +39,24 @@ use crate::peers::{
     saved::SavedCluster,
 };
 
-/// The pause between two rounds while some seed replies …
+/// The pause between two rounds of asking the seeds, while some seed replies.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
-/// … and, if none does, up to this.
+/// The maximum backoff between two rounds while no seed replies.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often the log says that the node is still looking for its cluster.
 const MENTION_EVERY: Duration = Duration::from_secs(10);
 /// How many former members are asked in a round.
 const MEMBERS_AT_ONCE: usize = 16;
-/// How many of them are asked by a node that is in its cluster.
+/// How many former members are asked in a round once the node has joined its cluster.
 const MEMBERS_AT_ONCE_LATER: usize = 3;
 
-/// A cluster that this node can be in from now on.
+/// The data that a node needs to enter a cluster that it has joined or started.
 #[derive(Debug)]
 pub(super) struct Welcome {
     pub(super) facts: ClusterFacts,
     /// The key with which this node encrypts its datagrams.
     pub(super) datagram_key: DatagramKey,
-    /// The keys of members that started the same cluster again separately.
+    /// The datagram keys of members that restarted the same cluster independently.
     pub(super) other_keys: Vec<DatagramKey>,
     pub(super) members: Vec<MemberRecord>,
     pub(super) role: JoinedAs,
@@ -90,11 +91,11 @@ fn begin_again(saved: &SavedCluster) -> Welcome {
 /// Where and how a node looks for its cluster.
 #[derive(Clone, Debug)]
 pub struct Search {
-    /// `join`
+    /// The seeds from the setting `join`.
     pub seeds: Vec<Seed>,
     /// The cluster that the node was in before, to which it returns.
     pub saved: Option<SavedCluster>,
-    /// `expect-nodes`
+    /// The setting `expect-nodes`: how many nodes a first start waits for.
     pub nodes_expected: usize,
     /// The whole databases of a cluster that this node starts.
     pub whole_databases: WholeDatabases,
@@ -105,15 +106,15 @@ pub struct Search {
 struct Round {
     /// The members of clusters that have answered, each with the address at which it was asked.
     members: Vec<(SocketAddr, Introduction)>,
-    /// What all other addresses had.
+    /// The results at the addresses where no member of a cluster answered.
     found: Vec<Found>,
     /// Problems by address, for the log.
     troubles: Vec<String>,
-    /// Those of them that are about versions.
+    /// The `troubles` that are caused by incompatible versions.
     version_refusals: Vec<String>,
 }
 
-/// What a member has found at its seeds.
+/// The result of a member's periodic poll of its seeds.
 #[derive(Debug)]
 pub(super) struct Lookout {
     /// A part of its own cluster that it did not know.
@@ -130,7 +131,7 @@ impl Search {
         !self.seeds.is_empty() || self.saved.as_ref().is_some_and(|saved| !saved.members.is_empty())
     }
 
-    /// Starts the cluster that the node was in again, or else a new one.
+    /// Restarts the node's previous cluster, or starts a new cluster if it had none.
     pub(super) fn begin(&self) -> Welcome {
         self.saved.as_ref().map_or_else(|| found(self.whole_databases), begin_again)
     }
@@ -182,7 +183,7 @@ impl Search {
         }
     }
 
-    /// For a member: asks at those addresses that no live member has.
+    /// Polls the seeds and former members after the node has joined. Skips the addresses of live members.
     pub(super) async fn look_again(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> Lookout {
         let own = credentials.facts().map(|facts| facts.id);
         let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE_LATER, &view.bus_addrs_but(&[])).await;
@@ -199,7 +200,7 @@ impl Search {
         Lookout { welcome, others, version_refusals: round.version_refusals }
     }
 
-    /// Asks the seeds, and up to `members_max` former members, but for the addresses that are `known`.
+    /// Asks the seeds, and up to `members_max` former members. Skips the addresses in `known`.
     async fn look(
         &self,
         credentials: &Arc<Credentials>,

@@ -61,7 +61,7 @@ use super::{
 };
 use crate::memory::Memory;
 
-/// Messages from the bus port that may wait for the driver. Beyond that, the links wait.
+/// The capacity of the channel from the bus port to the driver. When it is full, the links wait.
 const INBOUND_LEN_MAX: usize = 256;
 /// Control messages that may wait for the coordinator. Beyond that, the newest is dropped and counted.
 const CONTROL_LEN_MAX: usize = 4096;
@@ -90,13 +90,13 @@ pub struct Options {
     pub sockets: Sockets,
     /// Which nodes may be members.
     pub admits: Admits,
-    /// Takes forward links and replication streams.
+    /// Receives accepted connections for remote requests and replication.
     pub on_stream: OnStream,
-    /// Is told of refused connections.
+    /// Called for refused connections.
     pub on_refusal: OnRefusal,
     /// The counters.
     pub stats: Arc<GossipStats>,
-    /// Takes what is wrong with the network.
+    /// Collects network problems for operators.
     pub problems: Arc<Problems>,
     /// Counts the thread's memory.
     pub memory: Arc<Memory>,
@@ -145,7 +145,7 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;
-    // The system may allow less.
+    // Best effort: the kernel may cap the buffer's size.
     let _ = socket.set_recv_buffer_size(UDP_BUFFER_LEN);
     socket.bind(&addr.into())?;
     Ok(socket.into())
@@ -158,7 +158,7 @@ pub struct Started {
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
     pub control: mpsc::Receiver<(Identity, Control)>,
-    /// Those about scripts. They bypass the coordinator, which may wait for the shards of a script.
+    /// Control messages about scripts. They bypass the coordinator, which may wait for the shards of a script.
     pub scripts: mpsc::Receiver<(Identity, Control)>,
     /// The steps of a merge with another cluster.
     pub merges: mpsc::Receiver<Merge>,

@@ -22,9 +22,9 @@ pub(super) enum Command {
 /// A step of a merge of two clusters.
 #[derive(Debug)]
 pub enum Merge {
-    /// This node's cluster has to yield to that one.
+    /// This node's cluster has to merge into the described cluster.
     Yield(Introduction),
-    /// A node of a cluster that yields to this one sends its changes, and waits for the answer.
+    /// A node of a cluster that merges into this one sends its changes, and waits for the answer.
     Outdate(Outdated, oneshot::Sender<Answer>),
 }
 
@@ -33,18 +33,18 @@ pub enum Merge {
 pub struct Joined {
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
-    /// How the node got into it.
+    /// How the node entered the cluster.
     pub role: JoinedAs,
 }
 
 /// How a node got into its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinedAs {
-    /// It joined other members.
+    /// The node joined an existing cluster.
     Member,
-    /// It started the cluster.
+    /// The node started the cluster.
     Founder,
-    /// It started a cluster again, because no other member could be reached.
+    /// The node restarted its previous cluster, because no other member could be reached.
     FounderAgain,
 }
 
@@ -81,7 +81,7 @@ impl ClusterNet {
         let _ = self.commands.send(Command::Change(Box::new(change))).await;
     }
 
-    /// Stops counting a dead member, here and at the other members.
+    /// Removes a dead member from the quorum count, here and at the other members.
     pub async fn forget(&self, member: NodeId) {
         let _ = self.commands.send(Command::Forget(member)).await;
     }

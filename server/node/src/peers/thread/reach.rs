@@ -1,14 +1,15 @@
-//! Makes failure detection depend on the paths that data takes.
+//! Makes failure detection depend on TCP reachability, because requests and replication use TCP.
 //!
 //! Gossip travels by UDP, and data by TCP. A network may carry only one of the two.
 //!
 //! - **Without UDP.** Each datagram is also sent over the control link. The receiver uses the copy that arrives first.
-//! - **Without TCP.** If a connection to a member fails, this node checks the path, and asks the other members to do the
-//!   same. A node whose check fails ignores the member's gossip. A member that no node hears is declared dead.
-//!   Each further datagram of that member starts another check, and waits for it. So a path that works again loses
-//!   nothing.
+//! - **Without TCP.** If a connection to a member fails, this node checks the path, and asks the other members to do
+//!   the same. A node whose check fails ignores the member's gossip. A member whose gossip all nodes ignore is declared
+//!   dead. Each further datagram of that member starts another check, and waits for it. So a path that works again
+//!   loses nothing.
 //!
-//! A check is a handshake, directly or through a third node. Its packets have the full size.
+//! A check is a handshake, directly or through a third node. It uses full-size packets, so it also detects MTU
+//! problems.
 
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -25,18 +26,19 @@ use crate::peers::{
     problems::Problems,
 };
 
-/// Payloads of one member that may wait for a check. Further ones are dropped.
+/// The maximum number of gossip payloads per member that wait for a reachability check. Further ones are dropped.
 const HELD_MAX: usize = 16;
-/// UDP from a member counts as blocked after this many copies without a datagram, in at least [`UDP_PATIENCE`].
+/// UDP from a member counts as blocked after this many datagrams have arrived only by TCP, over at least
+/// [`UDP_PATIENCE`].
 const COPIES_WITHOUT_UDP: u32 = 5;
 const UDP_PATIENCE: Duration = Duration::from_secs(3);
 /// A member that gossips but cannot be reached is remembered for this long after its last datagram.
 const GOSSIP_KEPT: Duration = Duration::from_secs(60);
 
-/// A third node passes a connection on for a minute. Then it is opened again.
+/// How long a member counts as relayed. A relayed connection is reopened every minute, so this is slightly longer.
 const RELAYED_KEPT: Duration = Duration::from_secs(65);
 
-/// The paths to one member.
+/// The reachability of one member.
 #[derive(Debug)]
 struct Member {
     identity: Identity,
@@ -44,17 +46,17 @@ struct Member {
     addr: SocketAddr,
     /// Whether the last check has failed.
     is_unreachable: bool,
-    /// When it last gossiped although it was unreachable.
+    /// When the member last gossiped although it was unreachable.
     gossiped: Option<Instant>,
     /// The payloads that wait for the running check. `None`: no check runs.
     held: Option<Vec<Vec<u8>>>,
-    /// When it was last reached through a third node, unless it was reached directly since.
+    /// When the member was last reached through a third node, unless it was reached directly since.
     relayed: Option<Instant>,
-    /// Since its last datagram by UDP: when the first copy arrived, and how many have.
+    /// The datagrams that arrived only by TCP since the last one by UDP: the time of the first, and their count.
     copies: Option<(Instant, u32)>,
 }
 
-/// The paths to all members. Bound: the view, and forgotten members that still gossip.
+/// The reachability of all members. Bound: the view, and forgotten members that still gossip.
 pub(super) struct Reach {
     credentials: Arc<Credentials>,
     view: Arc<View>,
@@ -101,7 +103,7 @@ impl Reach {
         is_news && path == Path::Silent && self.view.is_alive(&to)
     }
 
-    /// Starts a check, unless one is running.
+    /// Starts a reachability check, unless one is running.
     pub(super) fn check(&mut self, id: NodeId) {
         let me = self.credentials.identity();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.held.is_none() && id != me.id) else {
@@ -123,17 +125,17 @@ impl Reach {
             member.gossiped = (!payloads.is_empty()).then(Instant::now).or(member.gossiped);
             return Some(Vec::new());
         }
-        // A member that rejects this node was reached, too.
+        // A rejected handshake also proves that the member is reachable.
         member.reached(path.unwrap_or(Path::Direct));
         Some(payloads)
     }
 
-    /// Whether the member's gossip counts.
+    /// Whether the member's gossip is accepted.
     pub(super) fn hears(&self, id: NodeId) -> bool {
         self.members.get(&id).is_none_or(|member| !member.is_unreachable)
     }
 
-    /// Returns a member's payload if it may be used now.
+    /// Returns the gossip payload if its sender is reachable. Otherwise holds it back, and starts a reachability check.
     pub(super) fn admit(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
         if self.hears(from) {
             return Some(payload);
@@ -143,7 +145,7 @@ impl Reach {
         None
     }
 
-    /// Records that a datagram has arrived by UDP, or that only its copy has.
+    /// Records that a datagram has arrived by UDP, or only by TCP (`is_copy`).
     pub(super) fn note_datagram(&mut self, from: NodeId, is_copy: bool) {
         if let Some(member) = self.members.get_mut(&from) {
             let (since, count) = member.copies.unwrap_or((Instant::now(), 0));
@@ -151,7 +153,7 @@ impl Reach {
         }
     }
 
-    /// Raises what is wrong with the paths. Call it at least once a second.
+    /// Reports reachability problems. Call it at least once a second.
     pub(super) fn raise(&self, problems: &Problems) {
         for Member { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
             let raise = |what, remedy| problems.raise(problems::PRESENT, what, remedy);

@@ -16,9 +16,9 @@ use tokio::{
 
 use super::seeds::Seed;
 
-/// Limit for resolving a seed.
+/// Timeout for resolving a seed.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Limit for one name server's answer.
+/// Timeout for one name server's answer.
 const SERVER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The bus addresses of all seeds, without duplicates.
@@ -68,7 +68,7 @@ async fn srv_targets(name: &str) -> io::Result<Vec<(String, u16)>> {
     Err(error)
 }
 
-/// Uses TCP, because the records of a large cluster do not fit into a datagram.
+/// Queries a name server for SRV records. Uses TCP, because the records of a large cluster do not fit into a datagram.
 async fn ask(server: IpAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut query = Packet::new_query(fastrand::u16(..));
     query.set_flags(PacketFlag::RECURSION_DESIRED);

@@ -16,7 +16,7 @@ pub(crate) const DEFAULT_PORT: u16 = 6379;
 const ROUNDS_TO_FOUND: u32 = 4;
 
 /// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
-/// for this many rounds, of a second or more each, which gives a network time that comes up after the node.
+/// for this many rounds, of a second or more each, in case the network comes up later than the node.
 const ROUNDS_IN_SILENCE: u32 = 8;
 /// For how many rounds a former member waits for an older one to start the cluster again. The older one may not be able
 /// to.
@@ -36,7 +36,7 @@ pub struct Seed {
 /// Why a text is not a seed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
-    /// It is not a host with ports.
+    /// The text is not `HOST`, `HOST:PORT` or `HOST:PORT@BUSPORT`.
     #[error("{0}")]
     Invalid(String),
     /// The port plus 10,000 is above 65535.
@@ -72,7 +72,7 @@ impl fmt::Display for Seed {
     }
 }
 
-/// The result of one seed's address.
+/// The result of contacting one seed address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// This node.

@@ -165,7 +165,8 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
     for node in &nodes {
         node.sees_live(3).await;
     }
-    // Each can decrypt the others' datagrams: no node is missing for longer than it takes to declare a death.
+    // Check that each node can decrypt the others' datagrams: no node is missing for longer than it takes to declare a
+    // death.
     for node in &nodes {
         let mut view = node.started.net.view.clone();
         let missed = timeout(Duration::from_secs(2), view.wait_for(|view| view.live().count() < 3)).await;
@@ -207,7 +208,7 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
             std::thread::spawn(move || {
                 let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
                 while !ended.is_cancelled() {
-                    // Datagrams that the system does not take do not matter.
+                    // Failed sends do not matter for the flood.
                     let _ = socket.send_to(&garbage, bus);
                 }
             })

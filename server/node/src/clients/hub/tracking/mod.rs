@@ -64,7 +64,7 @@ impl TrackingState {
 /// A change of a key.
 #[derive(Clone, Copy, Debug)]
 struct Change {
-    /// The client of this node that has made it. 0: none.
+    /// The client of this node that has made the change. 0: none.
     origin: u64,
     /// Whether this node has made the change, and not another one that owns the key.
     is_here: bool,
@@ -74,7 +74,7 @@ struct Change {
 #[derive(Debug)]
 pub struct Tracking {
     trackers: DashMap<u64, Arc<Tracker>>,
-    /// Guards the number of trackers, and the bit that changes test.
+    /// The number of trackers. The lock also guards updates of the tracking flag that every write checks.
     trackers_len: Mutex<usize>,
     table: Table,
     broadcast: Broadcast,
@@ -86,7 +86,7 @@ pub struct Tracking {
     followers: Followers,
     /// Clients of other nodes that want no invalidations for their own writes.
     writers: Writers,
-    /// Notified when the first client starts to track. Then other nodes must be followed.
+    /// Notified when the first client starts to track. This node must then subscribe to the other nodes' invalidations.
     begun: Notify,
     live: Arc<Live>,
 }
@@ -156,14 +156,15 @@ impl Tracking {
         self.trim(TRIM_PER_READ);
     }
 
-    /// Has a key recorded at the node of the client that has read it. The key's shard must be locked.
+    /// Reports a read to the client's entry node, which records the key for later invalidation. The key's shard must be
+    /// locked.
     pub fn report_read(&self, reader: Writer, key: &[u8]) {
         if !self.remember_if_own(reader, key) {
             self.followers.send(Invalidation::ReadBy(reader, key));
         }
     }
 
-    /// Records a key that a client has read, if that is a client of this node. Returns whether it is.
+    /// Records the read of `key` if `reader` is a client of this node. Returns `false` for a client of another node.
     pub fn remember_if_own(&self, reader: Writer, key: &[u8]) -> bool {
         let id = self.writers.own_client(reader);
         if self.trackers.contains_key(&id) {
@@ -172,7 +173,8 @@ impl Tracking {
         id != 0
     }
 
-    /// Records that another node may report reads. If its link has a gap, clients may have keys that are not recorded.
+    /// Records that another node may report reads. If its link breaks, reports can be lost, so clients may cache keys
+    /// that the table lacks.
     pub fn expect_reads(&self) {
         self.expects_reads.store(true, Ordering::Relaxed);
     }
@@ -256,17 +258,17 @@ impl Tracking {
         self.writers.add(id, writer);
     }
 
-    /// Ends the assignment, because the request is complete.
+    /// Undoes `note_writer` when the request is complete.
     pub fn forget_writer(&self, id: u64) {
         self.writers.remove(id);
     }
 
-    /// Registers an origin under which other nodes may name this node's clients.
+    /// Registers a worker's origin id. Other nodes refer to this node's clients by origin id and client id.
     pub fn add_origin(&self, origin: u64) {
         self.writers.add_origin(origin);
     }
 
-    /// Sends all further changes to another node.
+    /// Starts sending an invalidation to another node for every changed key.
     pub fn add_follower(&self, follower: &Arc<Late>) {
         let len = self.trackers_len.lock();
         self.followers.add(follower);
@@ -274,7 +276,7 @@ impl Tracking {
         drop(len);
     }
 
-    /// Sends no further changes to another node.
+    /// Stops sending invalidations to another node.
     pub fn remove_follower(&self, follower: &Arc<Late>) {
         if self.followers.remove(follower) {
             self.has_leftovers.store(true, Ordering::Relaxed);
@@ -383,24 +385,23 @@ impl Followers {
     }
 }
 
-// Recognises the own writes of clients that want no invalidations for them (NOLOOP), if the write happens at another
-// node than the client's.
+// NOLOOP across nodes: recognises a client's own writes when they run at a node other than its entry node.
 
-/// A client: the origin that numbers its requests, and its id at its own node.
+/// Identifies a client across the cluster: the origin id of its worker, and its client id at its entry node.
 pub(crate) type Writer = (u64, u64);
 
-/// Stands for any origin of this node. It is never sent to another.
+/// A placeholder for any origin id of this node. It is never sent to another node.
 pub const OWN_ORIGIN: u64 = 0;
 
-/// The clients of other nodes that write here, and the origins of this node.
+/// The clients of other nodes that write here, and the origin ids of this node's workers.
 ///
 /// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
 #[derive(Debug, Default)]
 struct Writers {
     len: AtomicUsize,
-    /// By the id under which the client writes here.
+    /// Clients of other nodes, by the local client id under which their writes run.
     of_others: DashMap<u64, Writer>,
-    /// The origins of this node's workers.
+    /// The origin ids of this node's workers.
     origins: RwLock<Vec<u64>>,
 }
 

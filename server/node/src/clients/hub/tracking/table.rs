@@ -13,7 +13,7 @@ use rondache_store::types::hashing::{Keyed, KeyedMap};
 /// other, and large enough that a pass over one part is short.
 const PARTS: usize = 256;
 
-/// The names of the keys may have this many bytes on average, or [`BYTES_ALLOWED`] in all.
+/// The table's byte budget per key name. The total budget is at least [`BYTES_ALLOWED`].
 const KEY_LEN_MEAN: usize = 128;
 const BYTES_ALLOWED: usize = 16 * 1024 * 1024;
 
@@ -45,7 +45,7 @@ impl Default for Table {
 
 impl Table {
     fn part(&self, key: &[u8]) -> &Mutex<Part> {
-        // These bits are not the first ones that the part's own map uses.
+        // Choose the part by the middle bits of the hash, because the part's own map uses the low bits.
         &self.parts[(Keyed.hash_one(key) >> 32) as usize % PARTS]
     }
 
@@ -121,7 +121,7 @@ impl Table {
         self.keys.load(Ordering::Relaxed)
     }
 
-    /// Whether there are more than `keys_max` keys, or their names are longer than that many ordinary ones.
+    /// Whether the table has more than `keys_max` keys, or their names exceed the byte budget for `keys_max` keys.
     pub(super) fn exceeds(&self, keys_max: usize) -> bool {
         let bytes_max = keys_max.saturating_mul(KEY_LEN_MEAN).max(BYTES_ALLOWED);
         self.keys() > keys_max || self.bytes.load(Ordering::Relaxed) > bytes_max

@@ -30,10 +30,10 @@ pub struct Tracker {
     pub client: Arc<Client>,
     /// The client that gets the invalidations instead (REDIRECT).
     pub redirect: Option<Arc<Client>>,
-    /// Its options.
+    /// The options of the client's CLIENT TRACKING.
     pub options: Options,
-    /// Whether it gets invalidations only for changes at this node. That applies to broadcast mode at the redirect
-    /// port, where a client has a connection to each node, as in Redis Cluster.
+    /// Whether the client gets invalidations only for changes at this node. That applies to broadcast mode at the
+    /// redirect port, where a client has a connection to each node, as in Redis Cluster.
     pub(crate) gets_local_changes_only: bool,
 }
 
@@ -62,7 +62,7 @@ impl Stale<'_> {
 }
 
 impl Tracker {
-    /// Sends an invalidation to the client, or to the one that it has named.
+    /// Sends an invalidation to the client, or to its REDIRECT target.
     pub(super) fn send(&self, stale: Stale<'_>, limit: &OutputLimit) {
         let target = match &self.redirect {
             Some(redirect) if redirect.mailbox.is_shut() || redirect.mailbox.is_closing() => {
